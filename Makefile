@@ -46,13 +46,17 @@ want = $(call need,$(1)) || true
 help: ## Show this list
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
-.PHONY: build ours
-build: ours ## Build our programs, the pinned nats-server and nats into bin/
+.PHONY: build certificates binaries ours
+build: certificates binaries ## Build our programs, the pinned nats-server and nats into bin/
+
+certificates:
+	$(call want,certificates)
+
+binaries: ours
 	$(call install,$(BIN),nats-server,github.com/nats-io/nats-server/v2,github.com/nats-io/nats-server/v2,$(NATS_SERVER_VERSION))
 	$(call install,$(BIN),nats,github.com/nats-io/natscli/nats,github.com/nats-io/natscli,$(NATSCLI_VERSION))
 
 ours:
-	$(call want,certificates)
 	@mkdir -p $(BIN)
 	cd cli/unibusctl && $(GO_BUILD) -o $(BIN)/unibusctl .
 	cd services/membership && $(GO_BUILD) -o $(BIN)/unibus-membership .
@@ -81,45 +85,71 @@ demo: up ## Walk through the system on the local cluster
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
-.PHONY: test test-slow test-clusters test-units test-needs test-programs slow-programs fresh upgrade convert bench fuzz
-# Compilers and unit tests use up the processors, and clusters would miss their deadlines beside them.
-test: test-needs ## Unit tests of every module, then the tests on real clusters
-	@rm -f $(BIN)/test-*.log; bad=; \
-		$(MAKE) --no-print-directory -kj2 -o test-needs test-programs test-units || bad=1; \
-		$(MAKE) --no-print-directory -o test-needs test-clusters || bad=1; \
-		[[ -z $$bad ]] || { echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-*.log; exit 1; }
+.PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh upgrade convert bench fuzz
+# The clusters mostly wait, and that is time for the compiler and the unit tests.
+test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (AGAIN=1: all unit tests)
+	@rm -f $(BIN)/test-{units,clusters}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
+		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-{units,clusters}.log; exit 1; }
 
-test-needs:
-	$(call need,gcc)
+report:
 	@cd test && go build -o $(REPORT) ./cmd/testreport
 
-test-programs: test-needs
-	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -run '^TestProgramsBuild$$' ./cluster >$(BIN)/$@.log || { cat $(BIN)/$@.log; exit 1; }
-	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null
+# The .json beside each log has the time of each test. A test that hangs is named last, below the goroutines.
+REPORTED = 2>&1 | tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
-# Three releases, and the programs with controls.Points. No quick test needs them.
-slow-programs:
+# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors.
+units = @{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(1) -json -p 4 -timeout 30m ./...) || bad=1; done; exit $$bad; } $(REPORTED)
+
+# $(call clusters,GO_TEST,ARGUMENTS): each test declares its tier in its source, see test/tier.
+# These tests wait: for a new cluster that is too young to confirm a change, for elections,
+# leases and expiries. So all directories are tested at the same time. How many tests have
+# a cluster at once follows from the use of the processors: test/cluster/scheduler.go.
+clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeout 30m $(2) $(REPORTED)
+# $(call declaring,REGEXP): the packages in test/ that have such a declaration.
+declaring = $$(grep -lE '^\s$(1)' */*_test.go | sed 's|^|./|; s|/[^/]*$$||' | sort -u)
+
+test-units: report
+	$(call units,go test -vet=off $(if $(AGAIN),-count=1))
+
+# make check runs test/style.
+test-clusters: binaries report
+	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$$(go list ./... | grep -v '/style$$'))
+
+test-slow: tools report slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
+	$(call clusters,UNIBUS_TIER=slow go test -vet=off,-run "$$(go run ./cmd/verify -pattern slow)" $(call declaring,tier\.Slow))
+
+# Three releases, and the programs with controls.Points.
+slow-programs: binaries
 	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
 
-# Each test declares its tier in its source: see test/tier.
-# These tests mostly wait: for a new cluster that is too young to prove a change,
-# for elections, leases and expiries. So all folders are tested at the same time.
-# How many tests have a cluster at once follows from the use of the processors,
-# test/cluster/scheduler.go. A test that hangs is named last, below the goroutines.
-# $(call clusters,TIER,FLAGS): the .json beside the log has the time of each test.
-clusters = @cd test && $(CLEAN_ENV) UNIBUS_TIER=$(1) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 30m $(2) ./... 2>&1 | \
-	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
+test-race: race-units race-clusters ## The race detector: in the unit tests, and in the services and unibusctl of some clusters
 
-test-clusters: test-needs
-	$(call clusters,quick)
+# Only compiles, so that .ci/run can do that while other tests wait.
+.PHONY: race-compile
+race-compile:
+	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
+	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
-test-slow: tools test-programs slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
-	$(call clusters,slow,-run "$$(go run ./cmd/verify -pattern slow)")
+# These tests only compute, in one goroutine, and the detector would make them take minutes. make test runs them.
+SEQUENTIAL := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
+	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
+	HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
+	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
+race-units: tools report
+	$(call units,$(RACE) -count=1 -skip "^Test($$(tr ' ' '|' <<<'$(SEQUENTIAL)'))$$")
 
-# Many unit tests wait too, so more packages run than there are processors.
-test-units: test-needs tools
-	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 -p 4 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
-		tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log
+# A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
+RACES := $(BIN)/races
+RACING = $(call declaring,tier\..*tier\.Race)
+RACE_CLUSTERS = UNIBUS_TIER=slow UNIBUS_RACE=1 CGO_ENABLED=1 GORACE='atexit_sleep_ms=0 log_path=$(RACES)/report' go test $(RACE_FLAGS) -vet=off
+race-clusters: tools binaries report
+	@rm -rf $(RACES); mkdir $(RACES); bad=; $(MAKE) --no-print-directory race-run || bad=1; \
+		for found in $(RACES)/report.*; do [[ ! -e $$found ]] || { echo "FAIL $$found:"; cat $$found; bad=1; }; done; [[ -z $$bad ]]
+
+.PHONY: race-run
+race-run:
+	@cd test && $(CLEAN_ENV) $(RACE_CLUSTERS) -count=1 -timeout 30m -run '^TestProgramsHaveTheRaceDetector$$' ./cluster
+	$(call clusters,$(RACE_CLUSTERS),$(RACING))
 
 fresh: ## make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
 	@test/fresh.sh
@@ -292,7 +322,7 @@ check-lint: check-tools
 
 check-modules:
 	@for m in $(MODULES); do echo "build $$m"; (cd $$m && go build ./... && go mod tidy -diff) || exit; done
-	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' test/go.mod || { echo "test/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
+	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' cli/unibusctl/go.mod || { echo "cli/unibusctl/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
 		git ls-files -z '*go.mod' '*go.sum' go.work '*.go' | xargs -0 cp --parents -t $$tmp; cd $$tmp; \
 		GOWORK=$$tmp/go.work go work sync; \
