@@ -106,7 +106,7 @@ units = @{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(1) -json -p 4 
 # a cluster at once follows from the use of the processors: test/cluster/scheduler.go.
 clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeout 30m $(2) $(REPORTED)
 # $(call declaring,REGEXP): the packages in test/ that have such a declaration.
-declaring = $$(grep -lE '^\s$(1)' */*_test.go | sed 's|^|./|; s|/[^/]*$$||' | sort -u)
+declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
 test-units: report
 	$(call units,go test -vet=off $(if $(AGAIN),-count=1))
