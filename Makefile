@@ -171,16 +171,17 @@ TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/brow
 
 RESULTS ?= $(BIN)/verify
 VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
-	-results '$(abspath $(RESULTS))' -units '$(filter-out docs,$(UNITS))' -race-flags '$(RACE_FLAGS)' -area '$(AREA)' -only '$(value ONLY)' \
-	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(LIST),-list)
+	-results '$(abspath $(RESULTS))' -area '$(AREA)' -only '$(value ONLY)' -server '$(abspath $(SERVER))' \
+	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(ALL),-all) $(if $(LIST),-list) $(if $(TIMES),-times)
 AREAS_WITH_NEEDS := clients manual operate programs sso ui
 
 .PHONY: verify soak clients controls monitoring programs sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
-verify: ## All that a release needs beyond .ci/run, at full size; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, LIST=1)
+verify: ## All that a release needs beyond .ci/run, at one commit; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, ALL=1, LIST=1, SERVER=FILE)
 	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
 	@$(VERIFY) $(if $(SEED),-seed $(SEED))
 
-soak: tools ## Hours of load, and the random tests with a new seed (SEED=N resumes or repeats a run)
+soak: ## The longest forms of tests, all controls, the suites of older releases, and random tests with a new seed (SEED=N resumes)
+	@$(if $(LIST),,$(MAKE) --no-print-directory tools)
 	@$(VERIFY) -soak -seed $(or $(SEED),$$(date +%s))
 
 clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
@@ -190,10 +191,10 @@ programs: ## Programs that were written for plain NATS, unmodified, in an applic
 sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
 upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
 clients controls monitoring programs sso upstream:
-	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1
+	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1 ALL=1
 
 ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
-	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1
+	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1 ALL=1
 	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/use/
 
 needs-clients:

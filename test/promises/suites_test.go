@@ -41,8 +41,12 @@ func runSuite(t *testing.T, level stream.Level) {
 func TestEachReleaseHasItsSuite(t *testing.T) {
 	const file = "test/promises/suites_test.go"
 	for _, r := range releases {
-		if name := fmt.Sprintf("TestSuiteOfLevel%d", r.level); !strings.Contains(today.readFile(t, file), "func "+name+"(") {
-			t.Errorf("add %s to %s", name, file)
+		name, declaration := fmt.Sprintf("TestSuiteOfLevel%d", r.level), "tier.Soak"
+		if r == releases[len(releases)-1] {
+			declaration = "tier.Long"
+		}
+		if !strings.Contains(today.readFile(t, file), "func "+name+"(t *testing.T) {\n\t"+declaration+"(") {
+			t.Errorf("%s needs a %s that is %s", file, name, declaration)
 		}
 	}
 }

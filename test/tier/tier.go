@@ -6,8 +6,8 @@
 // A test without one is quick, and may not start a cluster. The runner in cmd/verify reads the declarations
 // from the source, so their arguments are only those of this package, and literals.
 //
-// The tier says when a test runs, and cluster.Full how large it is. make verify runs the quick and the slow
-// tests again at full size, so an assertion that needs that size is evaluated in every tier.
+// The tier says when a test runs, and cluster.Full how large it is. make verify finds the quick and the slow
+// tests that ask for the size, and runs them again at full size, so an assertion that needs it is evaluated in every tier.
 package tier
 
 import (
@@ -67,7 +67,7 @@ func Slow(t *testing.T, options ...Option) {
 	declare(t, "slow", "test-slow", options)
 }
 
-// Long declares a test that only make verify runs. It must end within 45 minutes.
+// Long declares a test that only make verify runs. It takes at most ten minutes; a longer form of it is a soak test.
 func Long(t *testing.T, options ...Option) {
 	t.Helper()
 	declare(t, "long", "verify", options)

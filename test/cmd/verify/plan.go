@@ -14,21 +14,23 @@ import (
 )
 
 const (
-	jobTimeout  = 45 * time.Minute
+	maxJobTime  = 10 * time.Minute // the summary names a job that takes longer
+	jobTimeout  = 45 * time.Minute // includes the wait for the processors
 	soakTimeout = 3 * time.Hour
 )
 
-// job is one call of go test, which has one result.
+// job is one run of the test program of a package, which has one result.
 type job struct {
 	name    string
 	area    string
 	module  string // from the root of the repository
 	pkg     string
 	pattern string // for go test -run
-	soak    bool
-	random  bool
+	soak    bool   // only make soak runs it
+	inSoak  bool   // make soak runs it too
 	alone   bool
-	race    bool
+	serial  bool
+	timed   bool
 }
 
 func (j job) timeout() time.Duration {
@@ -38,45 +40,57 @@ func (j job) timeout() time.Duration {
 	return jobTimeout
 }
 
-// planJobs puts every test into exactly one job. A test that declares a tier is a job of its own. The others are
-// short, so those of a package share one, as do the unit tests of a module.
-func planJobs(tests []declaration, table []controls.Control, units []string) []job {
-	var jobs []job
-	for _, module := range units {
-		// make test has run them with the race detector. Here they run for their full size.
-		jobs = append(jobs, job{name: module, area: "units", module: module, pkg: "./...", pattern: "."})
+// isTimed reports whether the test is to judge its promised times. One without a tier has no place for the option.
+func (d declaration) isTimed() bool {
+	if d.tier == "" {
+		return d.readsTimed
 	}
-	undeclared := map[string][]string{}
+	return d.has(tier.Timed)
+}
+
+// isCoveredByCI reports whether .ci/run evaluates every assertion of the test.
+func (d declaration) isCoveredByCI() bool {
+	return d.tier != "long" && d.tier != "soak" && !d.isLarger && !d.isTimed()
+}
+
+// planJobs puts each of the tests into exactly one job. A test that declares a tier is a job of its own. The others are
+// short, so those of a package share one, or two if some are timed.
+func planJobs(tests []declaration, table []controls.Control) []job {
+	var jobs []job
+	undeclared := map[job][]string{}
 	for _, d := range tests {
 		j := job{
-			name:    path.Join("test", d.dir, d.name),
-			area:    d.area,
-			module:  "test",
-			pkg:     "./" + d.dir,
-			pattern: anyOf(d.name),
-			soak:    d.tier == "soak",
-			random:  d.has(tier.Random),
-			alone:   d.has(tier.Alone) || d.has(tier.Timed) || d.has(tier.Serial),
+			name:   path.Join(d.module, d.dir),
+			area:   d.area,
+			module: d.module,
+			pkg:    "./" + d.dir,
+			soak:   d.tier == "soak",
+			inSoak: d.has(tier.Random),
+			alone:  d.has(tier.Alone) || d.isTimed(),
+			serial: d.has(tier.Serial),
+			timed:  d.isTimed(),
 		}
-		switch {
-		case d.tier == "":
-			undeclared[d.dir] = append(undeclared[d.dir], d.name)
-		case d.name == "TestControls":
+		if d.tier == "" {
+			undeclared[j] = append(undeclared[j], d.name)
+			continue
+		}
+		j.name = path.Join(j.name, d.name)
+		j.pattern = anyOf(d.name)
+		if d.name == "TestControls" {
 			jobs = append(jobs, splitControls(j, table)...)
-		default:
+		} else {
 			jobs = append(jobs, j)
 		}
 	}
-	for _, dir := range slices.Sorted(maps.Keys(undeclared)) {
-		jobs = append(jobs, job{
-			name:    path.Join("test", dir),
-			area:    areaOf(dir),
-			module:  "test",
-			pkg:     "./" + dir,
-			pattern: anyOf(undeclared[dir]...),
-			race:    true,
-		})
+	declared := len(jobs)
+	for j, names := range undeclared {
+		if j.timed {
+			j.name += "-timed"
+		}
+		j.pattern = anyOf(names...)
+		jobs = append(jobs, j)
 	}
+	slices.SortFunc(jobs[declared:], func(a, b job) int { return strings.Compare(a.name, b.name) })
 	return jobs
 }
 
@@ -98,6 +112,7 @@ func splitControls(all job, table []controls.Control) []job {
 	for _, group := range slices.Sorted(maps.Keys(subtests)) {
 		j := all
 		j.name = "controls/" + group
+		j.inSoak = true
 		j.pattern += "/" + anyOf(subtests[group]...)
 		jobs = append(jobs, j)
 	}
@@ -130,6 +145,8 @@ type selection struct {
 	only  *regexp.Regexp
 }
 
+func (s selection) isWhole() bool { return !s.soak && len(s.areas) == 0 && s.only.String() == "" }
+
 // apply returns the selected jobs. To select nothing is an error, because it would look like success.
 func (s selection) apply(all []job) ([]job, error) {
 	var jobs []job
@@ -137,7 +154,7 @@ func (s selection) apply(all []job) ([]job, error) {
 	for _, j := range all {
 		inTarget := !j.soak
 		if s.soak {
-			inTarget = j.soak || j.random
+			inTarget = j.soak || j.inSoak
 		}
 		if !inTarget {
 			continue

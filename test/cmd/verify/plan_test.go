@@ -15,7 +15,7 @@ func TestNothingFallsBetweenJobs(t *testing.T) {
 	if err != nil || len(tests) < 200 {
 		t.Fatalf("%d tests: %v", len(tests), err)
 	}
-	jobs := planJobs(tests, controls.Table, nil)
+	jobs := planJobs(tests, controls.Table)
 	patterns := make([]*regexp.Regexp, len(jobs))
 	for i, j := range jobs {
 		patterns[i] = regexp.MustCompile(strings.Replace(j.pattern, "$/^", "/", 1))
@@ -45,20 +45,25 @@ func TestNothingFallsBetweenJobs(t *testing.T) {
 
 func TestSelectionOfJobs(t *testing.T) {
 	all := planJobs([]declaration{
-		{dir: "api", name: "TestPlain", area: "api"},
-		{dir: "api", name: "TestFuzz", tier: "long", area: "api", options: []tier.Option{tier.Random}},
-		{dir: "api", name: "TestPage", tier: "quick", area: "ui"},
-		{dir: "api", name: "TestYear", tier: "soak", area: "api"},
-	}, nil, []string{"bus"})
+		{module: "test", dir: "api", name: "TestPlain", area: "api"},
+		{module: "test", dir: "api", name: "TestFuzz", tier: "long", area: "api", options: []tier.Option{tier.Random}},
+		{module: "test", dir: "api", name: "TestPage", tier: "quick", area: "ui"},
+		{module: "test", dir: "api", name: "TestYear", tier: "soak", area: "api"},
+		{module: "test", dir: ".", name: "TestControls", tier: "long", area: "controls"},
+		{module: "bus", dir: ".", name: "TestModel", area: "units", isLarger: true},
+	}, []controls.Control{{Name: "kick", Tests: []controls.Test{{Dir: "sys", Name: "TestKick"}}}})
 	everything := regexp.MustCompile("")
 	for want, s := range map[string]selection{
-		"bus test/api/TestFuzz test/api/TestPage test/api": {only: everything},
-		"test/api/TestFuzz test/api/TestYear":              {only: everything, soak: true},
-		"bus test/api/TestPage":                            {only: everything, areas: []string{"ui", "units"}},
-		"test/api/TestFuzz":                                {only: regexp.MustCompile("Fuzz|Year")},
-		`unknown area "web": there are api, ui, units`:     {only: everything, areas: []string{"ui", "web"}},
-		`no job matches "Year"`:                            {only: regexp.MustCompile("Year")},
+		"test/api/TestFuzz test/api/TestPage controls/sys bus test/api": {only: everything},
+		"test/api/TestFuzz test/api/TestYear controls/sys":              {only: everything, soak: true},
+		"test/api/TestPage bus":                                         {only: everything, areas: []string{"ui", "units"}},
+		"test/api/TestFuzz":                                             {only: regexp.MustCompile("Fuzz|Year")},
+		`unknown area "web": there are api, controls, ui, units`:        {only: everything, areas: []string{"ui", "web"}},
+		`no job matches "Year"`:                                         {only: regexp.MustCompile("Year")},
 	} {
+		if isWhole := strings.HasSuffix(want, "bus test/api"); s.isWhole() != isWhole {
+			t.Errorf("%s: whole: %t", want, s.isWhole())
+		}
 		jobs, err := s.apply(all)
 		var got []string
 		for _, j := range jobs {

@@ -10,7 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -24,24 +24,34 @@ const (
 	skipped     status = "skipped"     // a tool or privilege is missing
 	unavailable status = "unavailable" // this machine cannot run some of it, and the rest has passed
 	pending     status = "pending"     // it has not run, or is to run again
+	outdated    status = "outdated"    // it has passed with another source, which does not count for a release; never stored
 )
+
+func (s status) isGreen() bool { return s == passed || s == unavailable }
+
+// input is what a result depends on, apart from the source.
+type input struct {
+	Job     string `json:"job"`
+	Pattern string `json:"pattern,omitempty"` // of go test -run; without it a control that joins a group would never run
+	Seed    uint64 `json:"seed"`
+	Server  string `json:"server,omitempty"` // the digest of a nats-server other than the pinned one
+}
 
 // result is a line of results.jsonl.
 type result struct {
-	Job     string    `json:"job"`
-	Status  status    `json:"status"`
-	Commit  string    `json:"commit"`
-	Seed    uint64    `json:"seed"`
-	Started time.Time `json:"started"`
-	Seconds float64   `json:"seconds"`
-	Log     string    `json:"log,omitempty"`     // from the directory of the results
-	Pattern string    `json:"pattern,omitempty"` // of go test -run
-	Details []string  `json:"details,omitempty"` // the tests that failed, or the reasons for skips
+	input
+	Status     status    `json:"status"`
+	Commit     string    `json:"commit"`
+	Started    time.Time `json:"started"`
+	Seconds    float64   `json:"seconds"`               // without compilation, and without the wait for other jobs
+	CPUSeconds float64   `json:"cpu_seconds,omitempty"` // of the test and all that it has started
+	Log        string    `json:"log,omitempty"`         // from the directory of the results
+	Details    []string  `json:"details,omitempty"`     // the tests that failed, or the reasons for skips
 }
 
 func (r result) duration() time.Duration { return time.Duration(r.Seconds * float64(time.Second)) }
 
-// history is every result that a directory has. It only grows, and the last result of a job counts.
+// history is every result that a directory has. It only grows.
 type history struct {
 	mu   sync.Mutex
 	file *os.File
@@ -88,10 +98,9 @@ func (h *history) read() error {
 func (h *history) add(r result) (result, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if r.Status == passed || r.Status == unavailable {
+	if r.Status.isGreen() {
 		for _, old := range h.all {
-			sameInput := old.Job == r.Job && old.Commit == r.Commit && old.Seed == r.Seed
-			if sameInput && old.Status == failed {
+			if old.input == r.input && old.Commit == r.Commit && old.Status == failed {
 				r.Status = flaky
 				r.Log = old.Log // the failure is what there is to read
 				r.Details = old.Details
@@ -109,38 +118,34 @@ func (h *history) add(r result) (result, error) {
 	return r, h.file.Sync()
 }
 
-// last returns the result of a job that counts. One for other tests does not, or a control that is added to
-// a group that has passed would never run.
-func (h *history) last(j job, seed uint64) result {
+// last returns the last result at a commit, or else the last one at any other.
+func (h *history) last(in input, commit string) result {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, r := range slices.Backward(h.all) {
-		if r.Job == j.name && r.Seed == seed && r.Pattern == j.pattern {
-			return r
+	found := result{input: in, Status: pending}
+	for _, r := range h.all {
+		if r.input == in && (r.Commit == commit || found.Commit != commit) {
+			found = r
 		}
 	}
-	return result{Job: j.name, Status: pending}
+	return found
 }
 
-// estimate returns how long a job will take: as long as the last time, or else as the average job.
-func (h *history) estimate(job string) time.Duration {
+// measurements returns the time of each job's last pass with the pinned server. A failure may have ended early, or hung.
+func (h *history) measurements() measurements {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	const firstGuess = 2 * time.Minute
-	sum := firstGuess
-	count := time.Duration(1)
-	for _, r := range slices.Backward(h.all) {
-		if r.Status == pending || r.Status == skipped {
-			continue
+	all := measurements{}
+	for _, r := range h.all {
+		if r.Status == passed && r.Server == "" {
+			all[r.Job] = measurement{r.Seconds, r.CPUSeconds}
 		}
-		if r.Job == job {
-			return r.duration()
-		}
-		sum += r.duration()
-		count++
 	}
-	return sum / count
+	return all
 }
+
+// hasUncommittedChanges reports whether a name of currentCommit stands for more than a commit.
+func hasUncommittedChanges(commit string) bool { return strings.Contains(commit, "+") }
 
 // currentCommit names the source: the commit, and a digest of the uncommitted changes if there are any.
 func currentCommit(ctx context.Context) (string, error) {
@@ -158,4 +163,10 @@ func currentCommit(ctx context.Context) (string, error) {
 		commit += fmt.Sprintf("+%.3x", sha256.Sum256(changes))
 	}
 	return commit, nil
+}
+
+// digestOf names a program by its content, because another one may be put at the same path.
+func digestOf(file string) (string, error) {
+	content, err := os.ReadFile(file)
+	return fmt.Sprintf("%.4x", sha256.Sum256(content)), err
 }

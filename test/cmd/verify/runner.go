@@ -1,36 +1,38 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"path/filepath"
+	"os"
 	"slices"
-	"strings"
 	"time"
 )
 
-var (
-	errInterrupted = errors.New("interrupted: run it again to go on")
-	errNotVerified = errors.New("not all jobs have passed")
-)
+var errInterrupted = errors.New("interrupted: run it again to go on")
 
 // runner runs jobs, and reports their results.
 type runner struct {
-	root       string // of the repository
-	resultsDir string
-	parallel   int
-	seed       uint64
-	raceFlags  []string
-	failedOnly bool
-	again      bool
-	listOnly   bool
-	commit     func(context.Context) (string, error)
-	out        io.Writer
+	root         string // of the repository
+	resultsDir   string
+	parallel     int
+	processors   int
+	seed         uint64
+	server       string // the path of another nats-server than the pinned one, or ""
+	serverDigest string
+	isWhole      bool // the jobs are all that a release needs
+	failedOnly   bool
+	again        bool
+	listOnly     bool
+	recorded     measurements // those of the repository, for jobs that have not passed here
+	commit       func(context.Context) (string, error)
+	out          io.Writer
 
-	history *history
+	history  *history
+	compiler *compiler
 }
 
 // verify runs those of the jobs that are due, and then reports on all of them.
@@ -42,14 +44,20 @@ func (r *runner) verify(ctx context.Context, jobs []job) (err error) {
 	if !r.listOnly {
 		err = r.runDue(ctx, jobs)
 	}
-	verified := r.summarize(jobs)
-	switch {
-	case ctx.Err() != nil:
-		return errInterrupted
-	case err == nil && !verified:
-		return errNotVerified
+	// The source may have changed meanwhile, and an interrupted run has a summary too.
+	commit, commitErr := r.commit(context.WithoutCancel(ctx))
+	if commitErr != nil {
+		return commitErr
 	}
-	return err
+	verdict := r.summarize(jobs, commit)
+	if ctx.Err() != nil {
+		return errInterrupted
+	}
+	return cmp.Or(err, verdict)
+}
+
+func (r *runner) inputOf(j job) input {
+	return input{Job: j.name, Pattern: j.pattern, Seed: r.seed, Server: r.serverDigest}
 }
 
 func (r *runner) runDue(ctx context.Context, jobs []job) error {
@@ -57,153 +65,128 @@ func (r *runner) runDue(ctx context.Context, jobs []job) error {
 	if err != nil {
 		return err
 	}
-	var shared, alone []job
+	if r.isWhole && hasUncommittedChanges(commit) {
+		fmt.Fprintln(r.out, "there are uncommitted changes, so this run cannot verify a release")
+	}
 	for _, j := range jobs {
-		last := r.history.last(j, r.seed)
-		if r.again && last.Status != pending {
-			// On record, so that this run too can be resumed.
-			last, err = r.history.add(result{
-				Job: j.name, Pattern: j.pattern, Status: pending, Commit: commit, Seed: r.seed, Started: time.Now().UTC(),
-			})
-			if err != nil {
-				return err
-			}
+		if !r.again || r.history.last(r.inputOf(j), commit).Status == pending {
+			continue
 		}
-		switch {
-		case !r.isDue(last, commit):
-		case j.alone:
-			alone = append(alone, j)
-		default:
-			shared = append(shared, j)
+		// On record, so that this run too can be resumed.
+		if _, err := r.history.add(result{input: r.inputOf(j), Status: pending, Commit: commit, Started: time.Now().UTC()}); err != nil {
+			return err
 		}
 	}
-	return r.runAll(ctx, append(shared, alone...))
+	dir, err := os.MkdirTemp("", "unibus-verify-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // it is temporary
+	r.compiler = &compiler{dir: dir, programs: map[[2]string]string{}}
+	return r.runAll(ctx, r.dueJobs(jobs, commit), commit)
 }
 
-// isDue reports whether a job with this result is to run. A pass counts at later commits too. Otherwise each
-// correction would cost all the hours again, and no run would ever be finished.
+// dueJobs returns the jobs that are to run, in the order in which they start.
+func (r *runner) dueJobs(jobs []job, commit string) []job {
+	due := slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return !r.isDue(r.history.last(r.inputOf(j), commit), commit) })
+	// The longest go first, so that none is left alone at the end. The serial ones together are the longest of all.
+	rank := func(j job) int {
+		switch {
+		case j.alone:
+			return 2
+		case j.serial:
+			return 0
+		}
+		return 1
+	}
+	times := r.measurements().complete(jobs)
+	slices.SortStableFunc(due, func(a, b job) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(times[b.name].seconds, times[a.name].seconds))
+	})
+	return due
+}
+
+// isDue reports whether a job with this result is to run. In a part of the jobs a pass counts at later commits too, so that
+// a correction does not cost all their time again.
 func (r *runner) isDue(last result, commit string) bool {
+	isOutdated := r.isWhole && last.Commit != commit
 	switch last.Status {
 	case passed:
-		return false
+		return isOutdated && !r.failedOnly
 	case pending:
 		return !r.failedOnly
 	case skipped:
 		return true
 	case unavailable:
-		return r.failedOnly
+		return isOutdated || r.failedOnly
 	default: // the same source cannot turn green, so a resumed run spends no time on it
 		return r.failedOnly || last.Commit != commit
 	}
 }
 
-// runAll runs the jobs in order. Those that need the machine for themselves must be the last.
-func (r *runner) runAll(ctx context.Context, queue []job) error {
+// runAll starts the jobs in order, as far as each allows the others beside it. That only bounds their number: each test
+// then waits until test/cluster/scheduler.go finds that the processors have time for it.
+func (r *runner) runAll(ctx context.Context, queue []job, commit string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	total := len(queue)
 	running := map[job]time.Time{}
-	endings := make(chan job)
-	mayStart := func(j job) bool {
-		if j.alone {
-			return len(running) == 0
-		}
-		return len(running) < r.parallel
+	type ending struct {
+		job
+		result
 	}
-	fmt.Fprintf(r.out, "%d jobs to run with seed %d, about %s; results in %s\n", total, r.seed, r.timeLeft(queue, running), r.resultsDir)
+	endings := make(chan ending)
+	mayStart := func(j job) bool {
+		for other := range running {
+			areBothSerial := j.serial && other.serial
+			if j.alone || other.alone || areBothSerial {
+				return false
+			}
+		}
+		return len(running) < r.parallel && ctx.Err() == nil
+	}
+	fmt.Fprintf(r.out, "%d jobs to run at %s with seed %d, about %s; results in %s\n",
+		total, commit, r.seed, formatMinutes(r.estimate(queue, nil).total()), r.resultsDir)
 	for {
-		for len(queue) > 0 && ctx.Err() == nil && mayStart(queue[0]) {
-			j := queue[0]
-			queue = queue[1:]
+		for i := slices.IndexFunc(queue, mayStart); i >= 0; i = slices.IndexFunc(queue, mayStart) {
+			j := queue[i]
+			queue = slices.Delete(queue, i, i+1)
 			running[j] = time.Now()
 			fmt.Fprintf(r.out, "%-11s %s\n", "start", j.name)
 			go func() {
-				if err := r.runWithRetry(ctx, j); err != nil {
+				res, err := r.runWithRetry(ctx, j)
+				if err != nil {
 					cancel(fmt.Errorf("%s: %w", j.name, err))
 				}
-				endings <- j
+				endings <- ending{j, res}
 			}()
 		}
 		if len(running) == 0 {
 			return context.Cause(ctx)
 		}
-		j := <-endings
-		delete(running, j)
+		e := <-endings
+		delete(running, e.job)
 		if ctx.Err() == nil {
-			last := r.history.last(j, r.seed)
-			fmt.Fprintf(r.out, "%-11s %s in %s [%d/%d, about %s left]\n", last.Status, j.name, last.duration().Round(time.Second),
-				total-len(queue)-len(running), total, r.timeLeft(queue, running))
+			left := slices.AppendSeq(slices.Clone(queue), maps.Keys(running))
+			fmt.Fprintf(r.out, "%-11s %s in %s [%d/%d, about %s left]\n", e.Status, e.name, e.duration().Round(time.Second),
+				total-len(left), total, formatMinutes(r.estimate(left, running).total()))
 		}
 	}
 }
 
-// runWithRetry runs a job, and once more if it fails, which tells a flaky test from a broken one.
-func (r *runner) runWithRetry(ctx context.Context, j job) error {
+// runWithRetry runs a job, and once more if it fails, which tells a flaky test from a broken one. Neither is green.
+func (r *runner) runWithRetry(ctx context.Context, j job) (res result, err error) {
 	for range 2 {
-		res, err := r.attempt(ctx, j)
+		res, err = r.attempt(ctx, j)
 		if ctx.Err() != nil {
-			return nil // an interrupted attempt has no result
+			return res, nil // an interrupted attempt has no result
 		}
 		if err != nil {
-			return err
+			return res, err
 		}
 		if res, err = r.history.add(res); err != nil || res.Status != failed {
-			return err
+			break
 		}
 	}
-	return nil
-}
-
-func (r *runner) timeLeft(queue []job, running map[job]time.Time) string {
-	var left time.Duration
-	for _, j := range slices.Concat(queue, slices.Collect(maps.Keys(running))) {
-		rest := r.history.estimate(j.name)
-		if started, ok := running[j]; ok {
-			rest = max(0, rest-time.Since(started))
-		}
-		if !j.alone {
-			rest /= time.Duration(r.parallel)
-		}
-		left += rest
-	}
-	return fmt.Sprintf("%.0f min", left.Minutes())
-}
-
-// summarize prints what is not green, and from which commits the results are. It reports whether all is green.
-func (r *runner) summarize(jobs []job) bool {
-	statuses := map[string]int{}
-	commits := map[string]int{}
-	fmt.Fprintln(r.out)
-	for _, j := range jobs {
-		last := r.history.last(j, r.seed)
-		statuses[string(last.Status)]++
-		if last.Status == pending {
-			if r.listOnly {
-				fmt.Fprintf(r.out, "%-11s %s (%s)\n", pending, j.name, j.area)
-			}
-			continue
-		}
-		commits[last.Commit]++
-		if r.listOnly || last.Status != passed {
-			fmt.Fprintf(r.out, "%-11s %s (%s) at %s in %s\n", last.Status, j.name, j.area, last.Commit, last.duration().Round(time.Second))
-		}
-		if last.Status != passed {
-			for _, detail := range append(last.Details, filepath.Join(r.resultsDir, last.Log)) {
-				fmt.Fprintf(r.out, "%13s %s\n", "", detail)
-			}
-		}
-	}
-	fmt.Fprintf(r.out, "%d jobs with seed %d: %s\n", len(jobs), r.seed, formatCounts(statuses, "%d %s"))
-	if len(commits) > 0 {
-		fmt.Fprintf(r.out, "commits: %s\n", formatCounts(commits, "%d at %s"))
-	}
-	return statuses[string(passed)]+statuses[string(unavailable)] == len(jobs)
-}
-
-func formatCounts(counts map[string]int, format string) string {
-	var parts []string
-	for _, key := range slices.Sorted(maps.Keys(counts)) {
-		parts = append(parts, fmt.Sprintf(format, counts[key], key))
-	}
-	return strings.Join(parts, ", ")
+	return res, err
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -43,12 +44,8 @@ func newSample(t *testing.T, tests string) *sample {
 	s := &sample{t: t, root: t.TempDir(), commit: "first"}
 	writeFile(t, filepath.Join(s.root, "test", "go.mod"), "module unibus.internal/test\ngo 1.26\n")
 	writeFile(t, filepath.Join(s.root, "go.work"), "go 1.26\nuse ./test\n")
-	for _, name := range []string{"tier.go", "seed.go"} {
-		source, err := os.ReadFile(filepath.Join("..", "..", "tier", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		writeFile(t, filepath.Join(s.root, "test", "tier", name), string(source))
+	if err := os.CopyFS(filepath.Join(s.root, "test", "tier"), os.DirFS("../../tier")); err != nil {
+		t.Fatal(err)
 	}
 	s.write(tests)
 	return s
@@ -66,19 +63,20 @@ func (s *sample) runs() string {
 
 // verify runs the runner, with the settings of r.
 func (s *sample) verify(ctx context.Context, r runner) (output string, err error) {
-	tests, err := scanTests(filepath.Join(s.root, "test"))
+	tests, _, err := findTests(s.root)
 	if err != nil {
 		return "", err
 	}
-	jobs := planJobs(tests, nil, nil)
-	for i := range jobs {
-		jobs[i].race = false // it would take most of this test's time
-	}
+	jobs := slices.DeleteFunc(planJobs(tests, nil), func(j job) bool { return j.pkg != "./sample" })
 	var out strings.Builder
 	r.root = s.root
 	r.resultsDir = filepath.Join(s.root, "results")
 	r.parallel = max(1, r.parallel)
-	r.commit = func(context.Context) (string, error) { return s.commit, nil }
+	r.processors = 2
+	r.commit = func(context.Context) (string, error) {
+		suffix, _ := os.ReadFile(filepath.Join(s.root, "test", "sample", "edited")) // with it a test changes the source
+		return s.commit + string(suffix), nil
+	}
 	r.out = &out
 	err = r.verify(ctx, jobs)
 	return out.String(), err
@@ -114,7 +112,48 @@ func TestBroken(t *testing.T) { tier.Long(t); ran(t); t.Error("the guard lets a 
 
 	s.write(strings.Replace(tests, "t.Error", "t.Log", 1))
 	s.commit = "second"
-	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestBroken", "2 passed", "commits: 1 at first, 1 at second")
+	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestBroken", "2 passed", "commits: 1 at first, 1 at second",
+		"a release needs all of make verify at one commit")
+}
+
+func TestReleaseNeedsOneCommit(t *testing.T) {
+	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t) }`)
+	s.expect(runner{isWhole: true}, nil, "TestA", "all jobs have passed at commit first")
+	s.commit = "second"
+	s.expect(runner{}, nil, "TestA", "1 at first; the source is at second")
+	s.expect(runner{listOnly: true}, errOtherCommits, "TestA", `outdated +test/sample/TestA \(sample\) at first`)
+	s.expect(runner{isWhole: true, failedOnly: true}, errOtherCommits, "TestA", ": 1 outdated\n")
+	s.expect(runner{isWhole: true}, nil, "TestA TestA", "all jobs have passed at commit second")
+
+	s.commit = "second+edit"
+	s.expect(runner{isWhole: true}, errUncommitted, "TestA TestA TestA", "this run cannot verify a release", ": 1 passed\n")
+	s.expect(runner{listOnly: true}, errUncommitted, "TestA TestA TestA")
+	s.expect(runner{}, nil, "TestA TestA TestA")
+	s.commit = "second"
+	s.expect(runner{isWhole: true, listOnly: true}, nil, "TestA TestA TestA", "all jobs have passed at commit second")
+}
+
+func TestResultOfAChangingSourceCountsForNoCommit(t *testing.T) {
+	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t); os.WriteFile("edited", []byte("-later"), 0o600) }`)
+	s.expect(runner{isWhole: true}, errOtherCommits, "TestA", "1 at first..first-later")
+}
+
+func TestResultsOfAnotherServerAreKeptApart(t *testing.T) {
+	s := newSample(t, `
+func TestA(t *testing.T) {
+	tier.Long(t)
+	if ran(t); strings.HasPrefix(os.Getenv("UNIBUS_TEST_SERVER"), "/") { t.Error("the other server loses a message") }
+}`)
+	var other runner
+	if err := other.useServer("runner_test.go"); err == nil {
+		t.Error("a file that is no program is accepted")
+	}
+	if err := other.useServer("../../tools.sh"); err != nil {
+		t.Fatal(err)
+	}
+	s.expect(runner{}, nil, "TestA")
+	s.expect(other, errNotVerified, "TestA TestA TestA", ": 1 failed\n", `nats-server: /\S+/tools.sh \(\w{8}\)`)
+	s.expect(runner{listOnly: true}, nil, "TestA TestA TestA", ": 1 passed\n")
 }
 
 func TestFlakyTestIsNeverGreen(t *testing.T) {
@@ -168,11 +207,19 @@ func TestSkipIsNoPass(t *testing.T) {
 	s.expect(runner{}, errNotVerified, "TestPart", "TestPart/ui: there is no chromium", ": 1 skipped\n")
 	s.write(`func TestPart(t *testing.T) { tier.Long(t); ran(t); t.Skip("this machine has no IPv6") }`)
 	s.expect(runner{}, nil, "TestPart TestPart", "TestPart: this machine has no IPv6", ": 1 unavailable\n")
+	for target, want := range map[string]status{"test": unavailable, "verify": skipped} {
+		if got, _ := (outcome{skips: []string{"TestA: left to make " + target}}).judge(nil); got != want {
+			t.Errorf("left to make %s: %s", target, got)
+		}
+	}
 }
 
 func TestJobFailsIfNothingRuns(t *testing.T) {
 	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); missing() }`)
-	s.expect(runner{}, errNotVerified, "", "without a failed test", ": 1 failed\n")
+	s.expect(runner{}, errNotVerified, "", "does not compile", ": 1 failed\n")
+	if got, _ := (outcome{passes: 1}).judge(errors.New("exit status 2")); got != failed {
+		t.Errorf("the program has crashed after a pass: %s", got)
+	}
 	if got, _ := (outcome{}).judge(nil); got != failed {
 		t.Errorf("go test has found no test: %s", got)
 	}
@@ -180,9 +227,44 @@ func TestJobFailsIfNothingRuns(t *testing.T) {
 
 func TestAloneTestHasNoNeighbour(t *testing.T) {
 	s := newSample(t, `
-func TestAlone(t *testing.T) { tier.Long(t, tier.Alone); ran(t) }
-func TestShared(t *testing.T) { tier.Long(t); ran(t) }`)
-	s.expect(runner{parallel: 2}, nil, "TestShared TestAlone", `passed +test/sample/TestShared.*\nstart +test/sample/TestAlone`)
+func TestAlone(t *testing.T) { tier.Long(t, tier.Alone); if ran(t); tier.IsTimed() { t.Fail() } }
+func TestTimed(t *testing.T) { tier.Quick(t, tier.Timed); if ran(t); !tier.IsTimed() { t.Fail() } }
+func TestUndeclared(t *testing.T) { if ran(t); !tier.IsTimed() { t.Fail() } }
+func TestShared(t *testing.T) { tier.Long(t); if ran(t); tier.IsTimed() { t.Fail() } }`)
+	s.expect(runner{parallel: 6}, nil, "TestShared TestAlone TestTimed TestUndeclared",
+		`passed +\S+/TestShared.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestTimed\npassed.*\nstart +test/sample-timed\n`)
+}
+
+func TestJobInheritsNoSetting(t *testing.T) {
+	settings := new(runner).settings(job{})
+	if !slices.Contains(settings, "UNIBUS_TIMED=") || !slices.Contains(settings, "UNIBUS_TEST_SERVER=") {
+		t.Errorf("%q", settings)
+	}
+}
+
+func TestLongestJobStartsFirstAndSerialOnesTakeTurns(t *testing.T) {
+	s := newSample(t, `
+func TestShort(t *testing.T) { tier.Long(t) }
+func TestLong(t *testing.T) { tier.Long(t) }
+func TestSerialA(t *testing.T) { tier.Long(t, tier.Serial) }
+func TestSerialB(t *testing.T) { tier.Long(t, tier.Serial) }`)
+	recorded := measurements{"test/sample/TestShort": {seconds: 10}, "test/sample/TestLong": {seconds: 500}}
+	s.expect(runner{parallel: 6, recorded: recorded}, nil, "",
+		`start +\S+/TestSerialA\nstart +\S+/TestLong\nstart +\S+/TestShort\npassed`, `passed +\S+/TestSerialA.*\nstart +\S+/TestSerialB`)
+}
+
+func TestListEstimatesAndNamesLongJobs(t *testing.T) {
+	s := newSample(t, `
+func TestLong(t *testing.T) { tier.Long(t) }
+func TestTimed(t *testing.T) { tier.Long(t, tier.Timed) }
+func TestNew(t *testing.T) { tier.Long(t) }`)
+	writeFile(t, filepath.Join(s.root, "results", "results.jsonl"),
+		`{"job":"test/sample/TestLong","pattern":"^(TestLong)$","status":"passed","commit":"first","seconds":660}`+"\n")
+	recorded := measurements{"test/sample/TestLong": {seconds: 5}, "test/sample/TestTimed": {seconds: 180}}
+	s.expect(runner{listOnly: true, recorded: recorded}, errNotVerified, "",
+		`longer than 10 min, .*: test/sample/TestLong \(11m0s\)\n`,
+		"about 21 min on 2 processors: 18 min for 2 jobs, up to 1 at a time, and 3 min for 1 that run alone",
+		"2 of 3 jobs are measured", "2 are left to run, in about 10 min")
 }
 
 func TestHalfALineIsDropped(t *testing.T) {
@@ -193,12 +275,12 @@ func TestHalfALineIsDropped(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := h.add(result{Job: name, Status: failed}); err != nil {
+		if _, err := h.add(result{input: input{Job: name}, Status: failed}); err != nil {
 			t.Fatal(err)
 		}
-		got := []status{h.last(job{name: "a"}, 0).Status, h.last(job{name: "b"}, 0).Status, h.last(job{name: "c"}, 0).Status}
-		if !slices.Equal(got, []status{passed, pending, failed}) || h.estimate("a") != 30*time.Second {
-			t.Errorf("%s; a takes %s", got, h.estimate("a"))
+		got := []status{h.last(input{Job: "a"}, "").Status, h.last(input{Job: "b"}, "").Status, h.last(input{Job: "c"}, "").Status}
+		if !slices.Equal(got, []status{passed, pending, failed}) || !maps.Equal(h.measurements(), measurements{"a": {seconds: 30}}) {
+			t.Errorf("%s; measured: %v", got, h.measurements())
 		}
 		if err := h.file.Close(); err != nil {
 			t.Fatal(err)

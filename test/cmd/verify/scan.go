@@ -17,16 +17,21 @@ import (
 
 // declaration is a test function, and what its first statement says about it.
 type declaration struct {
+	module  string // from the root of the repository
 	dir     string // of its package, from the root of the module
 	name    string
 	tier    string // "" if it declares none
 	area    string
 	options []tier.Option
+
+	// findTests derives these from all the code that the test reaches.
+	isLarger   bool // it does more at full size, or with a tool that only make verify installs
+	readsTimed bool
 }
 
 func (d declaration) has(o tier.Option) bool { return slices.Contains(d.options, o) }
 
-// scanTests returns all tests of the module in root. It compiles nothing.
+// scanTests returns all tests of the module test, which is in root. It compiles nothing.
 func scanTests(root string) ([]declaration, error) {
 	var all []declaration
 	var faults []error
@@ -65,7 +70,7 @@ func scanFile(file, dir string) ([]declaration, error) {
 		if !ok || !isTest(fn) {
 			continue
 		}
-		d := declaration{dir: dir, name: fn.Name.Name, area: areaOf(dir)}
+		d := declaration{module: "test", dir: dir, name: fn.Name.Name, area: areaOf(dir)}
 		if call := firstCall(fn); tierOf(call) != "" {
 			read[call] = true
 			d.tier = tierOf(call)

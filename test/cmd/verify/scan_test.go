@@ -34,9 +34,9 @@ func TestPlain(t *testing.T) { t.Parallel() }
 func TestSlow(t *testing.T) { tier.Slow(t) }
 func TestLong(t *testing.T) { tier.Long(t, tier.Alone, tier.Area("ui")) }`)
 	want := []declaration{
-		{dir: "disks", name: "TestPlain", area: "disks"},
-		{dir: "disks", name: "TestSlow", tier: "slow", area: "disks"},
-		{dir: "disks", name: "TestLong", tier: "long", area: "ui", options: []tier.Option{tier.Alone}},
+		{module: "test", dir: "disks", name: "TestPlain", area: "disks"},
+		{module: "test", dir: "disks", name: "TestSlow", tier: "slow", area: "disks"},
+		{module: "test", dir: "disks", name: "TestLong", tier: "long", area: "ui", options: []tier.Option{tier.Alone}},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v", got, err)
