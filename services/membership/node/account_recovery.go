@@ -81,7 +81,8 @@ func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, 
 // server that stops for an order closes its streams while it still responds, and that changes the plan.
 func (n *Node) accountOrdersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	r := &n.recovery
-	isStopping := strings.HasSuffix(n.outOfService, restartToRecoverText) || strings.HasSuffix(n.outOfService, restartForDamageText)
+	isReason := func(text string) bool { return strings.HasSuffix(n.outOfService, text) }
+	isStopping := slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartAfterWaitText}, isReason)
 	if isStopping {
 		r.stoppingAt = now
 	}

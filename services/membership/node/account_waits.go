@@ -64,7 +64,7 @@ func (n *Node) planRestartAfterWaitLocked() {
 		})
 		if !n.accounts.hasOnlyCopyInMemory {
 			reason := restartReason{id, storecheck.Restart, r.waits.stuck[id].UnixNano()}
-			r.needs = append(r.needs, restartNeed{restartReason: reason, needsPermit: true})
+			r.needs = append(r.needs, restartNeed{restartReason: reason, needsPermit: true, endsWait: true})
 		}
 		return // one restart serves all
 	}

@@ -252,6 +252,9 @@ func TestRestartAfterAStartWithoutALeader(t *testing.T) {
 		if n.planOrders(nil, nil); len(n.recovery.needs) != c.want || len(n.recovery.warnings) != c.want {
 			t.Errorf("%s: %+v, %v", name, n.recovery.needs, n.recovery.warnings)
 		}
+		if len(n.restartNeeds(restartAfterWaitText)) != c.want || len(n.restartNeeds(restartForDamageText)) > 0 {
+			t.Errorf("%s: the request does not name its reason: %+v", name, n.recovery.needs)
+		}
 		n.recovery.waits.followServer("another")
 		if n.planOrders(nil, nil); len(n.recovery.needs)+len(n.recovery.warnings) > 0 {
 			t.Errorf("%s, after the restart: %+v", name, n.recovery.needs)

@@ -15,6 +15,8 @@ import (
 const (
 	// restartForDamageText needs the permit of both other nodes.
 	restartForDamageText = "its nats-server must restart to set damaged files aside"
+	// restartAfterWaitText needs it too. Nothing is damaged then: see account_waits.go.
+	restartAfterWaitText = "its nats-server must restart to finish the start of a replica"
 	// restartToRecoverText needs none, because no node may be able to serve until it has happened.
 	restartToRecoverText = "its nats-server must restart to recover a stream"
 )
@@ -42,7 +44,25 @@ type restartReason struct {
 type restartNeed struct {
 	restartReason
 	needsPermit bool
+	endsWait    bool // it is for a replica that has started without a leader
 	overridden  bool // the operator allows the restart even if a node is silent
+}
+
+// text returns the fault with which a node requests this restart.
+func (need restartNeed) text() string {
+	switch {
+	case need.endsWait:
+		return restartAfterWaitText
+	case need.needsPermit:
+		return restartForDamageText
+	default:
+		return restartToRecoverText
+	}
+}
+
+// isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes.
+func isPermitRequest(fault string) bool {
+	return fault == restartForDamageText || fault == restartAfterWaitText
 }
 
 // restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
@@ -62,12 +82,14 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		return restartRequest(restartToRecoverText)
 	}
 	n.recoveryRequestedAt = time.Time{}
-	if len(n.restartNeeds(restartForDamageText)) == 0 {
-		return nil
-	}
-	isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
-	if isSafe || n.isStoppingFor(restartForDamageText) {
-		return restartRequest(restartForDamageText)
+	for _, text := range []string{restartForDamageText, restartAfterWaitText} {
+		if len(n.restartNeeds(text)) == 0 {
+			continue
+		}
+		isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
+		if isSafe || n.isStoppingFor(text) {
+			return restartRequest(text)
+		}
 	}
 	return nil
 }
@@ -84,7 +106,6 @@ func (n *Node) isStoppingFor(text string) bool {
 // restartNeeds returns the untried orders that need the restart with this text. If the server has stopped for that restart, it
 // marks all orders as tried.
 func (n *Node) restartNeeds(text string) (needs []restartNeed) {
-	needsPermit := text == restartForDamageText
 	hasStopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, text)
 	now := n.cfg.Now()
 	n.mu.Lock()
@@ -96,7 +117,7 @@ func (n *Node) restartNeeds(text string) (needs []restartNeed) {
 		triedAt, wasTried := n.restartedFor[need.restartReason]
 		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
 		isTried := wasTried && !mayRepeat
-		if need.needsPermit == needsPermit && !isTried {
+		if need.text() == text && !isTried {
 			needs = append(needs, need)
 		}
 	}
@@ -145,13 +166,13 @@ func (i healthInput) isTurnToRecover(overridden bool) bool {
 	return overridden || running >= minServingPeers
 }
 
-// mayRequestRestart reports whether this node may now request a restart of its server to quarantine damaged files. The
+// mayRequestRestart reports whether this node may now request a restart of its server that needs a permit. The
 // request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
 // while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
 func (i healthInput) mayRequestRestart() bool {
 	serving := 0
 	for _, p := range i.peers {
-		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
+		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0].What)
 		switch {
 		case i.isExpired(p):
 		case i.isFresh(p) && p.Why == "" && (p.Able || waits):
