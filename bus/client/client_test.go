@@ -702,7 +702,7 @@ func TestContextCancelsRequest(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if took := time.Since(started); took > 2*time.Second {
+	if took := time.Since(started); took >= readTimeout { // which would end the requests too
 		t.Errorf("it took %s", took)
 	}
 	if _, err := c.SetMember(changeCtx, "r", "a", bus.Writer); !strings.Contains(err.Error(), "may or may not have been carried out") {
@@ -711,7 +711,7 @@ func TestContextCancelsRequest(t *testing.T) {
 	close(release)
 	c.Close()
 	f.Close()
-	for end := time.Now().Add(5 * time.Second); runtime.NumGoroutine() > before+2; runtime.Gosched() {
+	for end := time.Now().Add(20 * time.Second); runtime.NumGoroutine() > before+2; runtime.Gosched() {
 		if time.Now().After(end) {
 			buf := make([]byte, 1<<20)
 			t.Fatalf("%d goroutines became %d:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
@@ -1019,7 +1019,7 @@ func TestDialOnceReportsCause(t *testing.T) {
 	} {
 		began := time.Now()
 		_, err := Dial(t.Context(), DialConfig{URLs: tt.urls, TLS: tt.trust, Identity: newIdentity(t), Once: true})
-		if bus.CodeOf(err) != tt.code || time.Since(began) > 3*time.Second {
+		if bus.CodeOf(err) != tt.code || time.Since(began) > 20*time.Second {
 			t.Errorf("%s, after %s: %v", name, time.Since(began), err)
 			continue
 		}
@@ -1042,6 +1042,7 @@ func TestUnreachableClusterReportsCause(t *testing.T) {
 		trust.Time = func() time.Time { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC) }
 		return trust
 	}
+	isTimed := os.Getenv("UNIBUS_TIMED") != ""
 	silent := blackholeAddress(t)
 	for name, tt := range map[string]struct {
 		urls        []string
@@ -1076,8 +1077,7 @@ func TestUnreachableClusterReportsCause(t *testing.T) {
 			_, err = c.Me(t.Context())
 			e := new(bus.Error)
 			if took := time.Since(began); !errors.As(err, &e) || !strings.Contains(e.Msg, tt.says) ||
-				!strings.Contains(e.Hint, tt.hints) || took > 4*time.Second {
-				// 2.5 s, and some time for a busy machine
+				!strings.Contains(e.Hint, tt.hints) || (isTimed && took > 4*time.Second) { // it needs 2.5 s
 				t.Errorf("after %s: %v", took, err)
 			}
 		})

@@ -254,7 +254,7 @@ func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 			defer c.Close()
 			wait := func(want Status) {
 				t.Helper()
-				late := time.After(10 * time.Second)
+				late := time.After(time.Minute)
 				for {
 					select {
 					case s := <-status:

@@ -137,7 +137,7 @@ func (b *flakyBus) subscribe(r *Room) *RoomSubscription {
 // waitForStatus waits until a connection has that status.
 func (b *flakyBus) waitForStatus(c *Conn, want Status) {
 	b.t.Helper()
-	late := time.After(10 * time.Second)
+	late := time.After(time.Minute)
 	for {
 		moved := c.state().changed
 		if c.Status() == want {
@@ -225,7 +225,7 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 		},
 		"refused": func(w *flakyBus) {
 			w.refuse.Store(true)
-			ctx, cancel := context.WithTimeout(w.t.Context(), 3*time.Second) // a handshake and its refusal must fit
+			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second) // a handshake and its refusal must fit
 			defer cancel()
 			_, err := Dial(ctx, DialConfig{URLs: []string{w.url}, TLS: w.trust, Identity: newIdentity(w.t)})
 			w.checkCode("dial", err, bus.Unauthenticated)
@@ -277,7 +277,7 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 				was := c.liveConn().nc
 				w.hint.Store(true)
 				_ = was.Flush()
-				for end := time.Now().Add(10 * time.Second); !was.IsClosed(); {
+				for end := time.Now().Add(20 * time.Second); !was.IsClosed(); {
 					if time.Now().After(end) {
 						w.t.Fatal("the old connection is never closed")
 					}

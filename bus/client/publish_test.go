@@ -120,7 +120,11 @@ func TestUnconfirmedPublishReportsCause(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		timeout := time.Second
+		if name == "leaderless" { // a refusal must fit
+			timeout = 5 * time.Second
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		_, err = room.Publish(ctx, "x", []byte("x"))
 		cancel()
 		var e *bus.Error
@@ -245,7 +249,7 @@ func TestPublishWaitsWhileSuspended(t *testing.T) {
 	}
 	change(true, Suspended)
 	sending := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
-	for end := time.Now().Add(10 * time.Second); sending.lastErr.Load() == nil && time.Now().Before(end); runtime.Gosched() {
+	for end := time.Now().Add(20 * time.Second); sending.lastErr.Load() == nil && time.Now().Before(end); runtime.Gosched() {
 	}
 	if err := c.checkWriteDenied("plain", time.Time{}, true); err != nil {
 		// a room in which the user may not write, as far as the API knows
@@ -281,7 +285,7 @@ func TestAckArrivesDuringHandover(t *testing.T) {
 	first := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	answerFirst := <-asked
 	notify(c.handoverSignal)
-	for end := time.Now().Add(10 * time.Second); c.liveConn().nc == old && time.Now().Before(end); runtime.Gosched() {
+	for end := time.Now().Add(20 * time.Second); c.liveConn().nc == old && time.Now().Before(end); runtime.Gosched() {
 	}
 	second := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	(<-asked)()
@@ -305,7 +309,7 @@ func TestPublishHonorsContextDuringHandover(t *testing.T) {
 	defer c.Close()
 	rooms := []*Room{w.room(c, "d"), w.room(c, "plain")}
 	c.publishMu.Lock()
-	over := time.AfterFunc(time.Second, c.publishMu.Unlock)
+	over := time.AfterFunc(time.Minute, c.publishMu.Unlock)
 	for _, r := range rooms {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		_, err := r.Publish(ctx, "x", nil)
@@ -467,7 +471,7 @@ func TestPublishWaitsForTheKey(t *testing.T) {
 	defer c.Close()
 	room, err := c.Room(t.Context(), "ops")
 	requireNoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second) // a request for the keys must fit
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // a request for the keys must fit
 	defer cancel()
 	_, err = room.Publish(ctx, "x", nil)
 	if requireError(t, err, bus.Unavailable, "is not there yet"); !errors.Is(err, context.DeadlineExceeded) {

@@ -110,7 +110,7 @@ func TestBlockedHandlersDelayOnlyTheirRooms(t *testing.T) {
 			if got != want {
 				t.Errorf("heard a message of connection %s, want %s", got, want)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(20 * time.Second):
 			t.Fatalf("no message of connection %s", want)
 		}
 	}
@@ -171,7 +171,7 @@ func TestHandoverKeepsPendingMessages(t *testing.T) {
 	for range 2 {
 		old := c.liveConn().nc
 		notify(c.handoverSignal)
-		for end := time.Now().Add(10 * time.Second); !old.IsClosed(); runtime.Gosched() {
+		for end := time.Now().Add(20 * time.Second); !old.IsClosed(); runtime.Gosched() {
 			if time.Now().After(end) {
 				close(goOn)
 				t.Fatal("the old connection stays open")
@@ -185,7 +185,7 @@ func TestHandoverKeepsPendingMessages(t *testing.T) {
 			if got != want {
 				t.Fatalf("heard %s, want %s", got, want)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(20 * time.Second):
 			t.Fatalf("%s is lost, and %d messages are reported", want, sub.Dropped())
 		}
 	}

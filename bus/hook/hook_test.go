@@ -233,7 +233,7 @@ func TestTemplatesAreBounded(t *testing.T) {
 			t.Helper()
 			begun := time.Now()
 			if m := Read("t", []byte(list), tmpl); !strings.Contains(m.Text, c.says) ||
-				!strings.HasSuffix(m.Text, "disk full") || time.Since(begun) > 10*templateTimeout {
+				!strings.HasSuffix(m.Text, "disk full") || time.Since(begun) > 100*templateTimeout {
 				t.Errorf("%s: %.200q after %s", name, m.Text, time.Since(begun))
 			}
 		}

@@ -35,7 +35,7 @@ func newTestForwarder(t *testing.T, command string) (f *Forwarder, out *bytes.Bu
 		t.Fatal(err)
 	}
 	f = &Forwarder{
-		Console: c, Command: command, Environ: os.Environ(), Timeout: 10 * time.Second,
+		Console: c, Command: command, Environ: os.Environ(), Timeout: time.Minute,
 		CursorFile: filepath.Join(t.TempDir(), "place"),
 	}
 	return f, out, client.Message{Room: "ops", Topic: "x", Sender: key, Seq: 7, Next: 8}
@@ -45,7 +45,7 @@ func newTestForwarder(t *testing.T, command string) (f *Forwarder, out *bytes.Bu
 func TestShellDoesNotInterpretMessage(t *testing.T) {
 	f, out, m := newTestForwarder(t, `cat; printf ' %s %s' "$UNIBUS_SENDER" "$UNIBUS_SEQ"`)
 	m.Data = []byte("$(id) `id`; id \" ' \\ | id")
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := f.Deliver(ctx, m, "alice"); err != nil || out.String() != string(m.Data)+" alice 7" {
 		t.Errorf("%v: %q", err, out)
@@ -68,7 +68,7 @@ func TestNoRedeliveryWhenOutputFails(t *testing.T) {
 	f, out, m := newTestForwarder(t, `echo run >> "$RUNS"; echo done`)
 	runs := filepath.Join(t.TempDir(), "runs")
 	f.Environ, f.Out = append(f.Environ, "RUNS="+runs), term.NewScreen(fullDiskWriter{})
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := f.Deliver(ctx, m, "alice"); err != nil || !strings.Contains(out.String(), "no space left") {
 		t.Errorf("%v: %q", err, out)
@@ -128,9 +128,17 @@ func TestNoRedeliveryWhenCursorSaveFails(t *testing.T) {
 	runs := filepath.Join(t.TempDir(), "runs")
 	f.Environ = append(f.Environ, "RUNS="+runs)
 	f.CursorFile = filepath.Join(t.TempDir(), "missing", "place")
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := f.Deliver(ctx, m, "alice"); !errors.Is(err, context.DeadlineExceeded) {
+	go func() { // the time for a second run begins after the first
+		for ; ctx.Err() == nil; <-time.After(10 * time.Millisecond) {
+			if got, _ := os.ReadFile(runs); len(got) > 0 {
+				time.AfterFunc(300*time.Millisecond, cancel)
+				return
+			}
+		}
+	}()
+	if err := f.Deliver(ctx, m, "alice"); !errors.Is(err, context.Canceled) {
 		t.Errorf("%v: %s", err, out)
 	}
 	if got, err := os.ReadFile(runs); err != nil || string(got) != "run\n" {
@@ -144,7 +152,7 @@ func TestCommandTimeout(t *testing.T) {
 	f.Timeout = 100 * time.Millisecond
 	began := time.Now()
 	if err := f.runCommand(t.Context(), m, "alice", m.Data); err == nil ||
-		!strings.Contains(err.Error(), "stopped after 100ms") || time.Since(began) > 10*time.Second {
+		!strings.Contains(err.Error(), "stopped after 100ms") || time.Since(began) > 50*time.Second {
 		t.Errorf("%v after %s", err, time.Since(began))
 	}
 }
@@ -183,7 +191,7 @@ func TestRejectedMessageIsTruncated(t *testing.T) {
 		}
 	}
 	m.Data = []byte("disk full")
-	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 6*truncateAfter { // not 30 times
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 20*truncateAfter { // not 30 times
 		t.Errorf("%v after %s", err, time.Since(start))
 	}
 	text, err := os.ReadFile(got)

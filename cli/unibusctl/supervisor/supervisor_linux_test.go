@@ -124,10 +124,10 @@ func TestTimeoutAllowsCleanup(t *testing.T) {
 
 	command := newCommand(t.TempDir(), `trap 'echo signal; sleep 0.2; echo clean; exit 0' TERM; sleep 300 & wait`)
 	command.Stdout = output
-	command.Timeout = 2 * time.Second
+	command.Timeout = 5 * time.Second // the shell must have set its trap by then
 	command.KillDelay = time.Minute
 	_, err := new(Supervisor).Run(t.Context(), command)
-	if got, _ := output.Head(); string(got) != "signal\nclean\n" || !strings.Contains(fmt.Sprint(err), "stopped after 2s; --exec-timeout") {
+	if got, _ := output.Head(); string(got) != "signal\nclean\n" || !strings.Contains(fmt.Sprint(err), "stopped after 5s; --exec-timeout") {
 		t.Errorf("%v: %q", err, got)
 	}
 }

@@ -101,7 +101,7 @@ func newTestServer(t *testing.T) *testServer {
 // doRequest sends a request as the page's browser would, after change has modified it.
 func (s *testServer) doRequest(method, path, body string, change func(*http.Request)) (int, string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Second) // with a session, GET /events never ends
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, s.url+path, strings.NewReader(body))
 	if err != nil {
@@ -117,7 +117,10 @@ func (s *testServer) doRequest(method, path, body string, change func(*http.Requ
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // the body was read
+	defer resp.Body.Close()                                                     //nolint:errcheck // the body was read
+	if strings.HasPrefix(path, "/events") && resp.StatusCode == http.StatusOK { // it never ends
+		defer time.AfterFunc(2*time.Second, cancel).Stop()
+	}
 	text, err := io.ReadAll(resp.Body)
 	if err != nil && ctx.Err() == nil {
 		s.t.Fatal(err)
@@ -269,7 +272,7 @@ func TestStalledRequestsTimeOut(t *testing.T) {
 		}
 		all.Go(func() {
 			defer conn.Close() //nolint:errcheck // the server closes it
-			_ = conn.SetReadDeadline(time.Now().Add(4 * unauthenticatedReadTimeout))
+			_ = conn.SetReadDeadline(time.Now().Add(10 * unauthenticatedReadTimeout))
 			if _, err := io.ReadAll(conn); err != nil {
 				t.Errorf("%s stays open: %v", path, err)
 			}

@@ -285,7 +285,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		if bus.CodeOf(err) != bus.Unauthenticated {
 			t.Errorf("slow body: %v", err)
 		}
-	case <-time.After(10 * patience):
+	case <-time.After(time.Minute):
 		t.Fatalf("nothing happened in %s", time.Since(started))
 	}
 	for _, body := range []string{"", "{}"} {

@@ -107,7 +107,8 @@ func TestOnlyUploadBodyIsStreamed(t *testing.T) {
 // The chunk timeout must not count while the store waits for a leader. HTTP/2 would close the body, and
 // the client would get a final response.
 func TestChunkTimeoutExcludesStoreWait(t *testing.T) {
-	const timeout = 200 * time.Millisecond
+	t.Parallel()
+	const timeout = 2 * time.Second // a slow machine must pass a byte on in this time
 	body, client := io.Pipe()
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		x := &exchange{w: w, r: r}

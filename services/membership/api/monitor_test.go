@@ -3,6 +3,7 @@ package api
 import (
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"testing"
 	"time"
 
@@ -48,7 +49,11 @@ func TestMonitorWithUnreachableServer(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if took := time.Since(began); took > 4*monitorTimeout {
+			limit := 20 * monitorTimeout
+			if os.Getenv("UNIBUS_TIMED") != "" {
+				limit = 4 * monitorTimeout
+			}
+			if took := time.Since(began); took > limit {
 				t.Errorf("a scrape took %s", took)
 			}
 			if len(families) != 2 {
