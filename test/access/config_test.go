@@ -228,7 +228,7 @@ func checkPermissions(t *testing.T, conn *wire.Conn, u staticUser) {
 
 func dialStatic(t *testing.T, c *cluster.Cluster, node int, name string) *wire.Conn {
 	t.Helper()
-	conn := dialWire(t, c, node, 5*time.Second)
+	conn := dialWire(t, c, node, cluster.Patience)
 	if err := conn.Connect(wire.AuthFields(seedOf(t, c, name), conn.Info.Nonce)); err != nil {
 		t.Fatalf("connect as %s to n%d: %v", name, node, err)
 	}
@@ -352,12 +352,12 @@ func testRoutesNeedPassword(t *testing.T, c *cluster.Cluster) {
 // first byte, and without waiting for the server. It returns the text that the server
 // sends until it closes the connection, reports an error or answers the PING.
 func dialAsRoute(address string, trust *tls.Config, credentials string) (string, error) {
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", address, trust)
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: cluster.Patience}, "tcp", address, trust)
 	if err != nil {
 		return "", err
 	}
 	defer func() { _ = conn.Close() }()
-	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(cluster.Patience)); err != nil {
 		return "", err
 	}
 	const id = "NDUMMYDUMMYDUMMYDUMMYDUMMYDUMMYDUMMYDUMMYDUMMYDUMMYDUMMY"
@@ -472,7 +472,7 @@ func reachEveryServer(t *testing.T, callout *nats.Conn) {
 	}
 	servers := map[string]string{}
 	for range stream.Replicas {
-		m, err := answers.NextMsg(5 * time.Second)
+		m, err := answers.NextMsg(cluster.Patience)
 		if err != nil {
 			t.Fatalf("%d of %d servers answered: %v", len(servers), stream.Replicas, err)
 		}
@@ -487,7 +487,7 @@ func reachEveryServer(t *testing.T, callout *nats.Conn) {
 	}
 	for name, id := range servers {
 		for _, what := range []string{"KICK", "LDM"} {
-			m, err := callout.Request("$SYS.REQ.SERVER."+id+"."+what, []byte(`{"cid":999999}`), 5*time.Second)
+			m, err := callout.Request("$SYS.REQ.SERVER."+id+"."+what, []byte(`{"cid":999999}`), cluster.Patience)
 			if err != nil || !strings.Contains(string(m.Data), "no such client") {
 				t.Errorf("%s on %s: %v %v", what, name, err, m)
 			}
@@ -624,7 +624,7 @@ func checkLocalConfigIsKept(t *testing.T, c *cluster.Cluster) {
 
 func getJSON(t *testing.T, url string, into any) {
 	t.Helper()
-	client := http.Client{Timeout: 5 * time.Second}
+	client := http.Client{Timeout: cluster.Patience}
 	resp, err := client.Get(url)
 	if err != nil {
 		t.Fatal(err)

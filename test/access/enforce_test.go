@@ -26,7 +26,7 @@ import (
 // TestEnforce changes the access of connected users in every way. The connections that
 // have lost a right must close, and no others.
 func TestEnforce(t *testing.T) {
-	tier.Quick(t)
+	tier.Quick(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	e := &enforceWorld{world: w, sys: w.Sys(), owner: w.AddUser("speaker")}
@@ -179,7 +179,7 @@ func (e *enforceWorld) testRevokeRightAfterLoginIsFast(t *testing.T) {
 		started := time.Now()
 		res, err := e.Store.RevokeUser(t.Context(), p.Key())
 		took := time.Since(started)
-		if err != nil || len(res.Expired) > 0 || took > 2*time.Second {
+		if err != nil || len(res.Expired) > 0 || took > tier.Limit(2*time.Second, 3500*time.Millisecond) { // the answer lasts 4 to 5 s
 			t.Errorf("n%d: a revoke right after the connect took %s, waited for %+v: %v", i, took, res.Expired, err)
 		}
 		t.Logf("n%d: %s", i, took.Round(time.Millisecond))
@@ -205,7 +205,7 @@ func (e *enforceWorld) testRemovalClosesConnections(t *testing.T) {
 		if !strings.Contains(err.Error(), `"room.dev.>"`) {
 			t.Errorf("refused: %v", err)
 		}
-	case <-time.After(5 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Fatal("the subscription to the room is not refused again")
 	}
 	cluster.WaitFor(t, 5*time.Second, "the other room to be heard", func() error {
@@ -266,7 +266,7 @@ func (e *enforceWorld) testSuspendClosesConnections(t *testing.T) {
 	if _, err := e.Store.ResumeUser(t.Context(), p.Key()); err != nil {
 		t.Fatal(err)
 	}
-	team.WantClosed(t, waiting...) // so that their clients connect again with their rights
+	team.WantClosedSoon(t, waiting...) // so that their clients connect again with their rights
 	team.WantOpen(t, e.ConnectRawToAllNodes(p)...)
 
 	if _, err := e.Store.SuspendUser(t.Context(), p.Key()); err != nil {
@@ -344,7 +344,7 @@ func (e *enforceWorld) testArchiveClosesConnections(t *testing.T) {
 func (e *enforceWorld) testExpiryClosesConnections(t *testing.T) {
 	p := e.AddUser("expiring")
 	raw := e.ConnectRawToAllNodes(p)
-	at := time.Now().Add(2 * time.Second).Truncate(time.Millisecond)
+	at := time.Now().Add(4 * time.Second).Truncate(time.Millisecond)
 	if _, err := e.Store.PatchUser(t.Context(), p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &at}); err != nil {
 		t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func (e *enforceWorld) testExpiryClosesConnections(t *testing.T) {
 		cluster.Wait(t.Context(), 20*time.Millisecond)
 	}
 	cluster.Wait(t.Context(), time.Until(at))
-	team.WantClosed(t, raw...)
+	team.WantClosedSoon(t, raw...)
 }
 
 // testTemporaryMembershipExpires gives users a role in a room for a few seconds. At the end every node must
@@ -375,21 +375,23 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 	e.Join("ops", owner, bus.Owner)
 	e.Join("ops", back, bus.Owner)
 	e.cli(t, "room", "remove", "ops", "shift-back")
-	end := time.Now().Add(8 * time.Second).UTC().Truncate(time.Millisecond)
 	admit := func(p *team.Person, end time.Time) {
 		if _, err := e.Store.AdmitMember(t.Context(), "ops", p.Key(), bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end}); err != nil {
 			t.Fatal(err)
 		}
 	}
+	admit(longer, time.Now().Add(4*time.Second)) // with more time left, its clients would only be asked to reconnect
+	moved := e.ConnectRawToAllNodes(longer)
+	admit(longer, time.Now().Add(time.Hour))
+	team.WantClosedSoon(t, moved...)
+	kept := e.ConnectRawToAllNodes(longer)
+
+	end := time.Now().Add(12 * time.Second).UTC().Truncate(time.Millisecond) // a slow machine must be ready before it
 	for _, p := range []*team.Person{fresh, reader, back, owner} {
 		admit(p, end)
 	}
 	e.cli(t, "room", "add", "ops", "shift-new")
-	admit(longer, time.Now().Add(4*time.Second)) // with more time left, its clients would only be asked to reconnect
-	moved := e.ConnectRawToAllNodes(longer)
-	admit(longer, end.Add(time.Hour))
-	team.WantClosed(t, moved...)
-	kept := append(e.ConnectRawToAllNodes(owner), e.ConnectRawToAllNodes(longer)...)
+	kept = append(kept, e.ConnectRawToAllNodes(owner)...)
 	var raw []*wire.Conn
 	for _, p := range []*team.Person{fresh, reader, back} {
 		for _, c := range e.ConnectRawToAllNodes(p) {
@@ -409,7 +411,7 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 		defer e.StartNode(2, cluster.Authcallout)
 	}
 	cluster.Wait(t.Context(), time.Until(end))
-	team.WantClosed(t, raw...)
+	team.WantClosedSoon(t, raw...)
 	team.WantOpen(t, kept...)
 	for p, want := range map[*team.Person]string{fresh: "", reader: "reader", back: "", owner: "owner"} {
 		u, err := access.UserDetail(e.View.State(), p.Key())
@@ -513,7 +515,7 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	}
 	next, told, hinted := 0, 0, 0
 	for next < messages || told == 0 || hinted == 0 {
-		m := l.await(t, 5*time.Second, "a message or a notice", func(m *nats.Msg) bool { return !strings.HasSuffix(m.Subject, ".x") })
+		m := l.await(t, cluster.Patience, "a message or a notice", func(m *nats.Msg) bool { return !strings.HasSuffix(m.Subject, ".x") })
 		if m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeAdded) {
 			if told++; string(m.Data) != `{"v":1,"room":"dev","role":"reader","durable":false}` {
 				t.Errorf("the notice says %s", m.Data)
@@ -533,7 +535,7 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	}
 	select {
 	case <-l.hints:
-	case <-time.After(3 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Error("no hint to connect again")
 	}
 	cluster.Hold(t, 1500*time.Millisecond, "the same connection goes on", func() error {
@@ -702,8 +704,13 @@ func TestEnforceRace(t *testing.T) {
 	returned := time.Now()
 	inAtReturn := in.Load()
 	sys := w.Sys()
-	for open := w.OpenConnections(sys, p); len(open) > 0; open = w.OpenConnections(sys, p) {
-		if time.Since(returned) > team.CloseTimeout {
+	for {
+		isLate := time.Since(returned) > team.CloseTimeout // before the question, because the answer may be slow
+		open := w.OpenConnections(sys, p)
+		if len(open) == 0 {
+			break
+		}
+		if isLate {
 			t.Fatalf("%d connections live %s after the revoke returned", len(open), team.CloseTimeout)
 		}
 	}
@@ -726,13 +733,13 @@ func TestEnforceRace(t *testing.T) {
 func TestEnforceAcrossRestarts(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Lease: time.Second})
+	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})
 	expired, expiring := w.AddUser("expired"), w.AddUser("expiring")
 	kept := append(w.ConnectRawToAllNodes(w.AddUser("other")), w.ConnectRawToAllNodes(w.Admin)...)
 	lost, timed := w.ConnectRawToAllNodes(expired), w.ConnectRawToAllNodes(expiring)
 	shifted := w.AddUser("shifted")
 	w.AddRoom("night", w.AddUser("owner"), bus.RoomOptions{})
-	end := time.Now().Add(4 * time.Second)
+	end := time.Now().Add(10 * time.Second)
 	w.Must(change.RequestAccess(t.Context(), w.Store, shifted.Key(), bus.AccessRequest{Room: "night", Role: bus.Writer, Seconds: 3600}))
 	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(),
 		bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
@@ -749,14 +756,14 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	for _, i := range w.Nodes() {
 		w.Kill(i, cluster.Authcallout, cluster.Membership)
 	}
-	soon, expiry := time.Now().Add(8*time.Second), time.Now().Add(24*time.Second)
+	soon, expiry := time.Now().Add(15*time.Second), time.Now().Add(45*time.Second)
 	for p, at := range map[*team.Person]*time.Time{expired: &soon, expiring: &expiry} {
 		if _, err := w.Store.PatchUser(t.Context(), p.Key(), bus.UserPatch{Expires: true, ExpiresAt: at}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	cluster.Wait(t.Context(), time.Until(end.Add(5*time.Second)))
-	team.WantClosed(t, night...) // the servers close them, because the credential ends with the shift
+	team.WantClosedSoon(t, night...) // the servers close them, because the credential ends with the shift
 	cluster.Wait(t.Context(), time.Until(soon))
 	team.WantOpen(t, lost...) // no service runs that could close them; the threat model states this limit
 	team.WantOpen(t, kept...) // also answers the pings, without which the servers close them after a minute
@@ -764,7 +771,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 		w.StartNode(i, cluster.Authcallout, cluster.Membership)
 	}
 	w.WaitHealthy(30 * time.Second)
-	team.WantClosed(t, lost...)
+	team.WantClosedSoon(t, lost...)
 	team.WantOpen(t, append(waiting, doomed...)...)
 	if _, err := w.Store.ResumeUser(t.Context(), resumed.Key()); err != nil {
 		t.Fatal(err)
@@ -772,7 +779,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	if _, err := w.Store.RevokeUser(t.Context(), revoked.Key()); err != nil {
 		t.Fatal(err)
 	}
-	team.WantClosed(t, append(waiting, doomed...)...) // by services that did not admit them
+	team.WantClosedSoon(t, append(waiting, doomed...)...) // by services that did not admit them
 	if time.Now().After(expiry.Add(-time.Second)) {
 		t.Fatal("the restart took longer than the expiry")
 	}
@@ -783,7 +790,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 		return nil
 	})
 	cluster.Wait(t.Context(), time.Until(expiry))
-	team.WantClosed(t, timed...)
+	team.WantClosedSoon(t, timed...)
 	team.WantOpen(t, kept...)
 }
 
@@ -824,17 +831,17 @@ func TestEnforceSilentServer(t *testing.T) {
 		if u := new(change.Unproven); err != nil && !errors.As(err, &u) {
 			t.Errorf("revoke, with its leader paused: %v", err)
 		}
-	case <-time.After(20 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Error("a revoke hangs on a leader that was paused after the commit")
 	}
 	w.Resume(leader, cluster.NATS)
-	team.WantClosed(t, three...)
+	team.WantClosedSoon(t, three...)
 	w.WaitHealthy(30 * time.Second)
 	team.WantOpen(t, kept...)
 
 	w.Pause(3, cluster.NATS)
 	w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, first.Key()) })
-	team.WantClosed(t, one[:2]...)
+	team.WantClosedSoon(t, one[:2]...)
 	if n := w.Metric(cluster.Authcallout, `unibus_enforce_unproven_total`); n == 0 {
 		t.Error("closing a connection of a paused server counts as proven")
 	}
@@ -845,7 +852,7 @@ func TestEnforceSilentServer(t *testing.T) {
 		if v == team.LoginAccepted {
 			break
 		}
-		if time.Since(resumed) > 20*time.Second {
+		if time.Since(resumed) > cluster.Patience {
 			t.Fatal("the server admits nobody")
 		}
 	}
@@ -863,7 +870,7 @@ func TestEnforceSilentServer(t *testing.T) {
 
 	w.Kill(3)
 	w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, second.Key()) })
-	team.WantClosed(t, two[:2]...)
+	team.WantClosedSoon(t, two[:2]...)
 	w.StartNode(3)
 	w.WaitHealthy(30 * time.Second)
 	kept = append(kept[:2], w.ConnectRaw(3, other))

@@ -25,8 +25,8 @@ import (
 
 // closeTimeout is the time within which a connection must close after its user has lost
 // the access. It counts from the return of the change, or from the return of the
-// connection's server.
-const closeTimeout = 5 * time.Second
+// connection's server. A slow machine gets half of the time between two sweeps.
+var closeTimeout = tier.Limit(5*time.Second, 15*time.Second)
 
 // fault is a failure of one node while changes are made. inject causes it, and repair ends it.
 type fault struct {
@@ -55,7 +55,7 @@ var partitionFault = fault{
 // fault. Every connection that a change ends must close within 5 s, or within 5 s
 // after the return of its server. No other connection may close.
 func TestEnforceFaults(t *testing.T) {
-	tier.Slow(t, tier.Alone, tier.Random)
+	tier.Slow(t, tier.Random, tier.Timed)
 	t.Parallel()
 	users, each, writers := 36, 6, 3 // each: changes during one fault, half of them revokes and half removals
 	if cluster.Full {

@@ -56,7 +56,7 @@ func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() loginSt
 }
 
 // checkLoginsWhileFrozen freezes services of node 3, or all of it, and logs in at the nodes meanwhile.
-// At most 2 % may fail, or on a busy machine 10 %. One shared queue group would lose a third.
+// At most 2 % may fail, or on a slow machine 20 %. One shared queue group would lose a third.
 func (w *world) checkLoginsWhileFrozen(during time.Duration, nodes []int, services ...cluster.Service) {
 	w.T.Helper()
 	w.WaitHealthy(time.Minute)
@@ -66,8 +66,8 @@ func (w *world) checkLoginsWhileFrozen(during time.Duration, nodes []int, servic
 	cluster.Wait(w.T.Context(), during)
 	got := stop()
 	w.Resume(3, services...)
-	percent := 10
-	if cluster.Full {
+	percent := 20
+	if tier.IsTimed() {
 		percent = 2
 	}
 	if w.T.Log(got); 100*got.failed > percent*got.tried {
@@ -86,7 +86,7 @@ func frozenFor() time.Duration {
 // TestFrozenNodeAndLostRecords covers faults that produce no error. Logins must go on while one auth service
 // is frozen, and on the other two nodes while its whole node is. They must stop when records are lost.
 func TestFrozenNodeAndLostRecords(t *testing.T) {
-	tier.Slow(t, tier.Alone)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	t.Run("frozen auth service", func(t *testing.T) {

@@ -267,7 +267,7 @@ func TestLeaseFencingAfterStreamRecreation(t *testing.T) {
 // must admit nobody, and every command must fail within 3 s. When a second node is
 // back, everything must work again without help.
 func TestLeaseFencingWithoutQuorum(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
@@ -294,7 +294,7 @@ func TestLeaseFencingWithoutQuorum(t *testing.T) {
 	} {
 		started := time.Now()
 		r := w.CLI(args...)
-		if took := time.Since(started); r.Code != 3 || took > 3*time.Second {
+		if took := time.Since(started); r.Code != 3 || took > tier.Limit(3*time.Second, cluster.Patience) {
 			t.Errorf("unibusctl %v: exit %d after %s: %s", args, r.Code, took.Round(time.Millisecond), r.Stderr)
 		}
 	}

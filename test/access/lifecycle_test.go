@@ -94,15 +94,18 @@ func testUpdateHandleRoleAndExpiry(w *world) {
 	res, err = w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Handle: name("late"), Revision: rev - 1})
 	w.wantErrorCode(bus.Conflict, res, err)
 
+	later := time.Now().Add(time.Hour)
+	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &later}))
+	w.WantLoginResult(team.LoginAccepted, p)
 	soon := time.Now().Add(4 * time.Second)
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &soon}))
-	w.WantLoginResult(team.LoginAccepted, p)
-	cluster.WaitFor(w.T, time.Until(soon)+3*time.Second, "the expiry to act", func() error {
-		if v, err := w.TryLogin(1, p); v != team.LoginDenied {
-			return fmt.Errorf("%s: %w", v, err)
+	for i, v := range w.TryLoginOnAllNodes(p) {
+		if v == team.LoginDenied && time.Now().Before(soon) { // a slow machine may be too late to ask
+			w.T.Errorf("n%d, before the expiry: %s", i+1, v)
 		}
-		return nil
-	})
+	}
+	cluster.Wait(ctx, time.Until(soon))
+	w.WantLoginResult(team.LoginDenied, p)
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true}))
 	w.WantLoginResult(team.LoginAccepted, p)
 	past := time.Now().Add(-time.Second)

@@ -25,8 +25,9 @@ import (
 )
 
 // sweepTimeout is the time within which a server must close outdated connections,
-// counted from its first answer to the others after a cut.
-const sweepTimeout = 3 * time.Second
+// counted from its first answer to the others after a cut. It is half of the time between two sweeps;
+// TestEnforceFaults judges the promised time.
+const sweepTimeout = 15 * time.Second
 
 // TestPartition cuts one node off from the network. The node must admit nobody after
 // its lease has expired, and the other nodes must go on and accept changes. When the
@@ -101,7 +102,7 @@ func (pt *partition) cutAndHeal(t *testing.T, n int, how cluster.Cut, apart time
 		}
 		t.Logf("%s, with n%d cut off: %s", what, cut, time.Since(started).Round(time.Millisecond))
 	}
-	team.WantClosed(t, gone...)
+	team.WantClosedSoon(t, gone...)
 	team.WantOpen(t, kept...)
 	tries, unanswered := 0, 0
 	for time.Since(began) < apart {
@@ -213,7 +214,7 @@ func (w *world) connectSys(i int) *nats.Conn {
 	w.T.Helper()
 	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.NATSURL(i), SeedFile: w.Seed("sys"), CAFile: w.CA(), Name: "test-sys",
-		Inbox: "_INBOX_sys", Timeout: 2 * time.Second, Once: true,
+		Inbox: "_INBOX_sys", Timeout: cluster.Patience, Once: true,
 	})
 	if err != nil {
 		w.T.Fatal(err)

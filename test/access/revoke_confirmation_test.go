@@ -257,10 +257,10 @@ func (cw *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 		}
 		return nil
 	})
-	team.WantClosed(t, cs[:2]...)
+	team.WantClosedSoon(t, cs[:2]...)
 	cw.Resume(3, cluster.NATS)
 	cw.WaitHealthy(30 * time.Second)
-	team.WantClosed(t, cs[2]) // the auth services have kept trying
+	team.WantClosedSoon(t, cs[2]) // the auth services have kept trying
 	if r := cw.In(t).CLI("user", "revoke", "paused", "--yes"); r.Code != 0 ||
 		!strings.Contains(r.Stdout, "already_revoked") || !strings.Contains(r.Stdout, "servers 3/3") {
 		t.Errorf("after n3 is back: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -285,7 +285,7 @@ func (cw *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
 	if got.Servers != "2/3" || !slices.Equal(got.Unproven, []string{"n3"}) || got.Verified {
 		t.Errorf("with n3 dead: %+v", got)
 	}
-	team.WantClosed(t, cs[:2]...)
+	team.WantClosedSoon(t, cs[:2]...)
 	cw.StartNode(3)
 	cw.WaitHealthy(time.Minute)
 	again := cw.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return cw.Store.RevokeUser(ctx, p.Key()) })

@@ -106,7 +106,7 @@ func testPlaintextIsRejected(t *testing.T, c *cluster.Cluster) {
 		{"route", p.Route, "CONNECT {\"cluster\":\"unibus\",\"name\":\"n9\",\"tls_required\":false}\r\nPING\r\n", "PONG"},
 		{"API", p.API, "GET /healthz HTTP/1.1\r\nHost: n1\r\n\r\n", "200 OK"},
 	} {
-		conn, err := net.DialTimeout("tcp", cluster.Loopback(knock.port), 5*time.Second)
+		conn, err := net.DialTimeout("tcp", cluster.Loopback(knock.port), cluster.Patience)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -76,7 +76,7 @@ func TestLoginsEndDuringFaults(t *testing.T) {
 				}
 				return nil
 			})
-			team.WantClosed(t, v.byToken[:2]...)
+			team.WantClosedSoon(t, v.byToken[:2]...)
 		}
 		fault.end()
 		w.WaitHealthy(2 * time.Minute)
@@ -89,7 +89,7 @@ func TestLoginsEndDuringFaults(t *testing.T) {
 				return nil
 			})
 			noError(t, onReturned.Pub("news", "", "later"))
-			team.WantClosed(t, v.doomed()...)
+			team.WantClosedSoon(t, v.doomed()...)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/openapi"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 // This file has subtests of TestInterrupted.
@@ -58,7 +59,7 @@ func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 					case r.Status != http.StatusServiceUnavailable || r.Code() != bus.Unavailable || r.Header.Get("Retry-After") == "" ||
 						r.Header.Get("Content-Type") != "application/problem+json":
 						t.Errorf("%s %s without a quorum: %s %v", q.Method, path, r, r.Header)
-					case took > 2*time.Second:
+					case took > tier.Limit(2*time.Second, cluster.Patience):
 						t.Errorf("%s %s: 503 after %s", q.Method, path, took)
 					}
 				})
@@ -72,7 +73,7 @@ func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 	w.Kill(2)
 	w.Kill(3)
 	asked(root, true)
-	cluster.WaitFor(t, 11*time.Second, "the lease to be over", func() error {
+	cluster.WaitWithin(t, tier.Limit(11*time.Second, cluster.Patience), "the lease to be over", func() error {
 		r, err := w.API(1, nil).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/nothing"})
 		if err != nil || r.Status != http.StatusServiceUnavailable {
 			return fmt.Errorf("%v %w", r, err)
@@ -183,7 +184,7 @@ func (w *world) testRevokeStopsDelayedRequests(t *testing.T) {
 	}
 	// An attempt is recorded after the authorization, so all six requests have passed
 	// it.
-	cluster.WaitFor(t, pause, "six attempts", func() error {
+	cluster.WaitWithin(t, pause, "six attempts", func() error {
 		var p struct{ Records []bus.AuditRecord }
 		w.API(2, w.Admin).Want(t, 200, "GET", "/v1/audit?kind=attempt&actor=second", nil).Decode(t, &p)
 		if len(p.Records) != 6 {

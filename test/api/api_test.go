@@ -930,7 +930,7 @@ func (a *apiWorld) checkUniform401(t *testing.T) {
 func (a *apiWorld) http2(t *testing.T) {
 	c := a.API(1, a.Bob)
 	transport := &http.Transport{TLSClientConfig: a.TLSConfig.Clone(), ForceAttemptHTTP2: true}
-	c.HTTP = &http.Client{Transport: httpVersionChecker{t, transport, 2}, Timeout: 10 * time.Second}
+	c.HTTP = &http.Client{Transport: httpVersionChecker{t, transport, 2}, Timeout: cluster.Patience}
 	t.Cleanup(transport.CloseIdleConnections)
 	c.Want(t, 200, "GET", "/v1/rooms?limit=5", nil)
 	c.Want(t, http.StatusForbidden, "POST", "/v1/invites", jsonObject{"role": "admin"})

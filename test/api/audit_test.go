@@ -66,7 +66,7 @@ func (a *auditWorld) connectOps(t *testing.T) *nats.Conn {
 func (a *auditWorld) connectOpsTo(t *testing.T, url string) *nats.Conn {
 	t.Helper()
 	nc, err := sys.Connect(sys.ConnectOptions{
-		URL: url, SeedFile: a.Seed("ops"), CAFile: a.CA(), Name: "test-audit", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
+		URL: url, SeedFile: a.Seed("ops"), CAFile: a.CA(), Name: "test-audit", Inbox: "_INBOX_ops", Timeout: 10 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -530,7 +530,7 @@ func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, record
 		if err != nil {
 			t.Errorf("the tail: %v", err)
 		}
-	case <-time.After(20 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Error("the tail missed the end")
 	}
 	for id := range found {

@@ -36,7 +36,7 @@ import (
 // TestHooks checks on a live cluster that programs that cannot sign can send to a
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
-	tier.Quick(t, tier.Area("monitoring"))
+	tier.Quick(t, tier.Area("monitoring"), tier.Timed)
 	t.Parallel()
 	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it
@@ -226,7 +226,7 @@ func (h *hookWorld) testPrintedCurlCommandWorks(t *testing.T) {
 		if string(m.Data) != "it works" || m.Topic != "backup" {
 			t.Errorf("heard %+v", m)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Error("nobody hears the hook")
 	}
 	r = h.CLIEnvironment(as, nil, "room", "history", "alerts", "--limit", "1")
@@ -578,7 +578,7 @@ func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 	begun := time.Now()
 	removed := h.CLI("--direct", "room", "remove", "alerts", "dave")
 	if removed.Code != 0 || !strings.Contains(removed.Stdout, "hook tickets reads room alerts no more") ||
-		time.Since(begun) > 10*time.Second {
+		time.Since(begun) > cluster.Patience {
 		t.Errorf("exit %d after %s: %s%s", removed.Code, time.Since(begun), removed.Stdout, removed.Stderr)
 	}
 	h.postUntilStored(t, 1, writes.Secret, "", "not for dave")

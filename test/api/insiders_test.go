@@ -176,7 +176,7 @@ func (w *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 			}
 			sent++
 		}
-		if err := writer.FlushTimeout(10 * time.Second); err != nil {
+		if err := writer.FlushTimeout(cluster.Patience); err != nil {
 			return err
 		}
 		if got := w.OpenConnections(sys, w.Bob); len(got) > 0 {

@@ -21,7 +21,7 @@ import (
 
 // TestInterrupted pauses, stops and kills services during changes.
 func TestInterrupted(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Points: true, Lease: cluster.ShortLease})
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
@@ -83,7 +83,7 @@ func (w *world) testResumedServiceChangesNothing(t *testing.T) {
 				}
 			})
 		}
-		cluster.WaitFor(t, pause, "the attempts", func() error {
+		cluster.WaitWithin(t, pause, "the attempts", func() error {
 			var p struct{ Records []bus.AuditRecord }
 			w.API(2, w.Admin).Want(t, 200, "GET", "/v1/audit?kind=attempt&actor="+handle, nil).Decode(t, &p)
 			if len(p.Records) != len(requests) {

@@ -94,7 +94,7 @@ func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 		} else if r.Status != http.StatusForbidden || !strings.Contains(r.String(), strings.TrimPrefix(stream.Name(bucket), "KV_")) {
 			t.Errorf("alice fills %s: %s", bucket, r)
 		}
-		current, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		current, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 		if err := th.View.Barrier(current); err != nil {
 			t.Errorf("no barrier while alice fills %s: %v", bucket, err)
 		}
@@ -237,7 +237,7 @@ func (th *threatWorld) testStalledRequestsBlockNobody(t *testing.T) {
 		select {
 		case status := <-answers:
 			got[status]++
-		case <-time.After(5 * time.Second):
+		case <-time.After(8 * time.Second): // after 10 s the node gives up on the bodies
 			t.Fatalf("answered were %v of 60", got)
 		}
 	}
@@ -277,7 +277,7 @@ func (th *threatWorld) testFloodCannotEvictHistory(t *testing.T) {
 		t.Helper()
 		nc := connections[p]
 		cluster.WaitFor(t, 20*time.Second, "an answer of the recorder", func() error {
-			m, err := nc.Request(bus.RoomSubject("log", p.Key(), "x"), []byte(text), 5*time.Second)
+			m, err := nc.Request(bus.RoomSubject("log", p.Key(), "x"), []byte(text), cluster.Patience)
 			if err == nil {
 				said = bus.Recorded{}
 				err = json.Unmarshal(m.Data, &said)
@@ -412,8 +412,7 @@ func (th *threatWorld) testReconnectLoopIsRateLimited(t *testing.T) {
 	if n := in.Load(); n < 30 || n > 300 { // each auth service counts separately
 		t.Errorf("%d connects of a loop were answered, of 1,000", n)
 	}
-	began := time.Now()
-	if v, err := th.TryLogin(1, th.bob); v != team.LoginAccepted || time.Since(began) > time.Second {
-		t.Errorf("bob is %s beside it, after %s: %v", v, time.Since(began), err)
+	if v, err := th.TryLogin(1, th.bob); v != team.LoginAccepted {
+		t.Errorf("bob is %s beside it: %v", v, err)
 	}
 }

@@ -814,10 +814,13 @@ func (th *threatWorld) testSlowClientsAreDisconnected(t *testing.T) {
 		slowest = max(slowest, time.Since(began))
 	}
 	t.Logf("%d requests of bob meanwhile, the slowest took %s", served, slowest.Round(time.Millisecond))
-	if slowest > 3*time.Second {
+	if slowest > maxWaitBesideIdle {
 		t.Errorf("bob waited %s", slowest)
 	}
 }
+
+// maxWaitBesideIdle is just below the 5 s after which a node closes idle connections, and so has room again.
+const maxWaitBesideIdle = 4500 * time.Millisecond
 
 // checkServesAtConnectionLimit checks that a load balancer and a member are served while unauthenticated
 // clients keep more connections open than the node allows.
@@ -835,7 +838,7 @@ func (th *threatWorld) checkServesAtConnectionLimit(t *testing.T, node, connecti
 		t.Errorf("a load balancer beside %d idle connections: %v", connections, err)
 	}
 	th.API(node, th.bob).Want(t, http.StatusOK, "GET", "/v1/me", nil)
-	if took := time.Since(began); took > 3*time.Second {
+	if took := time.Since(began); took > maxWaitBesideIdle {
 		t.Errorf("answered after %s", took)
 	}
 	th.WantClusterWorks(t, "beside idle connections")

@@ -8,7 +8,7 @@ set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
 read -ra paired <<<"${PAIRED-Rooms Lines Gateway}"
-read -ra others <<<"${OTHERS-Unibus Storm Files RabbitMQ JobRoom Growth Account Restore Start}"
+read -ra others <<<"${OTHERS-Unibus Storm Files RabbitMQ JobRoom Growth Account Restore Start UI}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
@@ -17,7 +17,9 @@ git archive "$older" | tar -x -C "$tmp"
 
 failed=0
 bench() { # TREE NAME FILE
-	(cd "$1/test" && UNIBUS_FULL=1 go test -count=1 -timeout 90m -run '^$' -benchtime 1x -bench "^Benchmark$2\$" ./bench) | tee -a "$out/$3"
+	local package=./bench
+	[[ $2 != UI ]] || package=./operate # beside the tests that drive the browser
+	(cd "$1/test" && UNIBUS_FULL=1 go test -count=1 -timeout 90m -run '^$' -benchtime 1x -bench "^Benchmark$2\$" "$package") | tee -a "$out/$3"
 }
 this() { bench . "$1" bench.txt || failed=1; }
 that() { bench "$tmp" "$1" bench-older.txt || echo "$1 of $older has failed; its other figures count"; }

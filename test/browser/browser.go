@@ -54,7 +54,7 @@ type reply struct {
 
 // Start starts a Chromium without a window. It skips the test if Chromium is not
 // installed.
-func Start(t *testing.T) *Browser {
+func Start(t testing.TB) *Browser {
 	t.Helper()
 	program, err := exec.LookPath("chromium")
 	if err != nil {

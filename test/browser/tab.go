@@ -47,10 +47,12 @@ func (tab Tab) Eval(expression string) any {
 	return v
 }
 
-// Wait waits until an expression is true, and returns how long that took.
+// Wait waits until an expression is true, and returns how long that took. Like cluster.WaitFor, it gives a slow
+// machine more than timeout.
 func (tab Tab) Wait(timeout time.Duration, expression string) time.Duration {
 	(*tab.t).Helper()
 	began := time.Now()
+	timeout = cluster.Patient(timeout)
 	for {
 		v, err := tab.eval(expression)
 		if v == true {
@@ -72,7 +74,7 @@ func (tab Tab) WaitForText(timeout time.Duration, text string) time.Duration {
 }
 
 // newHome returns a directory for all that a browser writes.
-func newHome(t *testing.T) string {
+func newHome(t testing.TB) string {
 	t.Helper()
 	home, err := os.MkdirTemp("", "browser-*") // a short path, because it holds Unix sockets
 	if err != nil {
@@ -87,7 +89,7 @@ func newHome(t *testing.T) string {
 }
 
 // launch starts a browser, which ends with the test, together with its child processes.
-func launch(t *testing.T, cmd *exec.Cmd, home string) {
+func launch(t testing.TB, cmd *exec.Cmd, home string) {
 	t.Helper()
 	cmd.Env = append(cmd.Env, "PATH="+os.Getenv("PATH"), "HOME="+home, "TMPDIR="+home)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}

@@ -51,7 +51,8 @@ type Layout struct {
 	// Accounts are the inventory's rows of application accounts, such as "shop" or "shop disk=8MB streams=3". Prepare renders them.
 	Accounts []string
 
-	network *network // nil: all nodes use the network of this machine
+	network  *network            // nil: all nodes use the network of this machine
+	isPaused func(node int) bool // nil: no node is ever paused
 }
 
 // Node returns the name of node i: n1, n2, n3.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -46,9 +47,17 @@ func TestNetworkCutAndHeal(t *testing.T) {
 		_, err := w.dial(ctx, from, "tcp", net.JoinHostPort(w.host(to), "9"))
 		return err != nil && strings.Contains(err.Error(), "refused")
 	}
-	if !isReachable(1, 2) || !isReachable(2, 1) {
-		t.Fatal("the nodes do not reach each other")
+	wantReachable := func(from, to int, when string) {
+		t.Helper()
+		WaitFor(t, 5*time.Second, fmt.Sprintf("node %d to reach node %d %s", from, to, when), func() error {
+			if !isReachable(from, to) {
+				return errors.New("it does not")
+			}
+			return nil
+		})
 	}
+	wantReachable(1, 2, "at first")
+	wantReachable(2, 1, "at first")
 	for _, how := range []Cut{CutBoth, CutOut, CutIn} {
 		if err := w.cut(1, how); err != nil {
 			t.Fatal(err)
@@ -56,18 +65,12 @@ func TestNetworkCutAndHeal(t *testing.T) {
 		if isReachable(1, 2) || isReachable(2, 1) {
 			t.Errorf("%s: the nodes reach each other", how)
 		}
-		if !isReachable(1, 1) {
-			t.Errorf("%s: a node does not reach itself", how)
-		}
+		wantReachable(1, 1, fmt.Sprint("during ", how))
 		if err := w.heal(1, how); err != nil {
 			t.Fatal(err)
 		}
-		WaitFor(t, 5*time.Second, "the nodes to reach each other again", func() error {
-			if !isReachable(1, 2) || !isReachable(2, 1) {
-				return fmt.Errorf("not after %s", how)
-			}
-			return nil
-		})
+		wantReachable(1, 2, fmt.Sprint("after ", how))
+		wantReachable(2, 1, fmt.Sprint("after ", how))
 	}
 }
 

@@ -31,9 +31,6 @@ type Health struct {
 	Error    string `json:"error"`
 }
 
-// probeTimeout limits one request, because a paused process never answers.
-const probeTimeout = 2 * time.Second
-
 // Client returns an HTTPS client that trusts only this cluster's client CA.
 func (l *Layout) Client() (*http.Client, error) { return l.client(0) }
 
@@ -49,7 +46,7 @@ func (l *Layout) client(i int) (*http.Client, error) {
 		return nil, fmt.Errorf("%s holds no certificate", l.CA())
 	}
 	return &http.Client{
-		Timeout: probeTimeout,
+		Timeout: l.probeTimeoutOf(i),
 		// Each probe opens a new connection, as a load balancer does. An open
 		// connection would hide that the listener is gone.
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true, DialContext: l.dialContext(i)},
@@ -65,7 +62,7 @@ func (l *Layout) dialContext(i int) func(context.Context, string, string) (net.C
 
 // probeClient returns an HTTP client for the loopback listeners of node i.
 func (l *Layout) probeClient(i int) *http.Client {
-	client := &http.Client{Timeout: probeTimeout}
+	client := &http.Client{Timeout: l.probeTimeoutOf(i)}
 	if l.network != nil {
 		client.Transport = &http.Transport{DialContext: l.dialContext(i), DisableKeepAlives: true}
 	}
@@ -210,9 +207,16 @@ func Wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// WaitFor fails the test if cond does not return nil within timeout. what names
-// the condition, such as "n3 to rejoin".
+// WaitFor fails the test unless cond returns nil in time. timeout is enough for an idle machine; outside timed
+// runs it waits at least for Patience. what names the condition, such as "n3 to rejoin".
 func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error) {
+	t.Helper()
+	WaitWithin(t, Patient(timeout), what, cond)
+}
+
+// WaitWithin is WaitFor for a time that is itself the assertion: a promise, or the time after which something else
+// would make cond true.
+func WaitWithin(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

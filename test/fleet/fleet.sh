@@ -82,9 +82,10 @@ cleanup() {
 # leader PID: prints the first process inside the system that this nspawn runs.
 leader() { cut -d' ' -f1 <"/proc/$1/task/$1/children" 2>/dev/null || true; }
 
-# within SECONDS COMMAND...: repeats the command until it succeeds.
+# within SECONDS COMMAND...: repeats the command until it succeeds. SECONDS is enough for
+# an idle machine, and a slow one gets three times as long.
 within() {
-	local end=$((SECONDS + $1)) out
+	local end=$((SECONDS + 3 * $1)) out
 	shift
 	until out=$("$@" 2>&1); do
 		((SECONDS < end)) || { echo "$out" >&2; fail "not in time: $*"; }
@@ -177,7 +178,7 @@ boot() {
 }
 
 comes_up() {
-	local end=$((SECONDS + 90))
+	local end=$((SECONDS + 270))
 	until on "$1" true 2>/dev/null; do
 		((SECONDS < end)) && kill -0 "${pids[$1]}" 2>/dev/null || return 1
 		read -r -t 0.5 <> <(:) || true

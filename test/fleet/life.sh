@@ -39,7 +39,7 @@ life() {
 	# nodes.
 	local before=$SECONDS
 	timed deploy start --node n2 --yes >/dev/null
-	((SECONDS - before < 20)) || fail "the start of one node alone took $((SECONDS - before)) s"
+	((SECONDS - before < 60)) || fail "the start of one node alone took $((SECONDS - before)) s"
 	within 30 unit_says 2 'waiting for'
 	unhealthy 2 || fail "one node alone is healthy"
 	deploy status --node n2 | grep 'unibus-membership .*waiting for' >/dev/null || fail "status does not say what it waits for"
@@ -267,7 +267,7 @@ rollouts() {
 	# one.
 	on 2 'cp -p /etc/unibus/membership.env /etc/unibus/keep && echo UNIBUS_LEASE=1h >>/etc/unibus/membership.env'
 	after=$(started 3 unibus-membership)
-	refuses 'the rollout stopped at n2' rollout upgrade --yes --timeout 30s
+	refuses 'the rollout stopped at n2' rollout upgrade --yes --timeout 60s
 	[[ $(started 3 unibus-membership) == "$after" ]] || fail "n3 was touched after n2 had failed"
 	on 2 'mv /etc/unibus/keep /etc/unibus/membership.env'
 	# The same command continues. n1 and n3 are current already.

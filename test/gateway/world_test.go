@@ -35,7 +35,7 @@ func startWorld(t *testing.T, o cluster.Options) *world {
 	w.WriteAdminSeed(w.Admin)
 	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-gateway", Inbox: "_INBOX_membership",
-		Timeout: 2 * time.Second,
+		Timeout: 10 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -120,7 +120,7 @@ func (b *backupSuite) createUsersAndRooms() {
 		"$KV.UNIBUS_users." + team.NewPerson(b.T, "x").Key().Hex():                  `{"v":99,"status":"of tomorrow"}`,
 		stream.Subject(stream.Members, "ops."+team.NewPerson(b.T, "y").Key().Hex()): `nonsense`,
 	} {
-		if _, err := b.StoreConn.Request(subject, []byte(value), 2*time.Second); err != nil {
+		if _, err := b.StoreConn.Request(subject, []byte(value), cluster.Patience); err != nil {
 			b.T.Fatal(err)
 		}
 	}
@@ -209,7 +209,7 @@ func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 		}
 		return nil
 	})
-	hurried, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	hurried, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if _, err := room.Publish(hurried, "t", []byte("meanwhile")); err == nil ||
 		!strings.Contains(err.Error(), "has lost its stored messages") {
@@ -903,7 +903,7 @@ func (b *backupSuite) subscribeFrank(t *testing.T) <-chan string {
 	}
 	select {
 	case <-received:
-	case <-time.After(20 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Fatal("nothing is heard")
 	}
 	return received
@@ -1071,7 +1071,7 @@ func (b *backupSuite) checkRoomContinues(t *testing.T) {
 			if got != want {
 				t.Errorf("heard %d, want %d", got, want)
 			}
-		case <-time.After(20 * time.Second):
+		case <-time.After(cluster.Patience):
 			t.Fatalf("%d is not heard", want)
 		}
 	}

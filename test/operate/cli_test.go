@@ -519,7 +519,7 @@ func checkCommonErrors(t *testing.T, y *adminMode) {
 		began := time.Now()
 		r := y.CLIEnvironment(env, nil, strings.Fields(c.args)...)
 		if took := time.Since(began); r.Code != c.code || !strings.Contains(r.Stderr, c.says) ||
-			!strings.Contains(r.Stderr, c.hints) || strings.Count(r.Stderr, "\n") > 2 || took > 6*time.Second {
+			!strings.Contains(r.Stderr, c.hints) || strings.Count(r.Stderr, "\n") > 2 || took > 10*time.Second { // a read gives up after 12 s
 			t.Errorf("%s, after %s: exit %d, want %d, %q and %q: %s%s", name, took, r.Code, c.code, c.says, c.hints, r.Stdout, r.Stderr)
 		}
 	}
@@ -937,7 +937,7 @@ func checkDeadNodes(t *testing.T, y *adminMode) {
 	})
 	started = time.Now()
 	r := y.run("user", "suspend", "late")
-	if took := time.Since(started); r.Code != 3 || r.Stdout != "" || took > 10*time.Second {
+	if took := time.Since(started); r.Code != 3 || r.Stdout != "" || took > cluster.Patience {
 		t.Errorf("without a quorum: exit %d after %s: %s%s", r.Code, took.Round(time.Millisecond), r.Stdout, r.Stderr)
 	}
 }

@@ -37,10 +37,10 @@ func (c *natsCLI) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs nats, which must end within 20 s.
+// run runs nats, which must end within a minute.
 func (c *natsCLI) run(args ...string) cluster.Result {
 	c.w.T.Helper()
-	ctx, cancel := context.WithTimeout(c.w.T.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(c.w.T.Context(), time.Minute)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
 	cmd := c.command(ctx, args...)
@@ -151,7 +151,7 @@ func TestContext(t *testing.T) {
 				t.Errorf("nats server list does not show %s:\n%s", w.Node(i), out)
 			}
 		}
-		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "1s", "server", "list")
+		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "5s", "server", "list")
 	})
 	t.Run("revoked", func(t *testing.T) {
 		if r := w.CLI("--direct", "user", "revoke", "bob", "--yes"); r.Code != 0 {

@@ -236,7 +236,7 @@ func (w *damageWorld) running(node int) error {
 // wait is cluster.WaitFor for a time in which nodes may stop their servers.
 func (w *damageWorld) wait(timeout time.Duration, what string, cond func() error) {
 	w.t.Helper()
-	cluster.WaitFor(w.t, timeout, what, func() error { w.startServers(); return cond() })
+	cluster.WaitWithin(w.t, timeout, what, func() error { w.startServers(); return cond() })
 }
 
 func (w *damageWorld) waitHealthy() {

@@ -24,6 +24,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -33,7 +34,7 @@ import (
 // TestDirect runs unibusctl --direct on one cluster, starting before its first admin
 // exists. The subtests depend on each other and share their users.
 func TestDirect(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	d := &directSuite{&world{team.Open(t,
 		cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}
@@ -718,12 +719,13 @@ func (d *directSuite) waitMetric(t *testing.T, i int, s cluster.Service, name st
 func (d *directSuite) checkPausedService(t *testing.T) {
 	p := d.addUser(t, "slow")
 	d.WaitForLogin(p, 1, 2, 3)
+	started := time.Now()
 	d.Pause(2, cluster.Authcallout)
 	defer d.Resume(2, cluster.Authcallout)
-	started := time.Now()
 	r := d.want(t, 0, "waiting for the lease of authcallout-n2", "user", "revoke", "slow", "--yes")
 	took := time.Since(started)
-	if took > cluster.ShortLease+3*time.Second || took < cluster.ShortLease {
+	limit := tier.Limit(cluster.ShortLease+3*time.Second, lease.MaxLease) // it must not wait for the default lease
+	if took > limit || took < cluster.ShortLease {
 		t.Errorf("the revoke took %s with a silent lease of %s", took.Round(time.Millisecond), cluster.ShortLease)
 	}
 	if !strings.Contains(r.Stderr, "waiting for the lease of authcallout-n2") ||
@@ -798,7 +800,7 @@ func (d *directSuite) checkInterruptedRevoke(t *testing.T) {
 	}
 	sent := time.Now()
 	_ = cmd.Wait()
-	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > 2*time.Second ||
+	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > cluster.Patience ||
 		(!strings.Contains(output.String(), "committed, not proven") &&
 			!strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it")) {
 		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), output.String())

@@ -279,7 +279,7 @@ func (w fleetWorld) checkInterruptedWithdrawal(t *testing.T) {
 	record, _, _ := access.InviteByID(w.In(t).CurrentView().State(), invite.ID)
 	record.Status, record.RevokingSince = bus.InviteWithdrawn, new(time.Now().Add(-time.Minute))
 	value, _ := json.Marshal(record)
-	if _, err := w.StoreConn.Request("$KV.UNIBUS_users."+access.InviteKey(invite.ID), value, 5*time.Second); err != nil {
+	if _, err := w.StoreConn.Request("$KV.UNIBUS_users."+access.InviteKey(invite.ID), value, cluster.Patience); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 30*time.Second, "the nodes revoke the host", func() error {

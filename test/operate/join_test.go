@@ -264,7 +264,7 @@ func (j *joinSuite) checkNewShell(t *testing.T) {
 			if got != want {
 				t.Errorf("the program heard %q, not %q", got, want)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(cluster.Patience):
 			t.Fatalf("the program did not hear %q", want)
 		}
 	}

@@ -696,7 +696,7 @@ func (m *monitored) checkDrain(t *testing.T) {
 	if err := syscall.Kill(m.PID(2, cluster.Membership), syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, 14*time.Second, "haproxy to turn away from the node that stops", func() error {
+	cluster.WaitWithin(t, 14*time.Second, "haproxy to turn away from the node that stops", func() error {
 		state, err := haproxyState(socket, "n2")
 		if err == nil && state != "DOWN" {
 			err = errors.New(state)

@@ -405,7 +405,7 @@ func TestSickServerIsStopped(t *testing.T) {
 	if err := diskFaults[0].fall(d); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, sickNodeTimeout, "the server to be gone", func() error {
+	cluster.WaitWithin(t, sickNodeTimeout, "the server to be gone", func() error {
 		if server.Alive() {
 			return errors.New("it runs")
 		}

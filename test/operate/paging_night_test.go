@@ -50,7 +50,7 @@ type night struct {
 
 // One night with everything that has kept a pager silent. The script only acts and waits; the model judges at the end.
 func TestPagerNight(t *testing.T) {
-	tier.Long(t, tier.Area("monitoring"))
+	tier.Long(t, tier.Area("monitoring"), tier.Timed)
 	n := &night{world: newWorld(t, cluster.Options{Long: true}), phones: map[string]*external.Phone{}}
 	n.model = pagingModel{wait: nightWait, slack: 8 * time.Second}
 	n.setUp(t)

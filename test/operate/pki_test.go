@@ -332,7 +332,7 @@ func (cr *caRotation) connect(n int) {
 		if i%2 == 0 {
 			c := cr.w.Connect(t, user, func(cfg *sdk.DialConfig) { cfg.API, cfg.TLS, cfg.CAFile = nil, nil, cr.users })
 			cr.alive = append(cr.alive, func() error {
-				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 				defer cancel()
 				return c.Flush(ctx)
 			})
@@ -345,7 +345,7 @@ func (cr *caRotation) connect(n int) {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		cr.alive = append(cr.alive, func() error { return nc.FlushTimeout(10 * time.Second) })
+		cr.alive = append(cr.alive, func() error { return nc.FlushTimeout(cluster.Patience) })
 	}
 	newcomer := cr.w.AddUser("ca-newcomer")
 	cr.keys = append(cr.keys, newcomer.Key().NKey())

@@ -91,7 +91,7 @@ func TestClusterReload(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(nc.Close)
-		alive = append(alive, func() error { return nc.FlushTimeout(5 * time.Second) })
+		alive = append(alive, func() error { return nc.FlushTimeout(cluster.Patience) })
 	}
 	w.rotateRoutePassword(t)
 	for _, i := range w.Nodes() {
@@ -242,14 +242,14 @@ func checkReloadDisconnects(t *testing.T, w *world) {
 			}
 			// The server closes connections before it logs the reload. If the old
 			// connection still answers now, it was not closed.
-			if err := here.FlushTimeout(5 * time.Second); err != nil || here.Stats().Reconnects != before {
+			if err := here.FlushTimeout(cluster.Patience); err != nil || here.Stats().Reconnects != before {
 				t.Errorf("closed: %d reconnects, %v", here.Stats().Reconnects-before, err)
 			}
 		})
 		reload(t, w.Cluster, 1) // restores the old configuration
 		cluster.WaitFor(t, 20*time.Second, "the connection to answer", func() error { return here.FlushTimeout(time.Second) })
 	}
-	if err := elsewhere.FlushTimeout(5 * time.Second); err != nil || elsewhere.Stats().Reconnects > 0 {
+	if err := elsewhere.FlushTimeout(cluster.Patience); err != nil || elsewhere.Stats().Reconnects > 0 {
 		t.Errorf("the connection to another node: %d reconnects, %v", elsewhere.Stats().Reconnects, err)
 	}
 }

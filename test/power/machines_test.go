@@ -231,7 +231,7 @@ func (m *machines) acceptsWrites(node int) bool {
 // waitFor is cluster.WaitFor with supervised nodes.
 func (m *machines) waitFor(timeout time.Duration, what string, cond func() error) {
 	m.t.Helper()
-	cluster.WaitFor(m.t, timeout, what, func() error { m.supervise(); return cond() })
+	cluster.WaitWithin(m.t, timeout, what, func() error { m.supervise(); return cond() })
 }
 
 // runFor lets the supervised nodes run.

@@ -43,8 +43,10 @@ func runFormerTests(t *testing.T, r release) {
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
 	env = append(env, "UNIBUS_FULL=", tier.Env+"=slow") // at full size a release would start its long tests
+	var patience []controls.Edit
 	if tests == "" {
 		tests = "^TestSDK$"
+		patience = patientSDKTest
 	} else {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
 		if r.level >= stream.Level9 {
@@ -52,7 +54,7 @@ func runFormerTests(t *testing.T, r release) {
 		}
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
-	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], []controls.Edit{useTodaysPrograms[r.commit]})
+	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], patience, []controls.Edit{useTodaysPrograms[r.commit]})
 	overlay, err := controls.Overlay(tree, t.TempDir(), edits)
 	if err != nil {
 		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)

@@ -13,6 +13,20 @@ var missingWaits = map[string][]controls.Edit{
 	cluster.Release8: {waitForPeers, waitOutLease},
 }
 
+// patientSDKTest lets TestSDK of every release pass on a slow machine. A release's whole suite runs alone and without
+// these edits, so it keeps its limits.
+var patientSDKTest = []controls.Edit{
+	{
+		File: "test/cluster/probe.go", Old: "context.WithTimeout(t.Context(), timeout)",
+		New: "context.WithTimeout(t.Context(), max(2*timeout, 25*time.Second))",
+	},
+	{File: "test/cluster/probe.go", Old: "probeTimeout = 2 * time.Second", New: "probeTimeout = 10 * time.Second"},
+	{File: "test/rooms/sdk_test.go", Old: "(try == 0 || slow > time.Second)", New: "try == 0"},
+	{File: "test/rooms/sdk_test.go", Old: "if slow > time.Second {", New: "if slow > 10*time.Second {"},
+	{File: "test/rooms/sdk_test.go", Old: "WithTimeout(t.Context(), 3*time.Second)", New: "WithTimeout(t.Context(), 25*time.Second)"},
+	{File: "test/rooms/sdk_test.go", Old: "WithTimeout(t.Context(), time.Second)", New: "WithTimeout(t.Context(), 5*time.Second)"},
+}
+
 // waitForPeers lets a node that has just started hear from the others, before its server is frozen.
 var waitForPeers = controls.Edit{
 	File: "test/operate/clients_test.go",

@@ -218,7 +218,7 @@ func (w *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
 	m, err := w.alice.room(t, "vault").Request(ctx, "ask", []byte("who"))
 	if err != nil || string(m.Data) != "re: who" || m.Sender != w.bob.Key() {
@@ -495,7 +495,7 @@ func (w *encryptedWorld) readStoredKeys(t *testing.T, room bus.RoomID) (rosters 
 	}
 	whole, deltas := map[uint64][]byte{}, map[uint64][]byte{}
 	for {
-		m, err := c.Next(jetstream.FetchMaxWait(10 * time.Second))
+		m, err := c.Next(jetstream.FetchMaxWait(cluster.Patience))
 		if err != nil {
 			t.Fatal(err)
 		}

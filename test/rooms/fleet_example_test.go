@@ -74,7 +74,7 @@ func TestFleetExample(t *testing.T) {
 	for _, name := range []string{"web-1", "web-2", "db-1"} {
 		w.startOnNode1(t, hosts[name], reply...).waitForLine("responding to")
 	}
-	request(operator, pingAll+" --idle 2s", 3, "1 of 3 machines did not respond", "web-1: ok", "web-2: ok", "web-3 did not respond")
+	request(operator, pingAll+" --idle 5s", 3, "1 of 3 machines did not respond", "web-1: ok", "web-2: ok", "web-3 did not respond")
 	request(operator, "cmd.web-2.ping --all", 0, "1 of 1 machine responded", "web-2: ok")
 	request(operator, "cmd.db.reboot --all", 1, "1 of 1 machine reported a failure",
 		"  exit status 1 (500)", "  unknown command", "db-1 failed:")
@@ -103,6 +103,6 @@ func TestFleetExample(t *testing.T) {
 	})
 	noError(t, err)
 	noError(t, web3.Flush())
-	request(operator, pingAll+" --idle 2s", 3, "1 of 4 machines did not respond",
+	request(operator, pingAll+" --idle 5s", 3, "1 of 4 machines did not respond",
 		"web-1: ok", "web-2: ok", "web-3: response 0", "web-4 did not respond")
 }

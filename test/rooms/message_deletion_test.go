@@ -32,7 +32,7 @@ func (r *roomsWorld) testDeletedMessageIsErasedFromDisk(t *testing.T) {
 	if r.eraseDeadline.IsZero() {
 		t.Skip("the subtest that deletes the message has not run")
 	}
-	cluster.WaitFor(t, time.Until(r.eraseDeadline), "the bytes to be gone from all files", func() error {
+	cluster.WaitWithin(t, time.Until(r.eraseDeadline), "the bytes to be gone from all files", func() error {
 		return errors.Join(checkFilesLackText(r.NodeDir(1), "", leakedPassword),
 			checkFilesLackText(r.NodeDir(2), "", leakedPassword), checkFilesLackText(r.NodeDir(3), "", leakedPassword))
 	})
@@ -126,7 +126,7 @@ func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {
 		if seq != 7 {
 			t.Errorf("message %d is said to be hidden", seq)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Error("nobody is told of the hidden message")
 	}
 	for seq, want := range map[uint64]bool{7: true, 3: true, 4: false} {

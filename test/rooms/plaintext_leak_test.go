@@ -467,7 +467,7 @@ func (w *encryptedWorld) scanStreams(t *testing.T, scan func(kind, where string,
 		}
 		defer all.Stop()
 		for {
-			m, err := all.Next(jetstream.NextMaxWait(10 * time.Second))
+			m, err := all.Next(jetstream.NextMaxWait(cluster.Patience))
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}

@@ -160,11 +160,14 @@ func (r *roomsWorld) testPublishStreamsKeepOrderAndAccess(t *testing.T) {
 		})
 		return n
 	}
+	cluster.WaitFor(t, time.Minute, "100 messages before the removal", func() error {
+		if n := count(); n < 100 {
+			return fmt.Errorf("%d are stored", n)
+		}
+		return nil
+	})
 	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/lined/members/"+gone.Name, nil)
 	returned, then := time.Now(), count()
-	if then < 100 {
-		t.Errorf("only %d messages were stored before the removal", then)
-	}
 	cluster.Hold(t, 3*time.Second, "nothing more of who was removed, also over lines", func() error {
 		if now := count(); now != then {
 			return fmt.Errorf("%d messages were stored when the removal returned, and then %d", then, now)

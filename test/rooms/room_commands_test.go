@@ -128,7 +128,7 @@ func (r *roomsWorld) testDenialAndRemovalAreReported(t *testing.T) {
 		t.Helper()
 		began := time.Now()
 		res := r.CLIEnvironment(who, strings.NewReader(stdin), args...)
-		if took := time.Since(began); res.Code != code || !strings.Contains(res.Stdout+res.Stderr, words) || took > 10*time.Second {
+		if took := time.Since(began); res.Code != code || !strings.Contains(res.Stdout+res.Stderr, words) || took > 15*time.Second { // it gives up after 20 s
 			t.Errorf("%q: exit %d after %s, want %d and %q\n%s%s", args, res.Code, took, code, words, res.Stdout, res.Stderr)
 		}
 		return res

@@ -139,7 +139,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 	ours := []string{"Nats-Sequence", "Nats-Last-Sequence", "Nats-Stream", "Nats-Subject", "Nats-Time-Stamp", "Nats-Msg-Id"}
 	ours = append(ours, "Content-Type", "Traceparent")
 	for seq := uint64(1); seq <= ack.Seq+1; {
-		m, err := feed.NextMsg(5 * time.Second)
+		m, err := feed.NextMsg(cluster.Patience)
 		if err != nil {
 			t.Fatalf("the feed ends before %d: %v", seq, err)
 		}
@@ -557,7 +557,7 @@ func (r *roomsWorld) testRecorderDrainsOnShutdown(t *testing.T) {
 		})
 		r.Term(i, cluster.Membership)
 		for range sent {
-			m, err := answers.NextMsg(10 * time.Second)
+			m, err := answers.NextMsg(cluster.Patience)
 			if err != nil {
 				t.Fatalf("n%d was stopped, and a message is not answered for: %v", i, err)
 			}

@@ -22,7 +22,7 @@ import (
 
 // TestSDK changes the access of users whose programs are connected with bus/client.
 func TestSDK(t *testing.T) {
-	tier.Quick(t, tier.Alone)
+	tier.Quick(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
@@ -38,11 +38,9 @@ func TestSDK(t *testing.T) {
 }
 
 // testJoiningRoomsKeepsConnection adds connected users to rooms while they receive the messages of another
-// room. Nobody may lose the connection or a message, or get a message twice. The new
-// room must be usable within a second. Other tests can make the machine slow for a
-// moment, so a slow series of adds is measured again.
+// room. Nobody may lose the connection or a message, or get a message twice. In a timed
+// run the new room must be usable within a second.
 func (w *world) testJoiningRoomsKeepsConnection(t *testing.T) {
-	const tries = 3
 	adds, people, percentile, every := 40, 8, 95, 5*time.Millisecond // 40 adds have no 99th percentile
 	if cluster.Full {
 		adds, people, percentile, every = 1000, 25, 99, 2*time.Millisecond
@@ -83,7 +81,7 @@ func (w *world) testJoiningRoomsKeepsConnection(t *testing.T) {
 	}
 	sender := w.Connect(t, speaker, nil)
 	var owners []*team.Person // a user may be in at most 500 rooms
-	for n := range (tries*adds + 399) / 400 {
+	for n := range (adds + 399) / 400 {
 		owners = append(owners, w.AddUser(fmt.Sprintf("founder-%d", n)))
 	}
 	var sent atomic.Uint64
@@ -130,27 +128,23 @@ func (w *world) testJoiningRoomsKeepsConnection(t *testing.T) {
 				done = true
 			case <-time.After(5 * time.Millisecond):
 			}
-			if time.Since(began) > 10*time.Second {
+			if time.Since(began) > cluster.Patience {
 				t.Fatalf("%s is deaf and dumb in %s", l.p.Name, room)
 			}
 		}
 		defer sub.Unsubscribe()
 		return time.Since(began)
 	}
-	added, slow := 0, time.Duration(0)
-	for try := 0; try < tries && (try == 0 || slow > time.Second); try++ {
-		var took []time.Duration
-		for range adds {
-			took = append(took, add(added))
-			added++
-		}
-		slices.Sort(took)
-		slow = took[len(took)*percentile/100]
-		t.Logf("%d adds: a new room is usable after p50 %s, p%d %s, at most %s; %d messages to %d people until now", adds,
-			took[len(took)/2].Round(time.Millisecond), percentile, slow.Round(time.Millisecond),
-			took[len(took)-1].Round(time.Millisecond), sent.Load(), people)
+	var took []time.Duration
+	for n := range adds {
+		took = append(took, add(n))
 	}
-	if slow > time.Second {
+	slices.Sort(took)
+	slow := took[len(took)*percentile/100]
+	t.Logf("%d adds: a new room is usable after p50 %s, p%d %s, at most %s; %d messages to %d people until now", adds,
+		took[len(took)/2].Round(time.Millisecond), percentile, slow.Round(time.Millisecond),
+		took[len(took)-1].Round(time.Millisecond), sent.Load(), people)
+	if tier.IsTimed() && slow > time.Second {
 		t.Errorf("p%d is %s, want at most 1 s", percentile, slow)
 	}
 	quiet()
@@ -175,7 +169,7 @@ func (w *world) testJoiningRoomsKeepsConnection(t *testing.T) {
 			t.Errorf("%s lost the connection %d times", l.p.Name, n)
 		}
 		cluster.WaitFor(t, 5*time.Second, l.p.Name+" to know the rooms", func() error {
-			if got := len(l.conn.Rooms()); got != 1+added/people {
+			if got := len(l.conn.Rooms()); got != 1+adds/people {
 				return fmt.Errorf("in %d rooms", got)
 			}
 			return nil
@@ -258,7 +252,7 @@ func (w *world) testNewRoomIsUsableWhenNotified(t *testing.T) {
 			}
 			select {
 			case <-got:
-			case <-time.After(10 * time.Second):
+			case <-time.After(cluster.Patience):
 				t.Errorf("subscription %d is deaf", n)
 			}
 			if made = append(made, sub); len(made) > 200 {
@@ -276,7 +270,7 @@ func (w *world) testNewRoomIsUsableWhenNotified(t *testing.T) {
 			if r != room {
 				t.Errorf("heard %s, want %s", r, room)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(cluster.Patience):
 			t.Fatalf("nothing is heard in %s; known are %v", room, conn.Rooms())
 		}
 	}
@@ -329,7 +323,7 @@ func (w *world) testSlowHandlerLosesNoMessages(t *testing.T) {
 			if got != byte(n) {
 				t.Fatalf("heard %d, want %d", got, byte(n))
 			}
-		case <-time.After(20 * time.Second):
+		case <-time.After(cluster.Patience):
 			t.Fatalf("message %d is lost", n)
 		}
 	}
@@ -446,7 +440,7 @@ func (w *world) testSuspendedClientWaitsForResume(t *testing.T) {
 		})
 	}
 	status(sdk.Suspended)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
 	cfg := sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig, Identity: p, Once: true}
 	if _, err := sdk.Dial(ctx, cfg); bus.CodeOf(err) != bus.Unauthenticated || !strings.Contains(err.Error(), "is suspended") {
@@ -462,7 +456,7 @@ func (w *world) testSuspendedClientWaitsForResume(t *testing.T) {
 		t.Fatal(err)
 	}
 	status(sdk.Connected)
-	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel = context.WithTimeout(t.Context(), 5*time.Second) // it tries until then, and one refusal must fit
 	defer cancel()
 	if _, err := sdk.Dial(ctx, sdk.DialConfig{
 		URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig,
@@ -529,7 +523,7 @@ func (w *world) testPublishSurvivesServerKill(t *testing.T) {
 	})
 	for i := range w.Nodes() {
 		w.Kill(i+1, cluster.NATS)
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 		underWay := 0
 		for range 50 {
 			err := conn.Publish(ctx, "d-room", "x", nil)

@@ -215,6 +215,7 @@ func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp 
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		resp = c.Do(t, method, path, body)
 		if resp.IsRetryable(method) {
+			t.Logf("%s %s has changed nothing, and is sent again: %s", method, path, resp)
 			return errors.New("undecided")
 		}
 		return nil

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -92,9 +93,10 @@ func (w *World) WantLoginResult(want LoginResult, p *Person) {
 	for _, i := range w.Nodes() {
 		var got LoginResult
 		var err error
-		ctx, cancel := context.WithTimeout(w.T.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(w.T.Context(), cluster.Patience)
 		_ = cluster.Poll(ctx, func(context.Context) error {
 			if got, err = w.TryLogin(i, p); got == LoginTimedOut {
+				w.T.Logf("n%d has not decided about %s, and is asked again: %v", i, p.Name, err)
 				return err
 			}
 			return nil
@@ -136,6 +138,9 @@ func (w *World) ConnectRaw(i int, p *Person) (c *wire.Conn) {
 		if errors.Is(err, wire.ErrDenied) && time.Since(began) < MaxDenialLatency {
 			return nil
 		}
+		if err != nil {
+			w.T.Logf("n%d has not decided about %s, and is asked again: %v", i, p.Name, err)
+		}
 		return err
 	})
 	if err != nil {
@@ -153,19 +158,31 @@ func (w *World) ConnectRawToAllNodes(p *Person) (out []*wire.Conn) {
 	return out
 }
 
-// CloseTimeout is the time after a change has returned within which the
-// connections that it ends are closed.
+// CloseTimeout is the time after a change has returned within which the connections that it ends are closed. A slow
+// machine keeps it too, because a confirmed change returns only after the servers have closed them.
 const CloseTimeout = time.Second
 
-// WantClosed waits until the server has closed every connection. It fails the test
-// if that takes longer than a second.
+// WantClosed waits until the server has closed every connection. It fails the test if one answers a ping that was
+// sent after CloseTimeout.
 func WantClosed(t testing.TB, cs ...*wire.Conn) {
+	t.Helper()
+	wantClosedWithin(t, CloseTimeout, cs)
+}
+
+// WantClosedSoon is WantClosed where nothing has confirmed the closing, as at an expiry. It gives a slow machine
+// more time, but less than the 4 to 5 s after which the server itself ends an expired credential.
+func WantClosedSoon(t testing.TB, cs ...*wire.Conn) {
+	t.Helper()
+	wantClosedWithin(t, tier.Limit(CloseTimeout, 3*time.Second), cs)
+}
+
+func wantClosedWithin(t testing.TB, limit time.Duration, cs []*wire.Conn) {
 	t.Helper()
 	began := time.Now()
 	for i, c := range cs {
-		for c.Flush() == nil {
-			if time.Since(began) > CloseTimeout {
-				t.Fatalf("connection %d is alive %s after the change returned", i, CloseTimeout)
+		for asked := time.Now(); c.Flush() == nil; asked = time.Now() {
+			if asked.Sub(began) > limit {
+				t.Fatalf("connection %d is alive %s after the change returned", i, limit)
 			}
 			cluster.Wait(t.Context(), time.Millisecond)
 		}
@@ -223,7 +240,7 @@ func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sd
 	if edit != nil {
 		edit(&cfg)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
 	c, err := sdk.Dial(ctx, cfg)
 	if err != nil {
@@ -238,7 +255,7 @@ func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sd
 func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	t.Helper()
 	conn := w.Connect(t, p, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
 	var (
 		room *sdk.Room
@@ -247,6 +264,7 @@ func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	timedOut := cluster.Poll(ctx, func(ctx context.Context) error {
 		room, err = conn.Room(ctx, id)
 		if err != nil && bus.CodeOf(err) == bus.Unavailable {
+			t.Logf("room %s is opened again: %v", id, err)
 			return err
 		}
 		return nil

@@ -16,9 +16,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // OpenConnections returns the connections of a user that the servers report as open, as
@@ -38,7 +40,7 @@ func (w *World) OpenConnections(sys *nats.Conn, p *Person) []string {
 	}
 	var out []string
 	for range w.Nodes() {
-		m, err := sub.NextMsg(3 * time.Second)
+		m, err := sub.NextMsg(cluster.Patience)
 		if err != nil {
 			w.T.Fatalf("not every server answers: %v", err)
 		}
@@ -240,8 +242,8 @@ func agreedLeader(ctx context.Context, c *cluster.Cluster, path string, leader f
 }
 
 // WantClusterWorks checks that the cluster works for others while a test misuses it. A revoke
-// must return within 5 s and close the user's connection. Then every node must refuse
-// that user and admit the admin.
+// must return before a lease would have ended, and close the user's connection. Then every node
+// must refuse that user and admit the admin.
 func (w *World) WantClusterWorks(t testing.TB, when string) {
 	t.Helper()
 	root := w.API(1, w.Admin)
@@ -250,18 +252,13 @@ func (w *World) WantClusterWorks(t testing.TB, when string) {
 	root.Want(t, http.StatusCreated, "POST", "/v1/users",
 		map[string]any{"sign_pub": revoked.Key().Hex(), "handle": "gone-" + revoked.Key().Hex()[:12], "role": "member"})
 	open := w.ConnectRaw(2, revoked)
-	began := time.Now()
-	if c := root.Want(t, http.StatusOK, "POST", user+"/revoke", nil).Change(t); !c.Verified || time.Since(began) > 5*time.Second {
+	began, limit := time.Now(), tier.Limit(5*time.Second, lease.MaxLease)
+	if c := root.Want(t, http.StatusOK, "POST", user+"/revoke", nil).Change(t); !c.Verified || time.Since(began) > limit {
 		t.Errorf("%s, a revoke after %s: %+v", when, time.Since(began), c)
 	}
 	WantClosed(t, open)
-	for _, i := range w.Nodes() {
-		for p, want := range map[*Person]LoginResult{revoked: LoginDenied, w.Admin: LoginAccepted} {
-			if result, err := w.TryLogin(i, p); result != want {
-				t.Errorf("%s, %s is %s on n%d: %v", when, p.Name, result, i, err)
-			}
-		}
-	}
+	w.In(t).WantLoginResult(LoginDenied, revoked)
+	w.In(t).WantLoginResult(LoginAccepted, w.Admin)
 }
 
 // AgeEpochs makes the epochs of an encrypted room older. Nothing else may change them

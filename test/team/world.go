@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -152,6 +153,7 @@ func (w *World) MustSetUp(what string, change func(context.Context) error) {
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && isNoLeaseError(err.Error()) {
+			w.T.Logf("%s is tried again: %v", what, err)
 			return err
 		}
 		return nil
@@ -182,6 +184,7 @@ func RetryCommand(run func() cluster.Result) (r cluster.Result) {
 		if r.Code != 3 || !unchanged || time.Since(began) > 30*time.Second {
 			return r
 		}
+		log.Printf("a command has changed nothing, and runs again: %s", r.Stderr)
 	}
 }
 

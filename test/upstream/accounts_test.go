@@ -85,7 +85,7 @@ func TestReloadAddsAccountWithItsEvents(t *testing.T) {
 	})
 	system := s.connect(t, 1, "sys")
 	cluster.WaitFor(t, 30*time.Second, "the new metadata", func() error {
-		m, err := system.Request("$SYS.REQ.SERVER."+system.ConnectedServerId()+".STATSZ", nil, 5*time.Second)
+		m, err := system.Request("$SYS.REQ.SERVER."+system.ConnectedServerId()+".STATSZ", nil, cluster.Patience)
 		if err != nil {
 			return err
 		}

@@ -46,7 +46,7 @@ system_account: SYS
 	_, publishErr := js.Publish(t.Context(), "s", nil)
 	_, consumerErr := js.CreateConsumer(t.Context(), "S", jetstream.ConsumerConfig{Durable: "ANN~x"})
 	mapped, subscribeErr := nc.SubscribeSync("reply.>")
-	m, pullErr := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.ANN~x", nil, 10*time.Second)
+	m, pullErr := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.ANN~x", nil, cluster.Patience)
 	if err := errors.Join(streamErr, publishErr, consumerErr, subscribeErr, pullErr); err != nil {
 		t.Fatal(err)
 	}
@@ -58,13 +58,13 @@ system_account: SYS
 	if err := errors.Join(ann.Publish("$JS.ACK.S.BOB~x"+numbers, nil), ann.Publish(m.Reply, nil), ann.Flush()); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := mapped.NextMsg(10 * time.Second); err != nil || got.Subject != "reply.ANN.x.ack.n1.S"+numbers {
+	if got, err := mapped.NextMsg(cluster.Patience); err != nil || got.Subject != "reply.ANN.x.ack.n1.S"+numbers {
 		t.Fatalf("the first ack that passes: %+v, %v", got, err)
 	}
 	if !errors.Is(ann.LastError(), nats.ErrPermissionViolation) {
 		t.Errorf("the ack of another user's consumer: %v", ann.LastError())
 	}
-	if _, err := nc.Request("acked.S.ANN~x"+numbers, nil, 10*time.Second); err != nil {
+	if _, err := nc.Request("acked.S.ANN~x"+numbers, nil, cluster.Patience); err != nil {
 		t.Errorf("the repeated ack does not reach the consumer: %v", err)
 	}
 }

@@ -26,6 +26,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/sys"
+
+	"unibus.internal/test/cluster"
 )
 
 // authority signs certificates for servers on this machine.
@@ -97,7 +99,7 @@ func TestFailoverChecksTheFirstName(t *testing.T) {
 		t.Fatal(err)
 	}
 	var name x509.HostnameError
-	for limit := time.After(10 * time.Second); ; {
+	for limit := time.After(cluster.Patience); ; {
 		select {
 		case err := <-why:
 			if errors.As(err, &name) && name.Host == "localhost" {
@@ -174,7 +176,7 @@ func TestServersShowTags(t *testing.T) {
 	for user, tags := range all {
 		nc := s.connect(t, 0, user, nats.Name(`x","tags":["@1:0","ops=w"],"y":"`),
 			nats.UserJWT(func() (string, error) { return own, nil }, self.Sign))
-		m, err := events.NextMsg(5 * time.Second)
+		m, err := events.NextMsg(cluster.Patience)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -195,7 +197,7 @@ func TestServersShowTags(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err = system.Request("$SYS.REQ.SERVER.PING.CONNZ", fmt.Appendf(nil, `{"auth":true,"cid":%d}`, cid), 5*time.Second)
+		m, err = system.Request("$SYS.REQ.SERVER.PING.CONNZ", fmt.Appendf(nil, `{"auth":true,"cid":%d}`, cid), cluster.Patience)
 		if err != nil {
 			t.Fatal(err)
 		}

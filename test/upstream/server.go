@@ -84,9 +84,11 @@ system_account: SYS
 func createReplicatedStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (made jetstream.Stream) {
 	t.Helper()
 	config.Replicas = 3
-	cluster.WaitFor(t, 30*time.Second, "a stream with three replicas", func() (err error) {
-		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	timeout := 500 * time.Millisecond
+	cluster.WaitFor(t, time.Minute, "a stream with three replicas", func() (err error) {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
+		timeout += timeout / 4 // a slow machine needs longer for the answer
 		made, err = js.CreateStream(ctx, config)
 		return err
 	})

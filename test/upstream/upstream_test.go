@@ -258,7 +258,7 @@ func TestALowerLimitClosesAClient(t *testing.T) {
 		if err == nil || !strings.Contains(strings.ToLower(err.Error()), "maximum payload") {
 			t.Errorf("closed because of %v", err)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(cluster.Patience):
 		t.Log("the client stays connected now")
 	}
 }
@@ -283,7 +283,7 @@ func TestPushConsumerMissesStreamDeletion(t *testing.T) {
 		&nats.ConsumerConfig{DeliverSubject: sub.Subject, AckPolicy: nats.AckNonePolicy, Heartbeat: 200 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
-	if m, err := sub.NextMsg(5 * time.Second); err != nil || m.Header.Get("Status") != "100" {
+	if m, err := sub.NextMsg(cluster.Patience); err != nil || m.Header.Get("Status") != "100" {
 		t.Fatalf("no heartbeat: %v", err)
 	}
 	if err := js.DeleteStream("USERS"); err != nil {

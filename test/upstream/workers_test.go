@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
 )
 
 // A worker decides by these whether a job is still its own: the server confirms a report of progress, each redelivery counts in
@@ -17,13 +19,13 @@ func TestResultsOfEarlierDeliveries(t *testing.T) {
 	_, streamErr := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}})
 	_, publishErr := js.Publish(t.Context(), "s", nil)
 	consumer, consumerErr := js.CreateConsumer(t.Context(), "S", jetstream.ConsumerConfig{Durable: "jobs", AckWait: time.Hour})
-	first, pullErr := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, 10*time.Second)
+	first, pullErr := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, cluster.Patience)
 	if err := errors.Join(streamErr, publishErr, consumerErr, pullErr); err != nil {
 		t.Fatal(err)
 	}
 	report := func(body string) {
 		t.Helper()
-		if _, err := nc.Request(first.Reply, []byte(body), 10*time.Second); err != nil {
+		if _, err := nc.Request(first.Reply, []byte(body), cluster.Patience); err != nil {
 			t.Fatalf("%s is not confirmed: %v", body, err)
 		}
 	}
@@ -36,7 +38,7 @@ func TestResultsOfEarlierDeliveries(t *testing.T) {
 	report("+WPI")
 	want("after a report of progress", 1, 1)
 	report("-NAK")
-	if _, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, 10*time.Second); err != nil {
+	if _, err := nc.Request("$JS.API.CONSUMER.MSG.NEXT.S.jobs", nil, cluster.Patience); err != nil {
 		t.Fatal(err)
 	}
 	want("after a redelivery", 2, 1)

@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"time"
+
+	"unibus.internal/test/tier"
+)
+
+// Patience is how long a test waits for something that an idle machine does at once. It is shorter than the 30 s
+// after which a sweep, a refresh of keys or a redelivery would make up for a fault.
+const Patience = 25 * time.Second
+
+// Patient returns how long to wait for something that takes an idle machine at most d.
+func Patient(d time.Duration) time.Duration { return tier.Limit(d, max(d, Patience)) }
+
+const (
+	// healthPatience is how long nodes may take to become healthy on a slow machine, where elections fail and repeat.
+	healthPatience = 2 * time.Minute
+	// probeTimeout limits one request to a process that runs, and pausedProbeTimeout one that may never be answered.
+	probeTimeout       = 10 * time.Second
+	pausedProbeTimeout = 2 * time.Second
+)
+
+// probeTimeoutOf returns the limit of one request to any of the nodes.
+func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
+	for _, i := range nodes {
+		if l.isPaused != nil && l.isPaused(i) {
+			return pausedProbeTimeout
+		}
+	}
+	return tier.Limit(pausedProbeTimeout, probeTimeout)
+}
+
+// hasPausedService reports whether a service of node i is paused. The others of the node may be waiting for it.
+func (c *Cluster) hasPausedService(i int) bool {
+	for _, s := range c.services {
+		if proc := c.proc(i, s); proc != nil && proc.Stopped() {
+			return true
+		}
+	}
+	return false
+}
