@@ -287,6 +287,14 @@ linters:
               desc: pager imports no package that administers nodes
             - pkg: unibus.internal/bus/
               desc: pager acts as a user, through the SDK
+        as-a-user:
+          files: ["**/cli/unibusctl/{alerts,join,messaging,pager,term,ui}/*.go"]
+          list-mode: lax
+          allow:
+            - unibus.internal/internal/wildcard
+          deny:
+            - pkg: unibus.internal/internal
+              desc: these packages act as a user, and never ask nats-server with the keys of a node
         join:
           files: ["**/cli/unibusctl/join/*.go"]
           deny:

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"unibus.internal/bus/internal/wildcard"
 )
 
 // AccountMode says how much a user may do in an application account.
@@ -84,18 +86,9 @@ func (r AccountRights) Validate() error {
 // isSubjectPattern is stricter than nats-server. It refuses what is more likely a mistake: a list in one value, a placeholder,
 // and a wildcard inside a token, which the server would take literally.
 func isSubjectPattern(pattern string) bool {
-	isOdd := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`,;"'\{}`, r) }
-	if len(pattern) > maxAccountPatternLength || strings.ContainsFunc(pattern, isOdd) {
-		return false
-	}
-	tokens := strings.Split(pattern, ".")
-	for i, token := range tokens {
-		isWildcard := token == "*" || (token == ">" && i == len(tokens)-1)
-		if !isWildcard && (token == "" || strings.ContainsAny(token, "*>")) {
-			return false
-		}
-	}
-	return true
+	isOdd := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`,;"'\{}*>`, r) }
+	isLiteral := func(token string) bool { return !strings.ContainsFunc(token, isOdd) }
+	return len(pattern) <= maxAccountPatternLength && wildcard.IsValid(pattern, isLiteral)
 }
 
 // Permissions returns the patterns that a credential with these rights has. An unknown mode allows nothing.

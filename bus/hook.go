@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/base32"
 	"encoding/hex"
 	"regexp"
 	"slices"
 	"time"
+
+	"unibus.internal/bus/internal/secrets"
 )
 
 // HookName is the name of a hook in its room. It can be used again after the hook is
@@ -150,20 +151,16 @@ func RandomPublicKey() UserKey {
 // HookPrefix begins every secret of a hook.
 const HookPrefix = "ubh_"
 
-var hookSecretEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
-
 // NewHookSecret returns a new webhook secret with 160 random bits: "ubh_" followed by 32 characters from a-z and 2-7.
 func NewHookSecret() string {
-	var raw [20]byte
-	_, _ = rand.Read(raw[:]) // never fails
-	return HookPrefix + hookSecretEncoding.EncodeToString(raw[:])
+	return HookPrefix + secrets.New()
 }
 
 // HookSigningKey derives from a webhook's secret the key with which a program signs its messages to that hook. The secret
 // cannot be recovered from the key.
 func HookSigningKey(secret string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/hook-signature\x00" + secret))
-	return "ubs_" + hookSecretEncoding.EncodeToString(sum[:20])
+	return "ubs_" + secrets.Encoding.EncodeToString(sum[:20])
 }
 
 // HashHookSecret returns the hash under which a webhook secret is stored and looked up.

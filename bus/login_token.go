@@ -1,14 +1,14 @@
 package bus
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
-	"encoding/base32"
 	"encoding/hex"
 	"regexp"
 	"strings"
 	"time"
+
+	"unibus.internal/bus/internal/secrets"
 )
 
 // The limits of login tokens.
@@ -20,11 +20,7 @@ const (
 )
 
 // A login token is ubt_<id>_<secret>, and needs no escaping in a URL. The ID is public.
-const (
-	loginTokenPrefix      = "ubt_"
-	loginTokenIDBytes     = 8
-	loginTokenSecretBytes = 20
-)
+const loginTokenPrefix = "ubt_"
 
 var (
 	loginTokenPattern   = regexp.MustCompile(`^ubt_([0-9a-f]{16})_[a-z2-7]{32}$`)
@@ -74,10 +70,8 @@ func (t LoginToken) Matches(secret string) bool {
 
 // GenerateLoginToken returns a new secret with 160 random bits, and a record with its ID and hash.
 func GenerateLoginToken() (secret string, t LoginToken) {
-	var random [loginTokenIDBytes + loginTokenSecretBytes]byte
-	_, _ = rand.Read(random[:]) // never fails
-	id := hex.EncodeToString(random[:loginTokenIDBytes])
-	secret = loginTokenPrefix + id + "_" + strings.ToLower(base32.StdEncoding.EncodeToString(random[loginTokenIDBytes:]))
+	id := secrets.NewID()
+	secret = loginTokenPrefix + id + "_" + secrets.New()
 	return secret, LoginToken{ID: id, SHA256: hashLoginToken(secret)}
 }
 

@@ -2,8 +2,9 @@ package bus
 
 import (
 	"slices"
-	"strings"
 	"time"
+
+	"unibus.internal/bus/internal/wildcard"
 )
 
 // QueueSettings is what an admin configures of a work queue.
@@ -46,30 +47,19 @@ func (s QueueSettings) Validate(name string) error {
 		return E(Invalid, "a queue must have 1 to %d topics", maxQueueTopics)
 	}
 	for i, topic := range s.Topics {
-		if !isQueueTopic(topic) {
+		if !wildcard.IsTopicPattern(topic) {
 			return E(Invalid, "%s is not a valid topic for a queue, such as mail or mail.>", quoteInput(topic))
 		}
-		if _, overlaps := intersectPatterns(topic, DeadLetterTopics(name)); overlaps {
+		if wildcard.Overlaps(topic, DeadLetterTopics(name)) {
 			return E(Invalid, "the topic %s selects the queue's own dead letters (%s)", topic, DeadLetterTopics(name))
 		}
 		for _, other := range s.Topics[:i] {
-			if patternCovers(topic, other) || patternCovers(other, topic) {
+			if wildcard.Covers(topic, other) || wildcard.Covers(other, topic) {
 				return E(Invalid, "of the topics %s and %s, one includes the other", other, topic)
 			}
 		}
 	}
 	return nil
-}
-
-func isQueueTopic(topic string) bool {
-	tokens := strings.Split(topic, ".")
-	for i, token := range tokens {
-		if isRest := token == ">" && i == len(tokens)-1; isRest || token == "*" {
-			tokens[i] = "x"
-		}
-	}
-	_, err := ParseTopic(strings.Join(tokens, "."))
-	return err == nil && topic != ""
 }
 
 // Equal reports whether both are the same, apart from the order of their topics.

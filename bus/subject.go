@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"strings"
 	"sync"
+
+	"unibus.internal/bus/internal/wildcard"
 )
 
 // This file defines the subjects of users in account BUS. No other file may build one.
@@ -152,18 +154,13 @@ func NoticeSubject(user UserKey, kind NoticeKind) string {
 	return "notice." + user.NKey() + "." + string(kind)
 }
 
-const (
-	maxTopicTokens      = 16
-	maxTopicTokenLength = 64
-)
-
 // ParseTopic accepts a valid topic of a message: 1 to 16 tokens of 1 to 64 characters
 // a-z A-Z 0-9 _ - each.
 func ParseTopic(s string) (string, error) {
 	tokens := 0
 	for token := range strings.SplitSeq(s, ".") {
 		tokens++
-		if token == "" || len(token) > maxTopicTokenLength || tokens > maxTopicTokens || !isAlphanumericOr(token, "_-") {
+		if tokens > wildcard.MaxTopicTokens || !wildcard.IsTopicToken(token) {
 			return "", E(Invalid, "topic %s is refused: a topic is 1 to 16 tokens of a-z A-Z 0-9 _ - joined by dots",
 				quoteInput(s))
 		}
@@ -186,8 +183,8 @@ func ReceivedTopic(s string) string {
 			}
 			return c
 		}, token)
-		if token != "" && len(tokens) < maxTopicTokens {
-			tokens = append(tokens, token[:min(len(token), maxTopicTokenLength)])
+		if token != "" && len(tokens) < wildcard.MaxTopicTokens {
+			tokens = append(tokens, token[:min(len(token), wildcard.MaxTopicTokenLength)])
 		}
 	}
 	return cmp.Or(strings.Join(tokens, "."), "-")

@@ -3,6 +3,8 @@ package bus
 import (
 	"slices"
 	"strings"
+
+	"unibus.internal/bus/internal/wildcard"
 )
 
 // TopicPermissions limits a membership to some topics of its room. It requires storage level 8.
@@ -67,13 +69,10 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 
 func isTopicPattern(pattern string) bool {
 	tokens := strings.Split(pattern, ".")
-	for i, token := range tokens {
-		if token == "*" || token == HandlePlaceholder || (token == ">" && i == len(tokens)-1) {
-			tokens[i] = "x"
-		}
+	if i := slices.Index(tokens, HandlePlaceholder); i >= 0 { // a second one is refused
+		tokens[i] = "*"
 	}
-	_, err := ParseTopic(strings.Join(tokens, "."))
-	return err == nil && len(pattern) <= maxTopicPatternLength && strings.Count(pattern, HandlePlaceholder) <= 1
+	return len(pattern) <= maxTopicPatternLength && wildcard.IsTopicPattern(strings.Join(tokens, "."))
 }
 
 // Equal reports whether both have the same patterns in the same order.
@@ -144,51 +143,13 @@ func (p *TopicPermissions) Readable(filter string) (filters []string) {
 		return []string{filter}
 	}
 	for _, pattern := range p.Subscribe {
-		if both, ok := intersectPatterns(pattern, filter); ok && !anyPatternCovers(filters, both) {
-			filters = append(slices.DeleteFunc(filters, func(f string) bool { return patternCovers(both, f) }), both)
+		if both, ok := wildcard.Intersect(pattern, filter); ok && !anyPatternCovers(filters, both) {
+			filters = append(slices.DeleteFunc(filters, func(f string) bool { return wildcard.Covers(both, f) }), both)
 		}
 	}
 	return filters
 }
 
 func anyPatternCovers(patterns []string, filter string) bool {
-	return slices.ContainsFunc(patterns, func(pattern string) bool { return patternCovers(pattern, filter) })
-}
-
-// patternCovers reports whether pattern matches every topic that filter matches.
-func patternCovers(pattern, filter string) bool {
-	for {
-		p, patternRest, patternGoesOn := strings.Cut(pattern, ".")
-		f, filterRest, filterGoesOn := strings.Cut(filter, ".")
-		switch {
-		case f == "":
-			return false
-		case p == ">":
-			return true
-		case f == ">", p != "*" && p != f:
-			return false
-		case !patternGoesOn || !filterGoesOn:
-			return patternGoesOn == filterGoesOn
-		}
-		pattern, filter = patternRest, filterRest
-	}
-}
-
-// intersectPatterns returns the pattern that matches the topics which both a and b match. ok is false if there are none.
-func intersectPatterns(a, b string) (both string, ok bool) {
-	x := strings.Split(a, ".")
-	y := strings.Split(b, ".")
-	for i := range min(len(x), len(y)) {
-		switch {
-		case x[i] == ">":
-			return strings.Join(append(x[:i], y[i:]...), "."), true
-		case y[i] == ">":
-			return strings.Join(x, "."), true
-		case x[i] == "*":
-			x[i] = y[i]
-		case y[i] != "*" && y[i] != x[i]:
-			return "", false
-		}
-	}
-	return strings.Join(x, "."), len(x) == len(y)
+	return slices.ContainsFunc(patterns, func(pattern string) bool { return wildcard.Covers(pattern, filter) })
 }

@@ -16,6 +16,7 @@ require (
 	golang.org/x/sys v0.51.0
 	golang.org/x/tools v0.54.0
 	unibus.internal/bus v0.0.0
+	unibus.internal/internal v0.0.0
 )
 
 require (
@@ -43,3 +44,5 @@ require (
 )
 
 replace unibus.internal/bus => ../bus
+
+replace unibus.internal/internal => ../internal

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/secrets"
 )
 
 // FuzzInviteToken: each token has only one valid spelling. Its id is a plain key of
@@ -26,7 +27,7 @@ func FuzzInviteToken(f *testing.F) {
 			}
 			return
 		}
-		secret, err := secretEncoding.DecodeString(token.secret)
+		secret, err := secrets.Encoding.DecodeString(token.secret)
 		if err != nil || len(secret) != 20 || token.String() != s || !inviteIDPattern.MatchString(token.id) {
 			t.Errorf("%q reads as %+v: %v", s, token, err)
 		}

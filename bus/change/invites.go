@@ -89,10 +89,7 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 			return bus.InviteCreated{}, err
 		}
 	}
-	token, err := newInviteToken()
-	if err != nil {
-		return bus.InviteCreated{}, err
-	}
+	token := newInviteToken()
 	i := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
 		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,

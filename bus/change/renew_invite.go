@@ -12,10 +12,7 @@ import (
 // The invite keeps its ID and so its hosts, which only it can rebuild. It may have ended in any way: the caller decides anew,
 // as for a new invite, and nobody else has the new token.
 func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
-	token, err := newInviteToken()
-	if err != nil {
-		return bus.InviteCreated{}, err
-	}
+	token := newInviteToken()
 	token.id = id
 	info, _, err := s.updateReusableInvite(ctx, id, func(state access.State, i *access.ReusableInvite) (bool, error) {
 		if i.ID == "" {

@@ -57,10 +57,7 @@ func invalidatedReason(state access.State, i access.ReusableInvite) string {
 
 // createReusableInvite implements CreateInvite for a valid request with r.Reusable set.
 func (s *Store) createReusableInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCreated, error) {
-	token, err := newInviteToken()
-	if err != nil {
-		return bus.InviteCreated{}, err
-	}
+	token := newInviteToken()
 	info, _, err := s.updateReusableInvite(ctx, token.id, func(state access.State, i *access.ReusableInvite) (bool, error) {
 		if err := s.checkNewReusableInvite(state, r); err != nil {
 			return false, err

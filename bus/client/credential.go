@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/x509"
-	"encoding/base32"
 	"encoding/binary"
 	"encoding/json"
 	"encoding/pem"
@@ -14,6 +13,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/secrets"
 	"unibus.internal/bus/sig"
 )
 
@@ -30,9 +30,6 @@ const credentialVersion = 1
 
 // maxCredentialSize is the longest value of an environment variable on Windows.
 const maxCredentialSize = 32767
-
-// credentialEncoding has only characters that need no quotes, and that CI systems can mask.
-var credentialEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 type credentialAddresses struct {
 	APIURLs        []string `json:"api_urls"`
@@ -71,7 +68,7 @@ func FormatCredential(p Profile, seed []byte) (string, error) {
 	data := bytes.Join([][]byte{{credentialVersion}, key, addresses, certificates}, nil)
 	data = binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data))
 	defer clear(data)
-	text := bus.CredentialPrefix + credentialEncoding.EncodeToString(data)
+	text := bus.CredentialPrefix + secrets.Encoding.EncodeToString(data)
 	if len(text) > maxCredentialSize {
 		return "", bus.E(bus.Invalid, "the CA has too many certificates for a credential").
 			WithHint("--ca FILE with only the cluster's CA, or --ca system")
@@ -107,7 +104,7 @@ func ParseCredential(text []byte) (*Credential, error) {
 	if !hasPrefix {
 		return nil, notACredentialError(joined)
 	}
-	data, err := credentialEncoding.DecodeString(encoded)
+	data, err := secrets.Encoding.DecodeString(encoded)
 	defer clear(data)
 	end := len(data) - crc32.Size
 	isWhole := err == nil && end > ed25519.SeedSize && binary.BigEndian.Uint32(data[end:]) == crc32.ChecksumIEEE(data[:end])

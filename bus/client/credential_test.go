@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/secrets"
 )
 
 const (
@@ -94,7 +95,7 @@ func TestDamagedCredentialIsRefused(t *testing.T) {
 		"$CI_SECRET":                "the name of a variable",
 		"UNIBUS_CREDENTIAL=" + text: "other text before",
 		text + "\n" + text:          "cut off or altered",
-		"ubc_" + credentialEncoding.EncodeToString(later): "from a later release",
+		"ubc_" + secrets.Encoding.EncodeToString(later): "from a later release",
 	} {
 		_, err := ParseCredential([]byte(stored))
 		requireError(t, err, bus.Invalid, want)
@@ -165,12 +166,12 @@ func TestEnvironmentWithCredential(t *testing.T) {
 
 // No content of a credential with a right checksum makes the parser panic, or gives a profile without addresses.
 func FuzzParseCredential(f *testing.F) {
-	data, _ := credentialEncoding.DecodeString(storedCredential[len(bus.CredentialPrefix):])
+	data, _ := secrets.Encoding.DecodeString(storedCredential[len(bus.CredentialPrefix):])
 	f.Add(data[:len(data)-crc32.Size])
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_, _ = ParseCredential(data)
 		data = binary.BigEndian.AppendUint32(slices.Clone(data), crc32.ChecksumIEEE(data))
-		c, err := ParseCredential([]byte(bus.CredentialPrefix + credentialEncoding.EncodeToString(data)))
+		c, err := ParseCredential([]byte(bus.CredentialPrefix + secrets.Encoding.EncodeToString(data)))
 		if err == nil && (len(c.Profile.APIURLs) == 0 || c.Profile.CA == "" || c.Identity == nil) {
 			t.Errorf("%+v", c)
 		}

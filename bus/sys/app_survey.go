@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -99,18 +98,15 @@ type appJsz struct {
 }
 
 type appReplica struct {
-	Name    string    `json:"name"`
-	Created time.Time `json:"created"`
-	Group   string    `json:"stream_raft_group"` // also a stream with one replica has the name of a group
-	State   struct {
-		ReplicaState
-		Bytes    uint64    `json:"bytes"`
-		OldestAt time.Time `json:"first_ts"`
+	Name  string `json:"name"`
+	Group string `json:"stream_raft_group"` // also a stream with one replica has the name of a group
+	State struct {
+		Messages uint64 `json:"messages"`
+		Bytes    uint64 `json:"bytes"`
 	} `json:"state"`
 	Cluster struct {
-		Leader string     `json:"leader"`
-		Group  string     `json:"raft_group"` // empty with one replica
-		Peers  []struct{} `json:"replicas"`   // without the server itself, unless it knows no leader
+		Leader string `json:"leader"`
+		Group  string `json:"raft_group"` // empty with one replica
 	} `json:"cluster"`
 	Consumers []struct {
 		Name string `json:"name"`
@@ -196,4 +192,28 @@ func mergeStores(a *bus.AppAccountInfo, stores map[string]appJsz) {
 	}
 	slices.SortFunc(a.Streams, func(x, y bus.AppStream) int { return cmp.Compare(x.Name, y.Name) })
 	a.Usage.Streams = len(a.Streams)
+}
+
+// AppStreams returns the server's own replicas of the streams of application accounts, sorted by their full names, without nodes
+// and consumers. If an account cannot be read, it returns the others with the error.
+func (m *Monitor) AppStreams(ctx context.Context) (streams []bus.AppStream, err error) {
+	all, err := m.Jsz(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range all.Accounts {
+		account, isApp := bus.AppAccountOf(a.Name)
+		if !isApp {
+			continue
+		}
+		var j appJsz
+		err = errors.Join(err, m.get(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, &j))
+		for _, held := range j.Accounts {
+			for _, r := range held.Streams {
+				streams = append(streams, r.stream(account))
+			}
+		}
+	}
+	slices.SortFunc(streams, func(x, y bus.AppStream) int { return cmp.Compare(x.FullName(), y.FullName()) })
+	return streams, err
 }

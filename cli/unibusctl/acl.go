@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/wildcard"
 )
 
 func aclCommand(a *app) *cli.Command {
@@ -157,7 +157,7 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
 	for _, r := range rules {
-		if ruleCoversSubject(r.Subject, subject) {
+		if wildcard.Covers(r.Subject, subject) {
 			answer.Allowed = true
 			answer.Reason = ruleReason(r)
 			answer.Rule = &r
@@ -190,7 +190,7 @@ func checkCanI(verb, subject string) error {
 // suggestOtherSubject explains a no that comes from the form of the subject, and not from the user's rights.
 func suggestOtherSubject(a *app, info bus.AccessInfo, o aclCanIOptions) {
 	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
-	coversFeed := func(r bus.SubjectRule) bool { return ruleCoversSubject(r.Subject, "feed."+rest) }
+	coversFeed := func(r bus.SubjectRule) bool { return wildcard.Covers(r.Subject, "feed."+rest) }
 	switch {
 	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(info.Subscribe, coversFeed):
 		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", info.User.Handle, rest)
@@ -250,8 +250,8 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
 	if o.verb == "subscribe" {
 		patterns = subscribe
 	}
-	covers := func(pattern string) bool { return ruleCoversSubject(pattern, o.subject) }
-	overlaps := func(pattern string) bool { return subjectsOverlap(pattern, o.subject) }
+	covers := func(pattern string) bool { return wildcard.Covers(pattern, o.subject) }
+	overlaps := func(pattern string) bool { return wildcard.Overlaps(pattern, o.subject) }
 	isAllowed := len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)
 	isAccepted := isAllowed && !slices.ContainsFunc(patterns.Deny, covers)
 	answer := canIAnswer{Allowed: isAccepted, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
@@ -259,21 +259,6 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
 		answer.Reason += "; messages on the denied subjects are left out"
 	}
 	return answer
-}
-
-// subjectsOverlap reports whether some subject matches both patterns.
-func subjectsOverlap(a, b string) bool {
-	x := strings.Split(a, ".")
-	y := strings.Split(b, ".")
-	for i := range min(len(x), len(y)) {
-		switch {
-		case x[i] == ">" || y[i] == ">":
-			return true
-		case x[i] != y[i] && x[i] != "*" && y[i] != "*":
-			return false
-		}
-	}
-	return len(x) == len(y)
 }
 
 func reportCanI(a *app, answer canIAnswer) error {
@@ -289,28 +274,12 @@ func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool
 	return room, topic, err == nil && strings.HasPrefix(subject, "ask.")
 }
 
-// ruleCoversSubject reports whether rule matches every subject that subject matches. subject may
-// contain wildcards: "room.*.>" matches more than "room.ops.>".
-func ruleCoversSubject(rule, subject string) bool {
-	reachesFurther := strings.HasSuffix(subject, ">") && !strings.HasSuffix(rule, ">")
-	return client.TopicMatches(rule, subject) && !reachesFurther
-}
-
 // isValidSubject reports whether s is a valid NATS subject. Only subscriptions may
 // contain wildcards.
 func isValidSubject(s string, wildcards bool) bool {
-	tokens := strings.Split(s, ".")
-	for i, t := range tokens {
-		switch {
-		case t == "" || strings.ContainsAny(t, " \t\r\n\x00"):
-			return false
-		case t == ">" && i < len(tokens)-1:
-			return false
-		case !wildcards && (t == "*" || t == ">"):
-			return false
-		}
-	}
-	return true
+	isLiteral := func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\x00") }
+	isWildcard := func(token string) bool { return token == "*" || token == ">" }
+	return wildcard.IsValid(s, isLiteral) && (wildcards || !slices.ContainsFunc(strings.Split(s, "."), isWildcard))
 }
 
 // mapPublishSubject returns the subject that the server checks permissions against when a client publishes to subject. It

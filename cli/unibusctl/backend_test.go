@@ -23,6 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/pki"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/wildcard"
 )
 
 // A rule covers a subject with wildcards only if it allows everything that the subject
@@ -52,7 +53,7 @@ func TestRuleCoversSubject(t *testing.T) {
 		{"a.*.c", "a.b", false},
 		{"a.b", "a.*", false},
 	} {
-		if got := ruleCoversSubject(tt.rule, tt.subject); got != tt.want {
+		if got := wildcard.Covers(tt.rule, tt.subject); got != tt.want {
 			t.Errorf("%s covers %s: %t", tt.rule, tt.subject, got)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/internal/appstream"
 )
 
 // accountLogin returns the way into the application accounts for the holder of seed, which is that of ops or membership-ctrl.
@@ -26,7 +27,7 @@ func accountLogin(ctx context.Context, a *app, live *admin.Live, seed string) ba
 		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
 			return a.endpoints().DialForBackup(ctx, seed, account)
 		},
-		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]sys.AppReplica, error) {
+		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) {
 			return backup.AccountReplicas(ctx, live.View, account)
 		},
 		Losses: sync.OnceValue(func() map[string]string {

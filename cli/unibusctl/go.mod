@@ -22,6 +22,7 @@ require (
 	rsc.io/qr v0.2.0
 	unibus.internal/bus v0.0.0
 	unibus.internal/docs v0.0.0
+	unibus.internal/internal v0.0.0
 )
 
 require (
@@ -43,3 +44,5 @@ require (
 replace unibus.internal/bus => ../../bus
 
 replace unibus.internal/docs => ../../docs
+
+replace unibus.internal/internal => ../../internal

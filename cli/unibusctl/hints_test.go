@@ -22,7 +22,7 @@ import (
 // and systemd units.
 func forEachMessage(t *testing.T, see func(where, text string)) {
 	t.Helper()
-	for _, dir := range []string{"../../bus", "../../services", "../../deploy", "."} {
+	for _, dir := range []string{"../../bus", "../../internal", "../../services", "../../deploy", "."} {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !slices.Contains([]string{".go", ".yml", ".service"},
 				filepath.Ext(path)) || strings.HasSuffix(path, "_test.go") {

@@ -28,7 +28,7 @@ if [[ -e .git ]]; then
 	tagged=$(git rev-parse HEAD)
 fi
 # These directories are copied whole, with the files that git ignores.
-shipped=(deploy docs bus cli/unibusctl)
+shipped=(deploy docs bus internal cli/unibusctl)
 stray=$(
 	find "${shipped[@]}" ! -type d \( -name '*.nk' -o -name '*.nk.trust' -o -name '*.key' -o -name '*.pem' -o -name '*.creds' \)
 	grep -rlE '^(-----BEGIN [A-Z ]*PRIVATE KEY|S[UAO][A-Z2-7]{56}$)' "${shipped[@]}" || true
@@ -97,25 +97,7 @@ make --no-print-directory --silent site
 cp -r bin/site "$work/unibus-$plain-site"
 archive "unibus-$plain-site"
 
-# The SDK, and unibusctl with its guides, as files of a GOPROXY. No module may replace another
-# there.
-(cd test && GOOS='' GOARCH='' go build -o "$work/modzip" ./cmd/modzip)
-for module in bus docs cli/unibusctl; do
-	at=$out/go/unibus.internal/$module/@v
-	mkdir -p "$at" "$work/source"
-	cp -r "$module" "$work/source/${module##*/}"
-	cd "$work/source/${module##*/}"
-	if [[ $module == cli/unibusctl ]]; then
-		for needed in bus docs; do
-			go mod edit -dropreplace="unibus.internal/$needed" -require="unibus.internal/$needed@$version"
-		done
-	fi
-	cp go.mod "$at/$version.mod"
-	"$work/modzip" "unibus.internal/$module" "$version" . >"$at/$version.zip"
-	printf '{"Version":"%s","Time":"%sT00:00:00Z"}\n' "$version" "$day" >"$at/$version.info"
-	echo "$version" >"$at/list"
-	cd - >/dev/null
-done
+deploy/package/modules.sh "$version" "$day" "$out/go"
 
 cd "$out"
 find . -type f -printf '%P\n' | sort | xargs sha256sum >"$work/SHA256SUMS"

@@ -21,6 +21,7 @@ require (
 	golang.org/x/text v0.45.0
 	golang.org/x/time v0.16.0
 	unibus.internal/bus v0.0.0
+	unibus.internal/internal v0.0.0
 )
 
 require (
@@ -37,3 +38,5 @@ require (
 )
 
 replace unibus.internal/bus => ../../bus
+
+replace unibus.internal/internal => ../../internal

@@ -44,6 +44,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/backuplogin"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
@@ -193,7 +194,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		DialAccount: func(account bus.AppAccount) (*nats.Conn, error) {
 			options := control
 			options.Lost = nil // the connection is for one request
-			return sys.ConnectToApp(options, account)
+			return backuplogin.Connect(options, account)
 		},
 		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -207,10 +208,11 @@ func changeStream(t *testing.T, js jetstream.JetStream, s jetstream.Stream, chan
 // wantOnAllNodes does not wait: a restore has done that.
 func (s *backupSite) wantOnAllNodes(t *testing.T, name string, messages uint64) {
 	t.Helper()
-	byNode, err := sys.AppSurvey{Conn: s.In(t).Sys(), IsSystem: true, Nodes: []string{"n1", "n2", "n3"}}.Replicas(t.Context(), "shop")
+	servers := sys.AppSurvey{Conn: s.In(t).Sys(), IsSystem: true, Nodes: []string{"n1", "n2", "n3"}}
+	byNode, err := appstream.ReplicasByNode(t.Context(), servers, "shop")
 	noError(t, err)
 	for node, replicas := range byNode {
-		if !slices.ContainsFunc(replicas, func(r sys.AppReplica) bool { return r.Name == name && r.State.Messages == messages }) {
+		if !slices.ContainsFunc(replicas, func(r appstream.Replica) bool { return r.Name == name && r.State.Messages == messages }) {
 			t.Errorf("%s has %+v", node, replicas)
 		}
 	}

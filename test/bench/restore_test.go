@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -174,7 +175,7 @@ func (r *restoreBench) measure(restore func()) (t restoreTimes) {
 	t.returned = time.Since(began)
 	// A leader calls its followers current before they have begun to copy, so each server is asked.
 	cluster.WaitFor(r.b, 30*time.Minute, "the replicas", func() error {
-		byNode, err := r.survey.Replicas(r.b.Context(), "shop")
+		byNode, err := appstream.ReplicasByNode(r.b.Context(), r.survey, "shop")
 		for _, node := range r.survey.Nodes {
 			held := map[string]int{}
 			for _, replica := range byNode[node] {

@@ -7,7 +7,7 @@ const queuesDir = "services/membership/internal/queues"
 var queueControls = []Control{
 	{
 		"queue-feeds-itself", "a queue gets its own dead letters as jobs",
-		[]Edit{{queuesDir + "/config.go", "return subjectsOverlap(f, deadLetters) })", `return deadLetters == "" })`}},
+		[]Edit{{queuesDir + "/config.go", "return wildcard.Overlaps(f, deadLetters) })", "return false && wildcard.Overlaps(f, deadLetters) })"}},
 		[]Test{{Dir: queuesDir, Name: "TestCheckConfig"}},
 	},
 	{

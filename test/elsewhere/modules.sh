@@ -49,6 +49,12 @@ try_modules() {
 	there 'cd web && go mod init hello && go get unibus.internal/bus@latest'
 	heard web
 	echo "the SDK from a web server: $(<"$work/said")"
+	! grep unibus.internal/internal "$work/empty/web/go.sum" || fail "the SDK needs the private module"
+
+	# The private module is published for unibusctl alone.
+	mkdir "$work/empty/foreign"
+	printf 'package main\nimport _ "unibus.internal/internal/wildcard"\nfunc main() {}\n' >"$work/empty/foreign/main.go"
+	there 'cd foreign && go mod init foreign && go mod tidy && ! go build . 2>refusal && grep "use of internal package" refusal'
 
 	# Nobody has this name, so git asks the repository on this machine.
 	git clone -q --bare "$repo" "$work/git/unibus.git"

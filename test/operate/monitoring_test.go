@@ -68,7 +68,7 @@ func documentedMetrics(t testing.TB) map[string][]string {
 func TestMetricsAreDocumented(t *testing.T) {
 	var made []string
 	literal := regexp.MustCompile(`"(unibus_[a-z0-9_]+)"`)
-	for _, dir := range []string{"../../services", "../../bus"} {
+	for _, dir := range []string{"../../services", "../../bus", "../../internal"} {
 		err := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err

@@ -124,7 +124,8 @@ func TestFieldsAreDocumented(t *testing.T) {
 	}
 	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"), "\n## Changes")
 	listed := today.schemas(t).outlineFields(text)
-	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) + source(t, cluster.RepositoryFile("services"))
+	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) +
+		source(t, cluster.RepositoryFile("services")) + source(t, cluster.RepositoryFile("internal"))
 	for _, name := range without(printed, listed) {
 		t.Errorf("the page lacks %s", name)
 	}

@@ -15,25 +15,11 @@ import (
 )
 
 // newServerNames has each name that a server package of the module bus exports since level 9, and why it cannot
-// be under internal/. Each is promised for ever once it is released.
+// be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
 	"bus/stream.Level10": "each service and unibusctl ask for the level of what they store",
 
-	"bus/sys.AppReplica":           "the membership service and unibusctl both compare the replicas of application accounts",
-	"bus/sys.AppReplica.AppStream": "the same",
-	"bus/sys.AppReplica.Created":   "the same",
-	"bus/sys.AppReplica.Group":     "the same",
-	"bus/sys.AppReplica.OldestAt":  "the same",
-	"bus/sys.AppReplica.Replicas":  "the same",
-	"bus/sys.AppReplica.State":     "the same",
-	"bus/sys.AppSurvey.Replicas":   "the same",
-	"bus/sys.Monitor.AppReplicas":  "the same",
-
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
-
-	"bus/sys.BackupLogin":     "the membership service and unibusctl both log in to application accounts",
-	"bus/sys.ConnectToApp":    "the same",
-	"bus/sys.ReadBackupLogin": "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

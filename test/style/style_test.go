@@ -20,7 +20,7 @@ import (
 func TestStyle(t *testing.T) {
 	c := newChecker()
 	files := 0
-	for _, dir := range []string{"bus", "cli", "deploy", "services", "test"} {
+	for _, dir := range []string{"bus", "cli", "deploy", "internal", "services", "test"} {
 		err := filepath.WalkDir(filepath.Join("..", "..", dir), func(path string, entry fs.DirEntry, err error) error {
 			switch {
 			case err != nil:

@@ -138,7 +138,7 @@ func TestLateAccountMissesEarlierSubscriptions(t *testing.T) {
 
 // Without the configurations of streams, JSZ still tells which have one replica or are in memory. After a reload without their
 // account, the health check names that account. Otherwise a refill could destroy the only copy of a stream unasked, and a lost
-// account would go unnoticed (bus/sys/app_survey.go, health.go).
+// account would go unnoticed (bus/sys/app_survey.go, health.go, internal/appstream).
 func TestServersDescribeStreamsOfAccounts(t *testing.T) {
 	t.Parallel()
 	s := startJoined(t)

@@ -15,10 +15,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/wildcard"
 )
 
 // This file has the requests that a backup or restore makes in an application account. The auth service allows no others.
@@ -32,36 +34,24 @@ const (
 	retryInterval = 250 * time.Millisecond
 )
 
-// The codes of nats-server's errors.
-const (
-	codeNoPeers      = 10005
-	codeNoConsumer   = 10014
-	codeNoMessage    = 10037
-	codeNoStream     = 10059
-	codeStreamExists = 10130
-
-	codeMirrorSizeTooSmall = 10030
-	codeSourceSizeTooSmall = 10046
-)
-
 // AccountLogin is the way into a cluster's application accounts.
 type AccountLogin struct {
 	// Declared returns the accounts of each server that answers, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
 	Dial     func(context.Context, bus.AppAccount) (*nats.Conn, error)
 	// Replicas returns what each server that answers holds of an account, by node. A drill has none.
-	Replicas func(context.Context, bus.AppAccount) (map[string][]sys.AppReplica, error)
+	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
 	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
 	Losses func() map[string]string
 }
 
 // AccountReplicas asks the servers of view's cluster for their replicas of an account's streams.
-func AccountReplicas(ctx context.Context, view *lease.View, account bus.AppAccount) (map[string][]sys.AppReplica, error) {
+func AccountReplicas(ctx context.Context, view *lease.View, account bus.AppAccount) (map[string][]appstream.Replica, error) {
 	nodes, err := view.Nodes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}.Replicas(ctx, account)
+	return appstream.ReplicasByNode(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
 }
 
 // DeclaredAccounts asks the servers of view's cluster for their application accounts.
@@ -82,20 +72,6 @@ func DeclaredAccounts(ctx context.Context, view *lease.View) (byNode map[string]
 	return byNode, nil
 }
 
-// apiError is a refusal by JetStream.
-type apiError struct {
-	Status      int    `json:"code"`
-	Code        int    `json:"err_code"`
-	Description string `json:"description"`
-}
-
-func (e *apiError) Error() string { return e.Description }
-
-func hasCode(err error, code int) bool {
-	var refusal *apiError
-	return errors.As(err, &refusal) && refusal.Code == code
-}
-
 var (
 	errNoResponse = errors.New("no server responds")
 	errNoLeader   = errors.New(whyUnreachable)
@@ -103,16 +79,10 @@ var (
 
 // streamSettings are the parts of a stream's configuration that decide how it is copied and restored.
 type streamSettings struct {
+	jsapi.Removal
 	Name           string            `json:"name"`
 	Storage        string            `json:"storage"`
-	Retention      string            `json:"retention"`
 	Replicas       int               `json:"num_replicas"`
-	MaxAge         int64             `json:"max_age"`
-	MaxBytes       int64             `json:"max_bytes"`
-	MaxMessages    int64             `json:"max_msgs"`
-	MaxPerSubject  int64             `json:"max_msgs_per_subject"`
-	AllowRollup    bool              `json:"allow_rollup_hdrs"`
-	AllowTTL       bool              `json:"allow_msg_ttl"`
 	AllowSchedules bool              `json:"allow_msg_schedules"`
 	Mirror         *struct{}         `json:"mirror"`
 	Sources        []json.RawMessage `json:"sources"`
@@ -137,7 +107,7 @@ func (s streamSettings) removesConsumed() bool { return s.Retention != "limits" 
 
 // removesMessages reports whether the stream can lose a message although nobody deletes it.
 func (s streamSettings) removesMessages() bool {
-	hasLimit := s.MaxAge > 0 || s.MaxBytes > 0 || s.MaxMessages > 0
+	hasLimit := s.MaxAge > 0 || s.MaxBytes > 0 || s.MaxMsgs > 0
 	return hasLimit || s.AllowTTL || s.AllowSchedules || s.replacesMessages() || s.removesConsumed()
 }
 
@@ -205,9 +175,9 @@ func (s consumerSettings) isFiltered() bool {
 
 func (s consumerSettings) selects(subject string) bool {
 	if len(s.Filters) == 0 {
-		return client.TopicMatches(cmp.Or(s.Filter, ">"), subject)
+		return wildcard.Matches(cmp.Or(s.Filter, ">"), subject)
 	}
-	return slices.ContainsFunc(s.Filters, func(filter string) bool { return client.TopicMatches(filter, subject) })
+	return slices.ContainsFunc(s.Filters, func(filter string) bool { return wildcard.Matches(filter, subject) })
 }
 
 func settingsOf(config json.RawMessage) (s consumerSettings) {
@@ -288,7 +258,7 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 		return nil
 	}
 	var failure struct {
-		Error *apiError `json:"error"`
+		Error *jsapi.Error `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &failure); err != nil {
 		return fmt.Errorf("cannot decode the server's response: %w", err)
@@ -326,8 +296,8 @@ func retry(ctx context.Context, timeout time.Duration, attempt func() error) err
 	deadline := time.Now().Add(timeout)
 	for {
 		err := attempt()
-		var refusal *apiError
-		isRefused := errors.As(err, &refusal) && refusal.Status != http.StatusServiceUnavailable
+		var refusal *jsapi.Error
+		isRefused := errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable
 		if err == nil || isRefused || bus.CodeOf(err) == bus.Forbidden || time.Now().After(deadline) {
 			return err
 		}
@@ -421,7 +391,7 @@ func (c *accountClient) list(ctx context.Context, name string, deadline time.Tim
 		}
 		return nil
 	})
-	if all == nil || hasCode(err, codeNoStream) {
+	if all == nil || jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 		return listing{}, err
 	}
 	return *all, ctx.Err()
@@ -442,7 +412,7 @@ func (c *accountClient) waitForLeader(ctx context.Context, name string) (info st
 	err = retryEagerly(ctx, leaderTimeout, func(ctx context.Context) error {
 		info = streamInfo{}
 		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
-		if hasCode(err, codeNoStream) {
+		if jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			isListed, err := c.isListed(ctx, name)
 			if err != nil || isListed {
 				return errNoLeader
@@ -487,7 +457,7 @@ func (c *accountClient) message(ctx context.Context, name string, request fields
 		} `json:"message"`
 	}
 	err := c.query(ctx, "STREAM.MSG.GET."+name, request, &response)
-	if hasCode(err, codeNoMessage) {
+	if jsapi.HasErrCode(err, jsapi.CodeMessageNotFound) {
 		return entry{}, false, nil
 	}
 	m := response.Message

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"unibus.internal/internal/jsapi"
 )
 
 // This file decides where the consumers of a restored stream go on.
@@ -91,7 +93,7 @@ func (w *streamWriter) unpauseConsumers(ctx context.Context) error {
 		}
 		until := slices.MaxFunc([]time.Time{time.Now().Add(redeliveryDelay), settingsOf(c.Config).PauseUntil}, time.Time.Compare)
 		err := w.client.query(ctx, "CONSUMER.PAUSE."+w.name()+"."+c.Name, fields{"pause_until": until.UTC()}, nil)
-		if err != nil && !hasCode(err, codeNoConsumer) {
+		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeConsumerNotFound) {
 			return err
 		}
 	}

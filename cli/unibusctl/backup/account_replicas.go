@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // This file finds out whether the copy of a stream lacks messages that a replica still holds.
@@ -52,11 +53,11 @@ type replicaSearch struct {
 }
 
 // replicaOn returns the replica in the node's latest report.
-func (r *replicaSearch) replicaOn(node string) (sys.AppReplica, bool) {
+func (r *replicaSearch) replicaOn(node string) (appstream.Replica, bool) {
 	all := r.saver.replicas[node]
-	i, found := slices.BinarySearchFunc(all, r.name, func(held sys.AppReplica, name string) int { return cmp.Compare(held.Name, name) })
+	i, found := slices.BinarySearchFunc(all, r.name, func(held appstream.Replica, name string) int { return cmp.Compare(held.Name, name) })
 	if !found {
-		return sys.AppReplica{}, false
+		return appstream.Replica{}, false
 	}
 	return all[i], true
 }
@@ -120,8 +121,8 @@ func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
 // observation is what the servers say about a stream at about one moment.
 type observation struct {
 	leader   streamInfo
-	replicas map[string]sys.AppReplica // by node, with the leader's
-	consumed uint64                    // the stream is to remove all messages up to this one
+	replicas map[string]appstream.Replica // by node, with the leader's
+	consumed uint64                       // the stream is to remove all messages up to this one
 }
 
 func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now observation, err error) {
@@ -141,7 +142,7 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now obse
 		return now, nil
 	}
 	r.refreshReplicas(ctx)
-	now.replicas = map[string]sys.AppReplica{}
+	now.replicas = map[string]appstream.Replica{}
 	for node := range r.saver.replicas {
 		if held, ok := r.replicaOn(node); ok {
 			now.replicas[node] = held

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 func TestSequenceSet(t *testing.T) {
@@ -92,7 +93,7 @@ func TestGapVerdicts(t *testing.T) {
 		check := newCopyCheck(made, nil)
 		var found gap
 		for _, report := range c.reports {
-			now := observation{consumed: c.consumed, replicas: map[string]sys.AppReplica{}}
+			now := observation{consumed: c.consumed, replicas: map[string]appstream.Replica{}}
 			now.leader.Config.Retention = "limits"
 			if c.retention != "" {
 				now.leader.Config.Retention = c.retention
@@ -101,7 +102,7 @@ func TestGapVerdicts(t *testing.T) {
 			now.leader.Cluster.Leader = "n1"
 			for i, node := range []string{"n1", "n2", "n3"} {
 				if report[i].LastSeq > 0 {
-					now.replicas[node] = sys.AppReplica{State: report[i]}
+					now.replicas[node] = appstream.Replica{State: report[i]}
 				}
 				if i > 0 {
 					now.leader.Cluster.Replicas = append(now.leader.Cluster.Replicas, followerInfo{Node: node, Current: node != c.notCurrent})

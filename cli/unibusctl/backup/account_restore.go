@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file decides which streams of application accounts a restore writes, and writes them.
@@ -289,7 +290,7 @@ func (c *accountClient) isEmpty(ctx context.Context, name string, patience time.
 	err = retry(ctx, leaderTimeout+patience, func() error {
 		var info streamInfo
 		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
-		switch isAbsent := hasCode(err, codeNoStream); {
+		switch isAbsent := jsapi.HasErrCode(err, jsapi.CodeStreamNotFound); {
 		case isAbsent && time.Now().Before(trustedFrom):
 			return errNoResponse
 		case isAbsent:

@@ -16,7 +16,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file copies the streams of application accounts into a backup. Unlike a room, a stream that cannot be read does not fail
@@ -71,7 +72,7 @@ type accountSaver struct {
 	at       time.Time
 	emit     func(stream.Record) error
 
-	replicas    map[string][]sys.AppReplica // the latest reports of the servers, by node
+	replicas    map[string][]appstream.Replica // the latest reports of the servers, by node
 	hasFoundGap bool
 
 	attempt  uint64
@@ -276,10 +277,10 @@ func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *li
 		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program makes it anew all the time
 			return nil, "", errStreamDeleted
 		}
-		if !info.Created.Equal(consumers.streamCreated) || hasCode(consumers.err, codeNoStream) {
+		if !info.Created.Equal(consumers.streamCreated) || jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) {
 			*consumers = s.client.listConsumers(ctx, info)
 		}
-		if hasCode(consumers.err, codeNoStream) && !isLast {
+		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLast {
 			continue
 		}
 		copied, err := s.copyMessages(ctx, info)

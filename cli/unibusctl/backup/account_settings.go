@@ -12,7 +12,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
+	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/wildcard"
 )
 
 // This file makes nats-server take a stream back. It checks the messages and consumers of a restore against the stream's present
@@ -95,7 +96,7 @@ func interimSettings(s *savedStream, mustFinish bool) fields {
 		if wouldExpire || wouldBeLimited {
 			changes["consumer_limits"] = fields{}
 		}
-		takesDeliveries := func(subject string) bool { return client.TopicMatches(subject, consumer.DeliverSubject) }
+		takesDeliveries := func(subject string) bool { return wildcard.Matches(subject, consumer.DeliverSubject) }
 		if consumer.DeliverSubject != "" && slices.ContainsFunc(settings.Subjects, takesDeliveries) {
 			changes["subjects"] = []string{unusedSubjectPrefix + s.Stream}
 		}
@@ -114,9 +115,9 @@ func (w *streamWriter) giveUpSetting(refusal error) bool {
 	var name string
 	var without any
 	switch {
-	case hasCode(refusal, codeMirrorSizeTooSmall), hasCode(refusal, codeSourceSizeTooSmall):
+	case jsapi.HasErrCode(refusal, jsapi.CodeMirrorSizeTooSmall), jsapi.HasErrCode(refusal, jsapi.CodeSourceSizeTooSmall):
 		name, without = "max_msg_size", -1
-	case hasCode(refusal, codeNoPeers) && w.saved.settings.Placement != nil:
+	case jsapi.HasErrCode(refusal, jsapi.CodeNoPeers) && w.saved.settings.Placement != nil:
 		name = "placement"
 	}
 	if _, isChanged := w.lasting[name]; name == "" || isChanged {

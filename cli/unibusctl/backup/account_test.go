@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/jsapi"
 )
 
 func sampleEntries() []entry {
@@ -192,7 +193,7 @@ func TestLimitsThatARestoreNeeds(t *testing.T) {
 	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
 		return &StreamReport{
 			Action: action, StreamContents: StreamContents{Bytes: bytes, Replicas: replicas, Consumers: consumers},
-			saved: &savedStream{settings: streamSettings{MaxBytes: maxBytes}},
+			saved: &savedStream{settings: streamSettings{Removal: jsapi.Removal{MaxBytes: maxBytes}}},
 		}
 	}
 	stored := report(ActionWrite, 2<<20, -1, 3, 4)

@@ -10,7 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file writes the streams of application accounts that the plan has chosen.
@@ -78,10 +79,10 @@ func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 	}
 }
 
-func (r *StreamReport) isOnAllReplicas(byNode map[string][]sys.AppReplica) bool {
+func (r *StreamReport) isOnAllReplicas(byNode map[string][]appstream.Replica) bool {
 	whole := 0
 	for _, replicas := range byNode {
-		if slices.ContainsFunc(replicas, func(held sys.AppReplica) bool { return held.Name == r.name() && held.State.LastSeq >= r.LastSeq }) {
+		if slices.ContainsFunc(replicas, func(held appstream.Replica) bool { return held.Name == r.name() && held.State.LastSeq >= r.LastSeq }) {
 			whole++
 		}
 	}
@@ -249,7 +250,7 @@ func (w *streamWriter) record(ctx context.Context, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	isTaken := hasCode(err, codeStreamExists)
+	isTaken := jsapi.HasErrCode(err, jsapi.CodeStreamExists)
 	if w.upload != nil && !isTaken {
 		// The servers leave a failed restore behind as an empty stream, which programs would take for theirs.
 		_ = w.deleteIfEmpty(ctx)

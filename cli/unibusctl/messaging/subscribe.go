@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/alerts"
 	"unibus.internal/cli/unibusctl/forward"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/wildcard"
 )
 
 // SubscribeOptions selects the messages that Subscribe prints or forwards to a command.
@@ -204,10 +205,11 @@ func dropFound(words []string, text string) []string {
 
 // checkTopic returns an error if the filter's topic is not a valid pattern.
 func (f Filter) checkTopic() error {
-	if f.Topic == "" || f.Topic == ">" {
+	withoutStars := strings.ReplaceAll(f.Topic, "*", "x") // the SDK has the better message for a * inside a token
+	if f.Topic == "" || wildcard.IsTopicFilter(withoutStars) {
 		return nil
 	}
-	_, err := bus.ParseTopic(strings.ReplaceAll(strings.TrimSuffix(f.Topic, ".>"), "*", "x"))
+	_, err := bus.ParseTopic(f.Topic) // it is no topic either, and this error says what one is
 	return err
 }
 

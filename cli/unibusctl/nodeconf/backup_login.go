@@ -4,17 +4,17 @@ import (
 	"bytes"
 	"slices"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/backuplogin"
 )
 
-// deriveBackupLogins finds the public keys of the backup logins: see [sys.BackupLogin]. There are two for a key that is being
+// deriveBackupLogins finds the public keys of the backup logins: see [backuplogin.Derive]. There are two for a key that is being
 // replaced.
 func (s *secrets) deriveBackupLogins() error {
 	s.backupLogins = map[string][]string{}
 	for _, parent := range []string{"membership-ctrl", "ops"} {
 		var keys []string
 		for _, seed := range [][]byte{s.seeds[parent], s.alternateSeeds[parent]} {
-			login, err := sys.BackupLogin(bytes.TrimSpace(seed))
+			login, err := backuplogin.Derive(bytes.TrimSpace(seed))
 			if err != nil {
 				return err
 			}

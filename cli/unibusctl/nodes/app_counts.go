@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // This file compares the replicas of a stream by what their servers count, without reading a message.
@@ -25,10 +25,10 @@ const (
 )
 
 // replicaSet has the replicas of one stream at one moment, by node.
-type replicaSet map[string]sys.AppReplica
+type replicaSet map[string]appstream.Replica
 
 // replicaSets groups the servers' replicas by the names of their streams.
-func replicaSets(held map[string][]sys.AppReplica) map[string]replicaSet {
+func replicaSets(held map[string][]appstream.Replica) map[string]replicaSet {
 	sets := map[string]replicaSet{}
 	for node, replicas := range held {
 		for _, r := range replicas {
@@ -75,7 +75,7 @@ func (s replicaSet) isEmptyEverywhere() bool {
 
 // isSameStreamAs reports whether no program has replaced or scaled the stream between two samples.
 func (s replicaSet) isSameStreamAs(o replicaSet) bool {
-	return maps.EqualFunc(s, o, func(a, b sys.AppReplica) bool { return a.Created.Equal(b.Created) })
+	return maps.EqualFunc(s, o, func(a, b appstream.Replica) bool { return a.Created.Equal(b.Created) })
 }
 
 // compareCounts returns the results of the streams that still exist.
@@ -102,7 +102,7 @@ func (c appComparer) sampleCounts(ctx context.Context, account bus.AppAccount, s
 	samples := map[string][]replicaSet{}
 	isOpen := func(s *appStream) bool { return !slices.ContainsFunc(samples[s.name], replicaSet.agrees) }
 	for began := time.Now(); slices.ContainsFunc(streams, isOpen) && time.Since(began) < countPeriod; {
-		if held, err := c.survey.Replicas(ctx, account); err == nil && len(held) == len(c.survey.Nodes) {
+		if held, err := appstream.ReplicasByNode(ctx, c.survey, account); err == nil && len(held) == len(c.survey.Nodes) {
 			sets := replicaSets(held)
 			for _, s := range streams {
 				samples[s.name] = append(samples[s.name], sets[s.name])
@@ -213,7 +213,7 @@ func lacksMessagesOf(a, b string, samples []replicaSet, doubts countDoubts) (lac
 	if end := oldest[a].State.LastSeq; newest[a].State.LastSeq == end && end < oldest[b].State.LastSeq {
 		return true, areCurrent
 	}
-	removed := func(r sys.AppReplica) uint64 { return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq) }
+	removed := func(r appstream.Replica) uint64 { return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq) }
 	leastByA, mostByB := removed(oldest[a]), uint64(0)
 	for _, s := range samples {
 		leastByA = min(leastByA, removed(s[a]))

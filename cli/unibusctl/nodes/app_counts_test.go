@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // counts returns a replica's messages, first and last sequence number at sample n.
@@ -27,7 +27,7 @@ func sampled(leader string, replicas ...counts) (samples []replicaSet) {
 	for n := range uint64(10) {
 		set := replicaSet{}
 		for i, at := range replicas {
-			r := sys.AppReplica{AppStream: bus.AppStream{Leader: leader}, Replicas: len(replicas), OldestAt: time.Unix(1000, 0)}
+			r := appstream.Replica{AppStream: bus.AppStream{Leader: leader}, Replicas: len(replicas), OldestAt: time.Unix(1000, 0)}
 			r.State.Messages, r.State.FirstSeq, r.State.LastSeq = at(n)
 			set[fmt.Sprint("n", i+1)] = r
 		}
@@ -42,7 +42,7 @@ func TestJudgeCounts(t *testing.T) {
 	current := countDoubts{current: all}
 	whole, gap, headless := idle(100, 1, 100), idle(70, 1, 100), idle(70, 31, 100)
 	replaced := sampled("n1", whole, whole, gap)
-	replaced[9]["n3"] = sys.AppReplica{Created: time.Unix(1, 0)}
+	replaced[9]["n3"] = appstream.Replica{Created: time.Unix(1, 0)}
 	for name, c := range map[string]struct {
 		samples []replicaSet
 		doubts  countDoubts

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // Depth says how closely the replicas of a stream were compared.
@@ -145,9 +146,9 @@ func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (
 }
 
 // listReplicas returns each server's replicas of an account. It asks again for a server that is late.
-func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (held map[string][]sys.AppReplica, err error) {
+func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (held map[string][]appstream.Replica, err error) {
 	for range maxCompareRetries {
-		if held, err = c.survey.Replicas(ctx, account); err != nil || len(held) == len(c.survey.Nodes) {
+		if held, err = appstream.ReplicasByNode(ctx, c.survey, account); err != nil || len(held) == len(c.survey.Nodes) {
 			break
 		}
 	}

@@ -11,9 +11,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/backuplogin"
 )
 
-// DialForBackup connects to an application account with the [sys.BackupLogin] of the seed in seedFile. It returns a bus.Forbidden
+// DialForBackup connects to an application account with the backup login of the seed in seedFile. It returns a bus.Forbidden
 // error if the auth service refuses. The connection does not reconnect, so that the caller can move to another node.
 func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.AppAccount) (*nats.Conn, error) {
 	public, err := backupLoginKey(seedFile)
@@ -22,7 +23,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	}
 	var refused, full atomic.Bool
 	nc, err := r.dialFirst(ctx, func(url string, timeout time.Duration) (*nats.Conn, error) {
-		nc, err := sys.ConnectToApp(sys.ConnectOptions{
+		nc, err := backuplogin.Connect(sys.ConnectOptions{
 			URL: url, SeedFile: seedFile, CAFile: r.CA, Name: term.Program + " backup", Timeout: timeout,
 		}, account)
 		switch {
@@ -49,7 +50,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 
 // backupLoginKey returns the public key of the backup login that belongs to the seed in seedFile.
 func backupLoginKey(seedFile string) (string, error) {
-	login, err := sys.ReadBackupLogin(seedFile)
+	login, err := backuplogin.Read(seedFile)
 	if err != nil {
 		return "", err
 	}

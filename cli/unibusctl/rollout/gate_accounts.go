@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // accountsGracePeriod is how long the gate waits for replicas of application accounts that make no visible progress.
@@ -51,7 +52,7 @@ func (g *healthGate) lateReplicas(ctx context.Context, except string) ([]lateRep
 		}
 	}
 	survey := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: slices.Sorted(maps.Keys(faults))}
-	accounts := map[string]map[string][]sys.AppReplica{}
+	accounts := map[string]map[string][]appstream.Replica{}
 	var late []lateReplica
 	for _, node := range survey.Nodes {
 		if node == except {
@@ -60,7 +61,7 @@ func (g *healthGate) lateReplicas(ctx context.Context, except string) ([]lateRep
 		for _, f := range faults[node] {
 			account, _, _ := strings.Cut(f.Stream, "/")
 			if _, isAsked := accounts[account]; !isAsked {
-				accounts[account], _ = survey.Replicas(ctx, bus.AppAccount(account)) // without an answer, no progress is seen
+				accounts[account], _ = appstream.ReplicasByNode(ctx, survey, bus.AppAccount(account)) // without an answer, no progress is seen
 			}
 			late = append(late, newLateReplica(node, f, accounts[account], len(survey.Nodes)))
 		}
@@ -69,11 +70,11 @@ func (g *healthGate) lateReplicas(ctx context.Context, except string) ([]lateRep
 }
 
 // newLateReplica combines a node's fault with the replicas of its account, as far as the servers have listed them.
-func newLateReplica(node string, f sys.StoreFault, held map[string][]sys.AppReplica, servers int) lateReplica {
+func newLateReplica(node string, f sys.StoreFault, held map[string][]appstream.Replica, servers int) lateReplica {
 	late := lateReplica{replicaID: replicaID{node, f.Stream}, isCopying: f.Kind == sys.FaultCopying}
 	exists, hasLeader := false, false
 	for holder, replicas := range held {
-		i := slices.IndexFunc(replicas, func(r sys.AppReplica) bool { return r.FullName() == f.Stream })
+		i := slices.IndexFunc(replicas, func(r appstream.Replica) bool { return r.FullName() == f.Stream })
 		if i < 0 {
 			continue
 		}

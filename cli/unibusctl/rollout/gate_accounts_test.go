@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // The gate waits for a replica of an account only while it advances, and never up to its timeout. If a store is at stake, it
@@ -72,10 +73,10 @@ func TestGateWaitsForAccounts(t *testing.T) {
 
 // A stream has no leader only if every server has answered, and none says that it leads.
 func TestLateReplicaWithoutLeader(t *testing.T) {
-	ledBy := func(leader string) []sys.AppReplica {
-		return []sys.AppReplica{{AppStream: bus.AppStream{Account: "shop", Name: "A", Leader: leader}, State: sys.ReplicaState{LastSeq: 49}}}
+	ledBy := func(leader string) []appstream.Replica {
+		return []appstream.Replica{{AppStream: bus.AppStream{Account: "shop", Name: "A", Leader: leader}, State: sys.ReplicaState{LastSeq: 49}}}
 	}
-	for want, held := range map[string]map[string][]sys.AppReplica{
+	for want, held := range map[string]map[string][]appstream.Replica{
 		"n2 is copying shop/A at 49": {"n1": ledBy("n1"), "n2": ledBy("")},
 		"shop/A has no leader at 49": {"n1": ledBy(""), "n2": ledBy("n1")},
 		"n2 is copying shop/A at 0":  {"n1": ledBy("")},

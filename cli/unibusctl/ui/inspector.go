@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/wildcard"
 )
 
 const (
@@ -122,17 +123,7 @@ func (in *inspector) load(ctx context.Context) (any, error) {
 
 // checkTopicFilter accepts a topic in which a token may be * and the last one >.
 func checkTopicFilter(filter string) error {
-	if filter == "" {
-		return nil
-	}
-	tokens := strings.Split(filter, ".")
-	for i, token := range tokens {
-		isFinalWildcard := token == ">" && i == len(tokens)-1
-		if token == "*" || isFinalWildcard {
-			tokens[i] = "any"
-		}
-	}
-	if _, err := bus.ParseTopic(strings.Join(tokens, ".")); err != nil {
+	if filter != "" && !wildcard.IsTopicPattern(filter) {
 		return bus.E(bus.Invalid, "invalid topic filter: use a topic such as orders.created, with * for one token and a final > for the rest")
 	}
 	return nil

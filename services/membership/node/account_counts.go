@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // This file exchanges the counts of the replicas of application accounts between the nodes.
@@ -67,13 +68,13 @@ func (h *countsHistory) newest(key string) (replicaCounts, bool) {
 }
 
 // countsKey identifies a stream with a short text, and tells it from an earlier one of the same name.
-func countsKey(r sys.AppReplica) string {
+func countsKey(r appstream.Replica) string {
 	sum := sha256.Sum256([]byte(r.FullName() + " " + r.Group))
 	return base64.RawStdEncoding.EncodeToString(sum[:9])
 }
 
 // countReplicas returns the message of a node about those of its replicas that have others.
-func countReplicas(node string, replicas []sys.AppReplica, faults []sys.StoreFault, now time.Time) accountCounts {
+func countReplicas(node string, replicas []appstream.Replica, faults []sys.StoreFault, now time.Time) accountCounts {
 	isFaulty := map[string]bool{}
 	for _, f := range faults {
 		isFaulty[f.Stream] = true
@@ -125,7 +126,7 @@ func (n *Node) recordAccountCounts(data []byte) bool {
 }
 
 // isLedElsewhere reports whether another node has recently said that it leads the stream of a replica.
-func (n *Node) isLedElsewhere(r sys.AppReplica) bool {
+func (n *Node) isLedElsewhere(r appstream.Replica) bool {
 	key := countsKey(r)
 	now := n.cfg.Now()
 	n.mu.Lock()

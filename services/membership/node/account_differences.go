@@ -11,6 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file compares this node's replicas of application accounts with those of the other nodes, by their counts.
@@ -127,11 +129,7 @@ func areCountsEqual(all map[string]replicaHistory) bool {
 }
 
 // removalSettings are the settings with which healthy replicas of a stream may differ for long.
-type removalSettings struct {
-	Retention string        `json:"retention"`
-	MaxAge    time.Duration `json:"max_age"`
-	AllowTTL  bool          `json:"allow_msg_ttl"`
-}
+type removalSettings jsapi.Removal
 
 // explain reports whether healthy replicas with these settings can have a difference.
 func (s removalSettings) explain(d accountDifference) bool {
@@ -143,7 +141,7 @@ func (s removalSettings) explain(d accountDifference) bool {
 }
 
 // findAccountDifferences returns the lasting differences of this node's replicas.
-func (n *Node) findAccountDifferences(ctx context.Context, replicas []sys.AppReplica) (found []accountDifference) {
+func (n *Node) findAccountDifferences(ctx context.Context, replicas []appstream.Replica) (found []accountDifference) {
 	settings := map[bus.AppAccount]map[string]removalSettings{}
 	for _, d := range n.compareAccountReplicas(replicas) {
 		account := d.stream.Account
@@ -157,7 +155,7 @@ func (n *Node) findAccountDifferences(ctx context.Context, replicas []sys.AppRep
 	return found
 }
 
-func (n *Node) compareAccountReplicas(replicas []sys.AppReplica) (found []accountDifference) {
+func (n *Node) compareAccountReplicas(replicas []appstream.Replica) (found []accountDifference) {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()

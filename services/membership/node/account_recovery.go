@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -102,7 +103,7 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	replicas, _ := monitor.AppReplicas(ctx)
+	replicas, _ := appstream.LocalReplicas(ctx, monitor)
 	for _, r := range replicas {
 		if _, isTroubled := slices.BinarySearch(ids, r.FullName()); !isTroubled || r.SingleReplica {
 			continue
@@ -151,7 +152,7 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 }
 
 // damagedAccountLeaders returns the damaged replicas of application accounts that lead their streams.
-func (n *Node) damagedAccountLeaders(ctx context.Context) []sys.AppReplica {
+func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	n.mu.Lock()
 	damaged := slices.DeleteFunc(n.unfitLeadersLocked(n.cfg.Node), func(id string) bool { return !storecheck.IsAccountStream(id) })
 	n.mu.Unlock()
@@ -160,8 +161,8 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []sys.AppReplica {
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	replicas, _ := n.cfg.Monitor.AppReplicas(ctx) // runChecks reports an unresponsive server
-	return slices.DeleteFunc(replicas, func(r sys.AppReplica) bool {
+	replicas, _ := appstream.LocalReplicas(ctx, n.cfg.Monitor) // runChecks reports an unresponsive server
+	return slices.DeleteFunc(replicas, func(r appstream.Replica) bool {
 		return r.SingleReplica || r.Leader != n.cfg.Node || !slices.Contains(damaged, r.FullName())
 	})
 }
@@ -178,7 +179,7 @@ func (n *Node) unfitLeadersLocked(node string) []string {
 }
 
 // accountSuccessor returns another node that has a current replica of the same stream, and no known damage in it, or "".
-func (n *Node) accountSuccessor(r sys.AppReplica) string {
+func (n *Node) accountSuccessor(r appstream.Replica) string {
 	key := countsKey(r)
 	now := n.cfg.Now()
 	n.mu.Lock()
@@ -194,7 +195,7 @@ func (n *Node) accountSuccessor(r sys.AppReplica) string {
 	return ""
 }
 
-func (n *Node) stepDownInAccount(ctx context.Context, r sys.AppReplica, successor string) error {
+func (n *Node) stepDownInAccount(ctx context.Context, r appstream.Replica, successor string) error {
 	nc, err := n.cfg.DialAccount(r.Account)
 	if err != nil {
 		return fmt.Errorf("log in to the account: %w", err)

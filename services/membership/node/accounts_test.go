@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -117,11 +118,11 @@ func TestReplicaCopiesOnlyWhileItAdvances(t *testing.T) {
 
 func TestLeaderlessStreamWarnsAfterAnElectionWouldHaveEnded(t *testing.T) {
 	now := time.Now()
-	replica := func(name, leader string) sys.AppReplica {
-		return sys.AppReplica{AppStream: bus.AppStream{Account: "shop", Name: name, Leader: leader}}
+	replica := func(name, leader string) appstream.Replica {
+		return appstream.Replica{AppStream: bus.AppStream{Account: "shop", Name: name, Leader: leader}}
 	}
-	c := appCollector{replicas: []sys.AppReplica{replica("DEAD", ""), replica("ELSEWHERE", ""), replica("LED", "n2")}}
-	isLedElsewhere := func(r sys.AppReplica) bool { return r.Name == "ELSEWHERE" }
+	c := appCollector{replicas: []appstream.Replica{replica("DEAD", ""), replica("ELSEWHERE", ""), replica("LED", "n2")}}
+	isLedElsewhere := func(r appstream.Replica) bool { return r.Name == "ELSEWHERE" }
 	if got := c.leaderless(isLedElsewhere, now); len(got) > 0 {
 		t.Errorf("at once: %v", got)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 )
 
 // appFaultsInterval is how often a node that holds nothing of application accounts looks for their faults. The check covers the
@@ -25,7 +26,7 @@ const (
 type appCollector struct {
 	monitor *sys.Monitor
 
-	replicas  []sys.AppReplica
+	replicas  []appstream.Replica
 	faults    []sys.StoreFault
 	checkedAt time.Time
 	isCurrent bool // the last measurement is complete
@@ -55,7 +56,7 @@ func (c *appCollector) addTo(out *nodeStats) {
 func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	replicas, err := c.monitor.AppReplicas(ctx)
+	replicas, err := appstream.LocalReplicas(ctx, c.monitor)
 	c.isCurrent = err == nil
 	if err == nil {
 		c.replicas = replicas
@@ -78,12 +79,12 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 
 // hasOnlyCopyInMemory reports whether a restart of the server would destroy the only copy of a message.
 func (c *appCollector) hasOnlyCopyInMemory() bool {
-	return slices.ContainsFunc(c.replicas, func(r sys.AppReplica) bool { return r.Memory && r.SingleReplica && r.Messages > 0 })
+	return slices.ContainsFunc(c.replicas, func(r appstream.Replica) bool { return r.Memory && r.SingleReplica && r.Messages > 0 })
 }
 
 // leaderless returns the streams whose local replica has known no leader for missingStreamTimeout. isLedElsewhere tells whether
 // another node leads a stream, and so only the local replica is cut off.
-func (c *appCollector) leaderless(isLedElsewhere func(sys.AppReplica) bool, now time.Time) (streams []bus.AppStream) {
+func (c *appCollector) leaderless(isLedElsewhere func(appstream.Replica) bool, now time.Time) (streams []bus.AppStream) {
 	since := map[string]time.Time{}
 	for _, r := range c.replicas {
 		if r.Leader != "" {

@@ -3,13 +3,13 @@ package node
 import (
 	"context"
 	"encoding/json"
-	"fmt"
-	"net/http"
 	"net/url"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/monitoring"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -75,7 +75,7 @@ type liveReplica struct {
 	lastSeq  uint64
 	leader   string // name of the node
 	isFailed bool
-	account  sys.AppReplica // the zero value for a stream of unibus itself
+	account  appstream.Replica // the zero value for a stream of unibus itself
 }
 
 // describeCopy combines the store check's notice with the server's state. It returns false if the server does not run the
@@ -164,19 +164,7 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 // readRaftGroups reads the Raft groups of an account from /raftz: the named one, or all if group is empty.
 func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
 	query := url.Values{"acc": {account}, "group": {group}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor.Address()+"/raftz?"+query.Encode(), nil)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req) // no proxy, and no redirect
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("/raftz responded with status %d", resp.StatusCode)
-	}
 	var accounts map[string]map[string]*liveReplica
-	err = json.NewDecoder(resp.Body).Decode(&accounts)
+	err := monitoring.Get(ctx, monitor, "/raftz?"+query.Encode(), &accounts)
 	return accounts[account], err
 }

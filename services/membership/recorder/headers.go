@@ -13,13 +13,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 )
 
 const (
 	// maxSequenceDigits is the length of the largest sequence number that the server parses.
 	maxSequenceDigits = 19
 	// maxFilterTokens counts the sender and the tokens of the longest topic.
-	maxFilterTokens = 17
+	maxFilterTokens = 1 + wildcard.MaxTopicTokens
 )
 
 // serverHeaderPrefix begins the names of the headers that nats-server executes.
@@ -129,14 +130,7 @@ func checkServerHeader(room bus.RoomID, name string, in nats.Header, level strea
 // store.<room>.<sender>.<topic> with optional wildcards.
 func isStoreFilter(room bus.RoomID, s string) bool {
 	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
-	tokens := strings.Split(rest, ".")
-	for i, token := range tokens {
-		isWildcard := token == "*" || (token == ">" && i == len(tokens)-1)
-		if _, err := bus.ParseTopic(token); err != nil && !isWildcard {
-			return false
-		}
-	}
-	return ok && len(tokens) <= maxFilterTokens
+	return ok && wildcard.IsValid(rest, wildcard.IsTopicToken) && strings.Count(rest, ".") < maxFilterTokens
 }
 
 // publicHeaders returns the headers of a stored message that readers get, sorted by name.

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // handleAPI handles a user's JetStream API request on js.<U>.<node>.<API subject>, where U is the user's nkey. The
@@ -55,7 +56,7 @@ func (g *Gateway) respondError(api, reply string, err error) {
 }
 
 type errorResponse struct {
-	Error *apiError `json:"error,omitempty"`
+	Error *jsapi.Error `json:"error,omitempty"`
 }
 
 // serveCall authorizes a JetStream API call, executes it and sends the response to reply. If it returns an error, it

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // The actions of the gateway in the audit log. Ephemeral consumers, reads and pulls are not recorded.
@@ -43,7 +44,7 @@ func (g *Gateway) auditCleanup(action string, room bus.RoomID, name consumerName
 // auditDenial records a call that was refused for lack of a right. It ignores other errors.
 func (g *Gateway) auditDenial(user bus.UserKey, c *apiCall, err error) {
 	code := bus.Forbidden
-	switch e, ok := errors.AsType[*apiError](err); {
+	switch e, ok := errors.AsType[*jsapi.Error](err); {
 	case e == errNoStream && c.room != "":
 		code = bus.NotFound
 	case !ok || e.Code != http.StatusForbidden:

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // createConsumer creates or updates a consumer.
@@ -15,7 +16,7 @@ func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *apiCa
 	info, err := g.attemptCreation(ctx, user, c)
 	// Another node may have created the same queue at the same moment, and have given it another start.
 	hasOwnStart := isSharedName(c.consumer) && c.create.Config.DeliverPolicy == "new"
-	isConflict := hasErrCode(err, codeConsumerExists) || hasErrCode(err, codeConsumerCreate)
+	isConflict := jsapi.HasErrCode(err, jsapi.CodeConsumerExists) || jsapi.HasErrCode(err, jsapi.CodeConsumerCreate)
 	if hasOwnStart && isConflict {
 		return g.attemptCreation(ctx, user, c)
 	}

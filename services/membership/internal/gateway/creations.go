@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 const (
@@ -99,7 +100,7 @@ const (
 
 // outcomeOf returns the outcome of a CREATE request that ended with err.
 func outcomeOf(err error) creationOutcome {
-	switch _, isRefused := errors.AsType[*apiError](err); {
+	switch _, isRefused := errors.AsType[*jsapi.Error](err); {
 	case errors.Is(err, errUnencodable):
 		return notSent
 	case err != nil && !isRefused:

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file fences one room. Closing a user's connection is not enough for that: the user can connect again, and the
@@ -289,7 +290,7 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
 	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)
 	sent = sentCreation{outcome: outcomeOf(err), config: &request.Config}
-	if hasErrCode(err, codeConsumerExists) {
+	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {
 		return nil
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/internal/wildcard"
 )
 
 // The sizes of pages are those of nats-server.
@@ -67,16 +68,7 @@ func roomsWithStreams(a *access.Access) (rooms []bus.RoomID) {
 
 // overlapsRoom reports whether a subject, which may have wildcards, matches any of those that a room's stream stores.
 func overlapsRoom(subject string, room bus.RoomID) bool {
-	tokens := strings.Split(subject, ".")
-	for i, want := range []string{"store", string(room)} {
-		switch {
-		case i < len(tokens) && tokens[i] == ">":
-			return true
-		case i == len(tokens), tokens[i] != want && tokens[i] != "*":
-			return false
-		}
-	}
-	return len(tokens) > 2
+	return wildcard.Overlaps(subject, bus.StoreSubscribe(room))
 }
 
 // listConsumers lists the caller's own consumers, and the shared ones unless the caller is limited to some topics.

@@ -5,6 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"unibus.internal/internal/jsapi"
 )
 
 // The results of a request.
@@ -61,7 +63,7 @@ func (m *metrics) count(op operation, err error) {
 	result := resultOK
 	if err != nil {
 		switch e := toAPIError(err); {
-		case e.Code == http.StatusTooManyRequests || e.ErrCode == codeMaxConsumers:
+		case e.Code == http.StatusTooManyRequests || e.ErrCode == jsapi.CodeMaxConsumers:
 			result = resultLimited
 		case e.Code == http.StatusServiceUnavailable:
 			result = resultFailed

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/jsapi"
 	"unibus.internal/services/membership/internal/queues"
 )
 
@@ -38,7 +39,7 @@ func (g *Gateway) SetQueue(ctx context.Context, c QueueChange) (already bool, er
 		return already, err
 	}
 	switch refusal := toAPIError(err); {
-	case refusal.ErrCode == codeMaxConsumers:
+	case refusal.ErrCode == jsapi.CodeMaxConsumers:
 		return false, bus.E(bus.Forbidden, "%s", refusal.Description)
 	case refusal.Code == http.StatusBadRequest:
 		return false, bus.E(bus.Invalid, "%s", refusal.Description)
@@ -82,7 +83,7 @@ func (g *Gateway) configureQueue(ctx context.Context, c QueueChange) (already bo
 	info := new(consumerInfo)
 	err = g.callConsumer(ctx, "CREATE", c.Room, name, createRequest{Stream: bus.RoomStream(c.Room), Config: config, Action: action}, info)
 	sent = sentCreation{outcome: outcomeOf(err), config: &config}
-	if hasErrCode(err, codeConsumerExists) {
+	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {
 		return false, unavailable("it has just been created; try again")
 	}
 	return existing != nil && reflect.DeepEqual(existing.Config, info.Config), err

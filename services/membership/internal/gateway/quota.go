@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // ConsumerLimits holds the limits on the number of JetStream consumers. Each consumer is a Raft group, which costs
@@ -37,8 +38,8 @@ func ParseConsumerLimits(s string) (ConsumerLimits, error) {
 // those of services, fit in one page of the server's list (namesPerPage).
 const maxPerRoom = 800
 
-func quotaError(format string, args ...any) *apiError {
-	return &apiError{http.StatusBadRequest, codeMaxConsumers, "maximum consumers limit reached: " + fmt.Sprintf(format, args...)}
+func quotaError(format string, args ...any) *jsapi.Error {
+	return jsapi.NewError(http.StatusBadRequest, jsapi.CodeMaxConsumers, "maximum consumers limit reached: "+fmt.Sprintf(format, args...))
 }
 
 // checkQuotas returns an error if creating the named consumer would exceed one of the ConsumerLimits. inRoom lists the

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file parses what users send. It has no access to any state.
@@ -141,7 +142,7 @@ func parseCall(api string, body []byte) (c apiCall, err error) {
 	}
 	refusal := forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
 	if strings.HasPrefix(api, "STREAM.PURGE.") { // for the usual code, nats.go's older API says "invalid purge request body"
-		refusal.ErrCode = codePurgeFailed
+		refusal.ErrCode = jsapi.CodePurgeFailed
 	}
 	return c, refusal
 }

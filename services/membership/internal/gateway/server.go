@@ -41,7 +41,7 @@ func (g *Gateway) request(ctx context.Context, subject string, body any) (*nats.
 }
 
 // callAPI sends a JetStream API request and decodes the reply into response, unless response is nil. If the server
-// rejects the request, the error is an *apiError.
+// rejects the request, the error is an *jsapi.Error.
 func (g *Gateway) callAPI(ctx context.Context, subject string, request, response any) error {
 	m, err := g.request(ctx, subject, request)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -39,7 +40,7 @@ type queueCoverage struct {
 //
 // A job that no queue takes is unfinished: its queue may be created later. A dead letter waits for an owner.
 func isRemovable(room bus.RoomID, subject string, seq uint64, queues []queueCoverage) bool {
-	if subjectsOverlap(systemSubject(room, bus.DeadLetterTopics("*")), subject) {
+	if wildcard.Overlaps(systemSubject(room, bus.DeadLetterTopics("*")), subject) {
 		return false
 	}
 	isTaken := false
@@ -52,7 +53,7 @@ func isRemovable(room bus.RoomID, subject string, seq uint64, queues []queueCove
 		}
 		isTaken = true
 	}
-	isNotice := subjectsOverlap(systemSubject(room, ">"), subject) && !subjectsOverlap(retryFilter(room, "*"), subject)
+	isNotice := wildcard.Overlaps(systemSubject(room, ">"), subject) && !wildcard.Overlaps(retryFilter(room, "*"), subject)
 	return isTaken || isNotice
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/wildcard"
 )
 
 // CheckConfig checks that a shared consumer's settings are valid for a work queue, and returns a bus.Invalid error if
@@ -23,7 +24,7 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	}
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
 	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
-	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, deadLetters) }) {
+	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, deadLetters) }) {
 		return bus.E(bus.Invalid, "a queue needs a topic that does not select its own dead letters (%s), such as %s; "+
 			"as a filter subject that is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
 	}

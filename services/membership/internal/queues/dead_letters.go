@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -274,7 +275,7 @@ func (s *Service) storeDeadLetter(ctx context.Context, api serverAPI, id queueID
 // could pass a job back and forth forever.
 func needsDeadLetter(room bus.Room, filters []string, job *storedMessage) bool {
 	isJob := matchesAny(filters, job.Subject)
-	isDeadLetter := subjectsOverlap(systemSubject(room.ID, bus.DeadLetterTopics("*")), job.Subject)
+	isDeadLetter := wildcard.Overlaps(systemSubject(room.ID, bus.DeadLetterTopics("*")), job.Subject)
 	return isJob && !isDeadLetter && !room.Hidden.Has(job.Seq)
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 )
 
 func TestIsRemovable(t *testing.T) {
@@ -101,7 +102,7 @@ func TestCountTerms(t *testing.T) {
 	for _, subject := range strings.Fields("a.x a.y b.x b.y a.b.y a.b.z.y a.c.y c d") {
 		count := int64(0)
 		for term, factor := range terms {
-			if subjectsOverlap(term, subject) {
+			if wildcard.Overlaps(term, subject) {
 				count += factor
 			}
 		}

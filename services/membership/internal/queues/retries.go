@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -218,7 +219,7 @@ func (r *repair) checkOtherQueues(ctx context.Context, api serverAPI) error {
 func (r *repair) addRetryFilter(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	filter := retryFilter(r.id.room, r.id.name)
 	takesAll := func(info *jetstream.ConsumerInfo) bool {
-		return slices.ContainsFunc(filtersOf(info.Config), func(f string) bool { return subjectsOverlap(f, filter) && intersection(f, filter) == filter })
+		return slices.ContainsFunc(filtersOf(info.Config), func(f string) bool { return wildcard.Covers(f, filter) })
 	}
 	if takesAll(info) {
 		return nil

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/wildcard"
 )
 
 // The nodes store three kinds of messages about a failed job, under the topic unibus.<kind>.<queue>.<sequence number>.
@@ -46,43 +47,7 @@ func retryFilter(room bus.RoomID, queue string) string {
 }
 
 func matchesAny(filters []string, subject string) bool {
-	return slices.ContainsFunc(filters, func(f string) bool { return subjectsOverlap(f, subject) })
-}
-
-// subjectsOverlap reports whether some subject matches both a and b. Each may contain wildcards.
-func subjectsOverlap(a, b string) bool {
-	for {
-		tokenA, restA, moreA := strings.Cut(a, ".")
-		tokenB, restB, moreB := strings.Cut(b, ".")
-		switch {
-		case tokenA == ">" || tokenB == ">":
-			return true
-		case tokenA != tokenB && tokenA != "*" && tokenB != "*":
-			return false
-		case !moreA || !moreB:
-			return moreA == moreB
-		}
-		a, b = restA, restB
-	}
-}
-
-// intersection returns the filter for the subjects that match both a and b, which must overlap.
-func intersection(a, b string) string {
-	tokensA := strings.Split(a, ".")
-	tokensB := strings.Split(b, ".")
-	var out []string
-	for i, token := range tokensA {
-		switch {
-		case token == ">":
-			return strings.Join(append(out, tokensB[i:]...), ".")
-		case tokensB[i] == ">":
-			return strings.Join(append(out, tokensA[i:]...), ".")
-		case token == "*":
-			token = tokensB[i]
-		}
-		out = append(out, token)
-	}
-	return strings.Join(out, ".")
+	return slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, subject) })
 }
 
 // maxCountTerms limits the requests with which the jobs of a queue are counted.
@@ -95,8 +60,8 @@ func countTerms(filters []string) (terms map[string]int64, ok bool) {
 	for _, filter := range filters {
 		changes := map[string]int64{filter: 1}
 		for earlier, factor := range terms {
-			if subjectsOverlap(earlier, filter) {
-				changes[intersection(earlier, filter)] -= factor
+			if both, overlap := wildcard.Intersect(earlier, filter); overlap {
+				changes[both] -= factor
 			}
 		}
 		for term, factor := range changes {

@@ -3,10 +3,12 @@ package storecheck
 import (
 	"encoding/json"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/klauspost/compress/s2"
+
+	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/wildcard"
 )
 
 // expiryClockMargin allows for a clock that was set back after the server had expired a message.
@@ -15,16 +17,9 @@ const expiryClockMargin = time.Minute
 // streamConfig holds the retention settings from a stream's meta.inf, which determine the messages
 // that the server may remove on its own.
 type streamConfig struct {
-	Replicas      int           `json:"num_replicas"`
-	MaxAge        time.Duration `json:"max_age"`
-	MaxBytes      int64         `json:"max_bytes"`
-	MaxMsgs       int64         `json:"max_msgs"`
-	MaxPerSubject int64         `json:"max_msgs_per_subject"`
-	Discard       string        `json:"discard"`
-	Retention     string        `json:"retention"`
-	AllowRollup   bool          `json:"allow_rollup_hdrs"`
-	AllowTTL      bool          `json:"allow_msg_ttl"`
-	Compression   string        `json:"compression"`
+	Replicas int `json:"num_replicas"`
+	jsapi.Removal
+	Compression string `json:"compression"`
 }
 
 // mayHaveExpired reports whether the server may have expired a message by now.
@@ -132,19 +127,5 @@ func (s missingSample) mayBeExplained(now time.Time) bool {
 
 // matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches all.
 func matchesFilter(filter, subject string) bool {
-	if filter == "" {
-		return true
-	}
-	want := strings.Split(filter, ".")
-	got := strings.Split(subject, ".")
-	for i, token := range want {
-		isWildcard := token == ">" || token == "*"
-		if i == len(got) || (!isWildcard && token != got[i]) {
-			return false
-		}
-		if token == ">" {
-			return true
-		}
-	}
-	return len(want) == len(got)
+	return filter == "" || wildcard.Matches(filter, subject)
 }

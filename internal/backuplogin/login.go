@@ -1,4 +1,5 @@
-package sys
+// Package backuplogin lets unibusctl and the membership service log in to application accounts.
+package backuplogin
 
 import (
 	"crypto/hkdf"
@@ -10,18 +11,19 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
 )
 
-// backupInbox is the only inbox that the auth service allows a backup login.
-const backupInbox = "_INBOX.unibus-backup"
+// inbox is the only inbox that the auth service allows a backup login.
+const inbox = "_INBOX.unibus-backup"
 
-// BackupLogin derives the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
+// Derive computes the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
 // ops or of membership-ctrl.
 //
 // It cannot be that key itself, because nats-server admits the keys of its configuration to their own account without asking the
 // auth service. It is derived, and has no file, because each of the two can already write itself a grant. So there is no further
 // secret to distribute or to lose, and it is replaced together with its parent.
-func BackupLogin(parentSeed []byte) (nkeys.KeyPair, error) {
+func Derive(parentSeed []byte) (nkeys.KeyPair, error) {
 	_, material, err := nkeys.DecodeSeed(parentSeed)
 	if err != nil {
 		return nil, errors.New("cannot derive the backup login: invalid seed")
@@ -35,10 +37,10 @@ func BackupLogin(parentSeed []byte) (nkeys.KeyPair, error) {
 	return nkeys.FromRawSeed(nkeys.PrefixByteUser, raw)
 }
 
-// ConnectToApp connects to an application account with the [BackupLogin] of the seed in o.SeedFile. It ignores o.Inbox, tries
+// Connect connects to an application account with the key that [Read] returns for o.SeedFile. It ignores o.Inbox, tries
 // once, and the connection does not reconnect.
-func ConnectToApp(o ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
-	login, err := ReadBackupLogin(o.SeedFile)
+func Connect(o sys.ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
+	login, err := Read(o.SeedFile)
 	if err != nil {
 		return nil, err
 	}
@@ -52,14 +54,14 @@ func ConnectToApp(o ConnectOptions, account bus.AppAccount) (*nats.Conn, error) 
 		}
 		return login.Sign(nonce)
 	}
-	o.Inbox = backupInbox
+	o.Inbox = inbox
 	o.Once = true
 	o.Options = append([]nats.Option{nats.Nkey(public, sign), nats.Token(account.NATSAccount()), nats.NoReconnect()}, o.Options...)
-	return Connect(o)
+	return sys.Connect(o)
 }
 
-// ReadBackupLogin returns the [BackupLogin] of the seed in a file.
-func ReadBackupLogin(seedFile string) (nkeys.KeyPair, error) {
+// Read is like [Derive], for the seed in a file.
+func Read(seedFile string) (nkeys.KeyPair, error) {
 	parent, err := bus.ReadSeed(seedFile)
 	if err != nil {
 		return nil, err
@@ -69,5 +71,5 @@ func ReadBackupLogin(seedFile string) (nkeys.KeyPair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return BackupLogin(seed)
+	return Derive(seed)
 }

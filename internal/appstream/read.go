@@ -1,0 +1,81 @@
+package appstream
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/monitoring"
+)
+
+const (
+	// responseTimeout is the longest wait for the responses of all servers.
+	responseTimeout = 2 * time.Second
+	// maxResponses is the capacity of a request's channel. SubscribeSync would allocate a far larger one.
+	maxResponses = 256
+)
+
+// ReplicasByNode returns each server's own replicas of the streams of an account, sorted by name. The result lacks a node that
+// has not responded within 2 s. [sys.AppFaults] tells which replicas are being copied, or are not current.
+func ReplicasByNode(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string][]Replica, error) {
+	subject := "sys.jsz" // as account CTRL imports it
+	if servers.IsSystem {
+		subject = "$SYS.REQ.SERVER.PING.JSZ"
+	}
+	byNode := map[string][]Replica{}
+	inbox := servers.Conn.NewInbox()
+	sub, err := servers.Conn.ChanSubscribe(inbox, make(chan *nats.Msg, maxResponses))
+	if err == nil {
+		defer func() { _ = sub.Unsubscribe() }()
+		err = servers.Conn.PublishRequest(subject, inbox, fmt.Appendf(nil, `{"account":%q,"streams":true,"raft":true}`, account.NATSAccount()))
+	}
+	if err != nil {
+		return byNode, bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
+	}
+	wait, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	for len(byNode) < len(servers.Nodes) {
+		m, err := sub.NextMsgWithContext(wait)
+		if err != nil {
+			return byNode, ctx.Err() // nil if only our own timeout has passed
+		}
+		var response struct {
+			Server struct {
+				Name string `json:"name"`
+			} `json:"server"`
+			Data *jsz `json:"data"`
+		}
+		if json.Unmarshal(m.Data, &response) == nil && response.Data != nil && slices.Contains(servers.Nodes, response.Server.Name) {
+			byNode[response.Server.Name] = response.Data.replicasOf(account)
+		}
+	}
+	return byNode, nil
+}
+
+// LocalReplicas returns one server's own replicas of the streams of all application accounts, sorted by their full names. If an
+// account cannot be read, it returns the others with the error.
+func LocalReplicas(ctx context.Context, server *sys.Monitor) (replicas []Replica, err error) {
+	all, err := server.Jsz(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range all.Accounts {
+		account, isApp := bus.AppAccountOf(a.Name)
+		if !isApp {
+			continue
+		}
+		var j jsz
+		err = errors.Join(err, monitoring.Get(ctx, server, "/jsz?streams=true&raft=true&acc="+a.Name, &j))
+		replicas = append(replicas, j.replicasOf(account)...)
+	}
+	slices.SortFunc(replicas, func(x, y Replica) int { return cmp.Compare(x.FullName(), y.FullName()) })
+	return replicas, err
+}

@@ -1,0 +1,87 @@
+// Package appstream reads what each nats-server says about its own replicas of the streams of application accounts. A leader's
+// word about its followers can be wrong, so repairs, rollouts and backups compare these.
+package appstream
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+// Replica is what one server says about its own replica of a stream of an application account.
+type Replica struct {
+	bus.AppStream // without nodes and consumers
+
+	// State has the counts and sequence numbers. Its other fields are not set.
+	State sys.ReplicaState
+	// Created tells a stream from an earlier one of the same name.
+	Created time.Time
+	// Group names the stream's Raft group, or would with more replicas. All replicas of a stream have the same.
+	Group string
+	// OldestAt is the time of the replica's oldest message.
+	OldestAt time.Time
+	// Replicas is the number of servers that should hold the stream.
+	Replicas int
+}
+
+// jsz is a server's JSZ about one application account. No request asks for the configurations of streams, which the account's
+// programs can make as large as they like.
+type jsz struct {
+	Accounts []struct {
+		Name    string         `json:"name"`
+		Streams []streamDetail `json:"stream_detail"`
+	} `json:"account_details"`
+}
+
+type streamDetail struct {
+	Name    string    `json:"name"`
+	Created time.Time `json:"created"`
+	Group   string    `json:"stream_raft_group"` // also a stream with one replica has the name of a group
+	State   struct {
+		sys.ReplicaState
+		Bytes    uint64    `json:"bytes"`
+		OldestAt time.Time `json:"first_ts"`
+	} `json:"state"`
+	Cluster struct {
+		Leader string     `json:"leader"`
+		Group  string     `json:"raft_group"` // empty with one replica
+		Peers  []struct{} `json:"replicas"`   // without the server itself, unless it knows no leader
+	} `json:"cluster"`
+}
+
+// replicasOf returns the replicas of an account, sorted by name.
+func (j jsz) replicasOf(account bus.AppAccount) []Replica {
+	replicas := []Replica{}
+	for _, held := range j.Accounts {
+		if held.Name != account.NATSAccount() {
+			continue
+		}
+		for _, d := range held.Streams {
+			replicas = append(replicas, d.replica(account))
+		}
+	}
+	slices.SortFunc(replicas, func(x, y Replica) int { return cmp.Compare(x.Name, y.Name) })
+	return replicas
+}
+
+// memoryGroupPattern matches the group of a memory stream (nats-server jetstream_cluster.go, groupName). A stream cannot change
+// its kind of storage.
+var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
+
+func (d streamDetail) replica(account bus.AppAccount) Replica {
+	servers := len(d.Cluster.Peers)
+	if d.Cluster.Leader != "" {
+		servers++
+	}
+	return Replica{
+		AppStream: bus.AppStream{
+			Account: account, Name: d.Name, Memory: memoryGroupPattern.MatchString(d.Group), SingleReplica: d.Cluster.Group == "",
+			Leader: d.Cluster.Leader, Messages: d.State.Messages, Bytes: d.State.Bytes,
+		},
+		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt, Replicas: servers,
+	}
+}

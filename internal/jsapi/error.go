@@ -1,0 +1,42 @@
+// Package jsapi has the types of JetStream's API that several packages read or write as raw JSON. Those of nats.go would drop
+// unknown fields or refuse unknown values, and only a few packages may import them (.golangci.yml).
+package jsapi
+
+import "errors"
+
+// Error is a refusal of the JetStream API, from nats-server or from the gateway.
+type Error struct {
+	Code        int    `json:"code"` // an HTTP status
+	ErrCode     int    `json:"err_code"`
+	Description string `json:"description"`
+}
+
+// NewError returns a refusal with an HTTP status and one of nats-server's codes.
+func NewError(status, errCode int, description string) *Error {
+	return &Error{Code: status, ErrCode: errCode, Description: description}
+}
+
+func (e *Error) Error() string { return e.Description }
+
+// HasErrCode reports whether err is an [Error] with this code.
+func HasErrCode(err error, errCode int) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.ErrCode == errCode
+}
+
+// The codes of nats-server's errors. Client libraries turn some of them into errors of their own.
+const (
+	CodeBadRequest         = 10003
+	CodeNoPeers            = 10005
+	CodeUnavailable        = 10008
+	CodeConsumerCreate     = 10012
+	CodeConsumerNotFound   = 10014
+	CodeMaxConsumers       = 10026
+	CodeMirrorSizeTooSmall = 10030
+	CodeMessageNotFound    = 10037
+	CodeSourceSizeTooSmall = 10046
+	CodeStreamNotFound     = 10059
+	CodePurgeFailed        = 10110
+	CodeStreamExists       = 10130
+	CodeConsumerExists     = 10148
+)

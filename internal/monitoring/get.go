@@ -1,0 +1,35 @@
+// Package monitoring reads those pages of nats-server's monitoring port for which [sys.Monitor] has no method. A new method
+// there would be promised for ever.
+package monitoring
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+
+	"unibus.internal/bus/sys"
+)
+
+// maxResponseBytes is far above any real response, to which each stream or Raft group adds about 1 KiB.
+const maxResponseBytes = 256 << 20
+
+// Get decodes the server's response to path, which may have a query. A truncated response is an error.
+func Get(ctx context.Context, server *sys.Monitor, path string, into any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+server.Address()+path, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req) // no proxy, and no redirect
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s responded with status %d", path, resp.StatusCode)
+	}
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxResponseBytes)).Decode(into); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
+}

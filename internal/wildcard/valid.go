@@ -1,0 +1,44 @@
+package wildcard
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// MaxTopicTokens is the limit of [bus.ParseTopic].
+const MaxTopicTokens = 16
+
+// IsValid reports whether each token of pattern is *, a final >, or a text that isLiteral accepts. isLiteral is never asked
+// about an empty token or a wildcard.
+func IsValid(pattern string, isLiteral func(token string) bool) bool {
+	for {
+		token, rest, goesOn := strings.Cut(pattern, ".")
+		switch {
+		case token == ">":
+			return !goesOn
+		case token == "", token != "*" && !isLiteral(token):
+			return false
+		case !goesOn:
+			return true
+		}
+		pattern = rest
+	}
+}
+
+// IsTopicPattern reports whether pattern is a topic in which any token may be * and the last one >.
+func IsTopicPattern(pattern string) bool {
+	return IsValid(pattern, IsTopicToken) && strings.Count(pattern, ".") < MaxTopicTokens
+}
+
+// IsTopicFilter is like IsTopicPattern, but a final > does not count as a token. Such a filter matches no topic, but the SDK
+// has always accepted it, so consumers and scripts may have one.
+func IsTopicFilter(filter string) bool {
+	return IsValid(filter, IsTopicToken) && strings.Count(strings.TrimSuffix(filter, ".>"), ".") < MaxTopicTokens
+}
+
+// IsTopicToken reports whether token is a topic of one token.
+func IsTopicToken(token string) bool {
+	_, err := bus.ParseTopic(token)
+	return err == nil && !strings.Contains(token, ".")
+}
