@@ -1,11 +1,16 @@
-// Package bus defines the users, rooms and memberships of unibus, and the rules for
-// valid input.
+// Package bus defines the users, rooms, memberships and application accounts of unibus,
+// the types of its API, and the rules for valid input.
 //
-// unibus is a message bus for operations teams. Three stock nats-servers form a
+// unibus is a self-hosted, secure message bus. Three stock nats-servers form a
 // JetStream cluster that stores three copies of all state. unibus-authcallout decides
-// who may connect, and limits each user to the subjects of their rooms.
-// unibus-membership changes users, rooms and members, and tells a load balancer
-// whether its node may serve.
+// who may connect, and limits each user to the subjects of their rooms, or to their
+// grant in an application account. unibus-membership serves the API, stores the
+// messages of durable rooms, and tells a load balancer whether its node may serve.
+//
+// Two words have two meanings in released names. [Account] is a user's identity at the
+// provider of single sign-on, while [AppAccount], [AccountGrant] and [AccountRights]
+// belong to application accounts. [QueueSettings] and [QueueStatus] describe work
+// queues, while [OwnQueues] and [RecorderQueue] name the queue groups of NATS.
 //
 // Three rules protect the bus:
 //
@@ -21,6 +26,6 @@
 // that its data is current.
 //
 // Input becomes a UserKey, Handle or RoomID only through the Parse function of that
-// type, never through a conversion. The package does no I/O, except that LoadRootCAs,
-// ReadSecret and ReadSeed read files. It is safe for concurrent use.
+// type, never through a conversion. The package does no I/O, except that a few functions,
+// such as LoadRootCAs and ReadSeed, use local files. It is safe for concurrent use.
 package bus

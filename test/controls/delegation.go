@@ -30,7 +30,7 @@ var delegation = []Control{
 	},
 	{
 		"no-accidental-pin", "a temporary role or a request makes a membership by a group permanent",
-		[]Edit{{"bus/change/member_grants.go", "case g.ExpiresAt == nil && transition.IsByGroup(old):", "case transition.IsByGroup(old):"}},
+		[]Edit{{"bus/change/member_rules.go", "case g.ExpiresAt == nil && transition.IsByGroup(old):", "case transition.IsByGroup(old):"}},
 		accessCase("temporary_role_pins_a_member"),
 	},
 	{

@@ -34,22 +34,22 @@ var loginControls = []Control{
 	},
 	{
 		"account-delegation", "an admin with an expiry grants an account for longer",
-		[]Edit{{"bus/change/grant_rules.go", "; widens {", "; widens && false {"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "; widens {", "; widens && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
 		"account-keeps-limits", "a grant that names no rights lifts the former limits",
-		[]Edit{{"bus/change/grant_rules.go", "next.AccountRights = last.AccountRights", "_ = last"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "next.AccountRights = last.AccountRights", "_ = last"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-revoke-overrules-groups", "a group keeps giving an account that an admin has revoked",
-		[]Edit{{"bus/account_grant.go", "case g.RevokedBy != \"\":", "case false:"}},
+		[]Edit{{"bus/app_account_grant.go", "case g.RevokedBy != \"\":", "case false:"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-rebuilt-host", "a rebuilt host gets back the account that an admin has narrowed or revoked",
-		[]Edit{{"bus/change/grant_rules.go", "case !had:", "case !had || true:"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "case !had:", "case !had || true:"}},
 		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
 	},
 	{
@@ -64,7 +64,7 @@ var loginControls = []Control{
 	},
 	{
 		"account-level", "a service of level 8 drops a grant when it rewrites the user",
-		[]Edit{{"bus/change/grant_rules.go", "stream.Level9", "stream.Level8"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "stream.Level9", "stream.Level8"}},
 		[]Test{{Dir: "bus/change", Name: "TestLoginsNeedLevel9"}},
 	},
 	{

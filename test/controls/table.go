@@ -382,7 +382,7 @@ var core = []Control{
 	},
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
-		[]Edit{{"bus/change/member_grants.go", ":= needsConsent && !state.Person(by)", ":= false && !state.Person(by)"}},
+		[]Edit{{"bus/change/member_rules.go", ":= needsConsent && !state.Person(by)", ":= false && !state.Person(by)"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_invitations_cannot_disconnect", WantMessage: "hears of no invitation"}},
 	},
 	{

@@ -39,12 +39,12 @@ var topics = []Control{
 	},
 	{
 		"topics-keep-grant-to", "limiting a member lets them keep a room after leaving the one that let them in",
-		[]Edit{{"bus/change/member_grants.go", "case g.restatesTerm(old):", "case false:"}},
+		[]Edit{{"bus/change/member_rules.go", "case g.restatesTerm(old):", "case false:"}},
 		accessCase("limits:_grant_to_still_ends"),
 	},
 	{
 		"topics-keep-group", "limiting a member of a single sign-on group makes them permanent",
-		[]Edit{{"bus/change/member_grants.go", "case g.limitsGroupMember(old):", "case false:"}},
+		[]Edit{{"bus/change/member_rules.go", "case g.limitsGroupMember(old):", "case false:"}},
 		accessCase("limits:_group_still_ends"),
 	},
 	{
