@@ -173,15 +173,17 @@ RESULTS ?= $(BIN)/verify
 VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
 	-results '$(abspath $(RESULTS))' -area '$(AREA)' -only '$(value ONLY)' -server '$(abspath $(SERVER))' \
 	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(ALL),-all) $(if $(LIST),-list) $(if $(TIMES),-times)
+# Otherwise the first jobs would all wait for one compiler, and count that as their own time.
+BEFORE_JOBS = $(if $(AREA)$(value ONLY),binaries,slow-programs)
 AREAS_WITH_NEEDS := clients manual operate programs sso ui
 
 .PHONY: verify soak clients controls monitoring programs sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
 verify: ## All that a release needs beyond .ci/run, at one commit; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, ALL=1, LIST=1, SERVER=FILE)
-	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
+	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(BEFORE_JOBS) $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
 	@$(VERIFY) $(if $(SEED),-seed $(SEED))
 
 soak: ## The longest forms of tests, all controls, the suites of older releases, and random tests with a new seed (SEED=N resumes)
-	@$(if $(LIST),,$(MAKE) --no-print-directory tools)
+	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(BEFORE_JOBS))
 	@$(VERIFY) -soak -seed $(or $(SEED),$$(date +%s))
 
 clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
