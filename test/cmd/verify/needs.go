@@ -50,12 +50,21 @@ func findTests(root string) ([]declaration, *source, error) {
 	return tests, s, nil
 }
 
+// mayAssertMore reports whether a test may assert more in make verify because one definition uses another. It does not
+// through sameAtEachSize, nor through the waits of test/cluster, which are only less patient in a timed run.
+func mayAssertMore(from, to *definition) bool {
+	if from.pkg.dir != "test/cluster" {
+		return true
+	}
+	isSameAtEachSize := to.name() == "Full" && slices.Contains(sameAtEachSize, from.name())
+	isPatience := to.pkg.dir == "test/tier" && to.name() == "Limit"
+	return !isSameAtEachSize && !isPatience
+}
+
 // noteNeeds marks or adds the declaration of a test that reads a variable of make verify.
 func noteNeeds(tests []declaration, test *definition) []declaration {
 	var variables []string
-	for _, d := range test.reach(func(from, to *definition) bool {
-		return from.pkg.dir != "test/cluster" || to.name() != "Full" || !slices.Contains(sameAtEachSize, from.name())
-	}) {
+	for _, d := range test.reach(mayAssertMore) {
 		variables = append(variables, d.variables...)
 	}
 	if len(variables) == 0 {

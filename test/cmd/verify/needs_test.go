@@ -19,8 +19,12 @@ func writeTree(t *testing.T, root string, files map[string]string) {
 // Each test whose name has Larger or Timed reaches a variable of make verify in another way.
 var treeWithSizes = map[string]string{
 	"test/go.mod": "module unibus.internal/test\n",
-	"test/cluster/size.go": `package cluster
+	"test/tier/timed.go": `package tier
 import "os"
+func Limit() { os.Getenv("UNIBUS_TIMED") }`,
+	"test/cluster/size.go": `package cluster
+import ("os"; "unibus.internal/test/tier")
+func WaitFor() { tier.Limit() }
 var Full = os.Getenv("UNIBUS_FULL") != ""
 func RequireFull() { _ = Full }
 func TempDir() { _ = Full }
@@ -51,8 +55,10 @@ func TestLargerByAnInterface(t *testing.T) { var s sizer; s.size() }
 func TestLargerByAnUnknownType(t *testing.T) { slices.Clone([]large{})[0].Crowd() }
 func TestLargerByAForeignCall(t *testing.T) { http.Handle("", server{}) }
 func TestLargerWithATool(t *testing.T) { os.Getenv("UNIBUS_CLIENTS") }
-func TestTimedByOption(t *testing.T) { tier.Quick(t, tier.Timed) }
+func TestTimedByOption(t *testing.T) { tier.Quick(t, tier.Timed); tier.Limit() }
+func TestTimedWithoutATier(t *testing.T) { tier.Limit() }
 func TestLong(t *testing.T) { tier.Long(t) }
+func TestCoveredThoughItWaits(t *testing.T) { cluster.WaitFor() }
 func TestCoveredOnACluster(t *testing.T) { tier.Quick(t); cluster.Start(); large{}.Greet() }
 func TestCoveredDespiteTheSameNames(t *testing.T) { tier.Slow(t); small{Full: true}.run(t); _ = http.Other{}.Full }`,
 	"test/main/a_test.go": `package main
@@ -76,7 +82,7 @@ func TestOnlyWhatDoesMoreIsRepeated(t *testing.T) {
 	root := t.TempDir()
 	writeTree(t, root, treeWithSizes)
 	tests, code, err := findTests(root)
-	if err != nil || len(tests) != 15 {
+	if err != nil || len(tests) != 17 {
 		t.Fatalf("%d tests: %v", len(tests), err)
 	}
 	for _, d := range tests {
