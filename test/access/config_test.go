@@ -182,7 +182,7 @@ func staticUsers() []staticUser {
 // node, each static user must have the rights in its table and none of the forbidden
 // ones. No auth service runs, because these users do not need it.
 func TestStaticUsers(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	for _, u := range staticUsers() {
@@ -382,7 +382,7 @@ func dialAsRoute(address string, trust *tls.Config, credentials string) (string,
 // membership must be able to create and verify every stream. Both services must get a
 // lease. The auth service must reach every server, to close connections there.
 func TestServicesHaveEnoughRights(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -523,7 +523,7 @@ func checkAccountLimits(ctx context.Context, t *testing.T, c *cluster.Cluster) {
 // TestConfiguredServers compares the settings that the running servers report with the
 // settings that durability and isolation need.
 func TestConfiguredServers(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	for _, i := range c.Nodes() {

@@ -26,7 +26,7 @@ import (
 // TestEnforce changes the access of connected users in every way. The connections that
 // have lost a right must close, and no others.
 func TestEnforce(t *testing.T) {
-	tier.Quick(t, tier.Timed)
+	tier.Quick(t, tier.Race, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	e := &enforceWorld{world: w, sys: w.Sys(), owner: w.AddUser("speaker")}

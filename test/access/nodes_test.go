@@ -15,7 +15,7 @@ import (
 // minutes after it was cut off. While n4 does not respond, a revoke stays unconfirmed until the node is
 // removed.
 func TestFourthNodeCountsInProofs(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Nodes: 4, Start: []int{1, 2, 3}, Authcallout: true, Membership: true}))}
 	w.Admin = team.NewPerson(t, "admin")

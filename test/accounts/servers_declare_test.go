@@ -23,7 +23,7 @@ import (
 // A reload adds an account, and closes no connection. It can be granted once every server has it. Admins see its usage, and others
 // only what they may use.
 func TestAddingAnAccountDisconnectsNobody(t *testing.T) {
-	tier.Slow(t)
+	tier.Quick(t)
 	t.Parallel()
 	base := loginWorld{startWorld(t, cluster.Options{}), t}
 	w := shopWorld{base, base.AddUser("program")}

@@ -34,7 +34,7 @@ import (
 // on a live cluster: T22, T41, T43 to T46, T52 to T54 and T64 of the threat
 // model.
 func TestInsiders(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	n := &insiderWorld{apiWorld: newAPIWorld(t, cluster.Options{})}
 	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})

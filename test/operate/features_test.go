@@ -54,7 +54,7 @@ func TestIncompatibleFeatureFlag(t *testing.T) {
 
 // local up refuses the second ack format and a forbidden listener in nats.conf before it stops anything.
 func TestLocalUpRefusesIncompatibleFlag(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	r.must(0, "render")

@@ -187,7 +187,7 @@ func TestLocalClusterOfARelease(t *testing.T) {
 
 // The certificates follow the public name, and keep an earlier one for those who have joined under it.
 func TestLocalCertificatesFollowTheHost(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	r := newLocalRunner(t)
 	for _, host := range []string{"old.corp.net", "new.corp.net"} {

@@ -29,7 +29,7 @@ import (
 // A certificate that clients see, of the API or of a server, gives no access to a
 // route port. A client that trusts the client CA does not accept a route certificate.
 func TestCAsDoNotTrustEachOther(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	route, client := cluster.Loopback(c.Ports[0].Route), cluster.Loopback(c.Ports[0].NATS)

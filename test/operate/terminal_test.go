@@ -19,7 +19,7 @@ import (
 // At a real terminal of 80 columns the commands print the screens that the golden files of
 // cli/unibusctl pin, and errors name their cause: healthy, and with one and two nodes down.
 func TestTerminalOutput(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	script, err := exec.LookPath("script")
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 // TestStockClients checks on one cluster that clients which follow none of our conventions cannot harm other
 // users, and get an error that explains each rejection.
 func TestStockClients(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)
