@@ -23,7 +23,7 @@ import (
 
 // Grants and login tokens lead where they should and nowhere else, and end as confirmed as a membership does.
 func TestLogins(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Race)
 	t.Parallel()
 	w := startLoginWorld(t, cluster.Options{})
 	t.Run("connections are known at once", func(t *testing.T) { w.in(t).testConnectionsAreKnown() })

@@ -27,7 +27,7 @@ import (
 // TestAPI calls every route of the API on a live cluster. Each response must match the OpenAPI document that
 // the node serves. The check that every route was called cannot run alone.
 func TestAPI(t *testing.T) {
-	tier.Quick(t)
+	tier.Quick(t, tier.Race)
 	t.Parallel()
 	a := newAPIWorld(t, cluster.Options{Accounts: []string{"shop"}})
 	for _, s := range []struct {

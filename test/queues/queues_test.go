@@ -25,7 +25,7 @@ import (
 
 // TestQueues checks work queues on a healthy cluster. Each subtest has a room of its own.
 func TestQueues(t *testing.T) {
-	tier.Quick(t)
+	tier.Quick(t, tier.Race)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	waitForLoss := w.overflowRoom(t) // first, because the nodes look for lost jobs only every 10 s
