@@ -86,7 +86,8 @@ demo: up ## Walk through the system on the local cluster
 REPORT := $(BIN)/testreport
 
 .PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh upgrade convert bench fuzz
-# The clusters mostly wait, and that is time for the compiler and the unit tests.
+# The clusters mostly wait, and that is time for the unit tests. These yield, because a server that gets no
+# processor for a second loses its lease. For the same reason no cluster starts before its test is compiled.
 test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (AGAIN=1: all unit tests)
 	@rm -f $(BIN)/test-{units,clusters}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
 		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-{units,clusters}.log; exit 1; }
@@ -109,11 +110,13 @@ clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeo
 declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
 test-units: report
-	$(call units,go test -vet=off $(if $(AGAIN),-count=1))
+	$(call units,nice -n 5 go test -vet=off $(if $(AGAIN),-count=1))
 
 # make check runs test/style.
+QUICK = $$(go list ./... | grep -v '/style$$')
 test-clusters: binaries report
-	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$$(go list ./... | grep -v '/style$$'))
+	@cd test && go list -export -test $(QUICK) >/dev/null
+	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$(QUICK))
 
 test-slow: tools report slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
 	$(call clusters,UNIBUS_TIER=slow go test -vet=off,-run "$$(go run ./cmd/verify -pattern slow)" $(call declaring,tier\.Slow))
