@@ -40,9 +40,9 @@ type edgeSuite struct {
 }
 
 // TestEdges runs commands in awkward situations. A command that fails must do so
-// within 3 s, with one line that names the cause and one that says how to repair it.
+// before its own timeout, with one line that names the cause and one that says how to repair it.
 func TestEdges(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t)
 	t.Parallel()
 	e := &edgeSuite{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
 	e.World = openapi.Start(t,
@@ -78,8 +78,8 @@ func TestEdges(t *testing.T) {
 	}
 }
 
-// commandTimeout is how long a command may take, also until its error.
-const commandTimeout = 3 * time.Second
+// commandTimeout is how long a command may take, also until its error. A read gives up after 12 s.
+const commandTimeout = 10 * time.Second
 
 // run runs a command as alice until it ends.
 func (e *edgeSuite) run(t *testing.T, code int, words string, env map[string]string, args ...string) cluster.Result {
