@@ -266,7 +266,7 @@ func (e *enforceWorld) testSuspendClosesConnections(t *testing.T) {
 	if _, err := e.Store.ResumeUser(t.Context(), p.Key()); err != nil {
 		t.Fatal(err)
 	}
-	team.WantClosedSoon(t, waiting...) // so that their clients connect again with their rights
+	team.WantClosed(t, waiting...) // so that their clients connect again with their rights
 	team.WantOpen(t, e.ConnectRawToAllNodes(p)...)
 
 	if _, err := e.Store.SuspendUser(t.Context(), p.Key()); err != nil {
