@@ -346,7 +346,7 @@ linters:
         linters: [forbidigo]
       # Building the programs under test belongs to no single test's context;
       # namespaces are removed when it has ended, and a nats.CustomDialer has none.
-      - path: cluster/(binaries|network)\.go$
+      - path: cluster/(binaries|network|stock)\.go$
         text: context\.Background
         linters: [forbidigo]
       - path: cmd/.*\.go$
