@@ -112,8 +112,8 @@ declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sor
 test-units: report
 	$(call units,nice -n 5 go test -vet=off $(if $(AGAIN),-count=1))
 
-# make check runs test/style.
-QUICK = $$(go list ./... | grep -v '/style$$')
+# make check runs the tests of the source, and those of the programs that run tests.
+QUICK = $$(go list ./... | grep -vE '/test/(style$$|cmd/)')
 test-clusters: binaries report
 	@cd test && go list -export -test $(QUICK) >/dev/null
 	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$(QUICK))
@@ -321,7 +321,7 @@ check-format: check-tools
 	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
 
 check-style:
-	@cd test && go test -count=1 ./style
+	@cd test && go test -count=1 -vet=off ./style ./cmd/...
 
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }
