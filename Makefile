@@ -88,7 +88,7 @@ REPORT := $(BIN)/testreport
 .PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh upgrade convert bench fuzz
 # The clusters mostly wait, and that is time for the unit tests. These yield, because a server that gets no
 # processor for a second loses its lease. For the same reason no cluster starts before its test is compiled.
-test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (AGAIN=1: all unit tests)
+test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (ALL=1: more, and no cache)
 	@rm -f $(BIN)/test-{units,clusters}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
 		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-{units,clusters}.log; exit 1; }
 
@@ -109,11 +109,20 @@ clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeo
 # $(call declaring,REGEXP): the packages in test/ that have such a declaration.
 declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
-test-units: report
-	$(call units,nice -n 5 go test -vet=off $(if $(AGAIN),-count=1))
+# These unit tests try thousands of inputs in one goroutine, which is a third of the time of all. The race detector
+# could find nothing in them. make test ALL=1 runs them, and so .ci/run.
+EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
+	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
+	HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
+	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
+SKIP_EXHAUSTIVE = -skip "^Test($$(tr ' ' '|' <<<'$(EXHAUSTIVE)'))$$"
 
+test-units: report
+	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
+
+# ALL=1 adds the packages without a quick cluster, which take long to compile for their few short tests.
 # make check runs the tests of the source, and those of the programs that run tests.
-QUICK = $$(go list ./... | grep -vE '/test/(style$$|cmd/)')
+QUICK = $$(go list $(if $(ALL),./...,$(call declaring,tier\.Quick)) | grep -vE '/test/(style$$|cmd/)')
 test-clusters: binaries report
 	@cd test && go list -export -test $(QUICK) >/dev/null
 	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$(QUICK))
@@ -133,13 +142,8 @@ race-compile:
 	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
-# These tests only compute, in one goroutine, and the detector would make them take minutes. make test runs them.
-SEQUENTIAL := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
-	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
-	HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
-	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
 race-units: tools report
-	$(call units,$(RACE) -count=1 -skip "^Test($$(tr ' ' '|' <<<'$(SEQUENTIAL)'))$$")
+	$(call units,$(RACE) -count=1 $(SKIP_EXHAUSTIVE))
 
 # A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
 RACES := $(BIN)/races

@@ -31,7 +31,7 @@ const denialText = "'Authorization Violation'"
 // TestConnect tries to connect to each node without a valid signature of a known, active key. Every attempt
 // must fail.
 func TestConnect(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	d := &loginWorld{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}

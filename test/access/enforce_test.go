@@ -33,6 +33,9 @@ func TestEnforce(t *testing.T) {
 	w.AddRoom("ops", e.owner, bus.RoomOptions{})
 	w.AddRoom("dev", e.owner, bus.RoomOptions{})
 	e.bystanders = w.ConnectRawToAllNodes(e.owner)
+	for _, c := range e.bystanders {
+		c.KeepAlive()
+	}
 	t.Run("revoke closes connections", e.testRevokeClosesConnections)
 	t.Run("revoke right after login is fast", e.testRevokeRightAfterLoginIsFast)
 	t.Run("removal closes connections", e.testRemovalClosesConnections)

@@ -21,7 +21,7 @@ import (
 // TestLifecycle makes every kind of change to users, rooms and invites on a live
 // cluster.
 func TestLifecycle(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	for _, s := range []struct {

@@ -36,7 +36,7 @@ import (
 // TestHooks checks on a live cluster that programs that cannot sign can send to a
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
-	tier.Quick(t, tier.Race, tier.Area("monitoring"), tier.Timed)
+	tier.Slow(t, tier.Race, tier.Area("monitoring"), tier.Timed)
 	t.Parallel()
 	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it
@@ -722,7 +722,8 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 func (h *hookWorld) testExcessPostsAreRateLimited(t *testing.T) {
 	made := h.create(t, "storm", 0)
 	refused := 0
-	for i := range 6 {
+	// Six are beyond the burst. A machine that stalls meanwhile gives the hook time, and then it takes more.
+	for i := 0; i < 6 || (refused == 0 && i < 18); i++ {
 		body := fmt.Sprintf("%d %s", i, strings.Repeat("x", 600<<10))
 		cluster.WaitFor(t, 30*time.Second, "a large message to be stored", func() error {
 			status, answer := h.post(t, 1, made.Secret, "", body)

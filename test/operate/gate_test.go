@@ -24,7 +24,7 @@ import (
 // until the fault is repaired, so that a rollout stops before it touches the next
 // node.
 func TestGate(t *testing.T) {
-	tier.Quick(t)
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	w.WaitHealthy(30 * time.Second)

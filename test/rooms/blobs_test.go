@@ -48,7 +48,7 @@ type blobWorld struct {
 // and in several forbidden ones. The subtest on permissions cannot run alone: it reads the file that the one
 // on range requests stores.
 func TestBlobs(t *testing.T) {
-	tier.Quick(t, tier.Alone)
+	tier.Slow(t, tier.Alone)
 	t.Parallel()
 	limits := "24MiB:12"
 	if cluster.Full {

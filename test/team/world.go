@@ -11,7 +11,6 @@ import (
 	"log"
 	"net/http"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -152,7 +151,7 @@ func (w *World) MustSetUp(what string, change func(context.Context) error) {
 	defer cancel()
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
-		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && isNoLeaseError(err.Error()) {
+		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && cluster.IsNoLeaseError(err.Error()) {
 			w.T.Logf("%s is tried again: %v", what, err)
 			return err
 		}
@@ -163,25 +162,13 @@ func (w *World) MustSetUp(what string, change func(context.Context) error) {
 	}
 }
 
-// isNoLeaseError reports whether an error says that a View has no lease. This happens if
-// the View is new, or if the machine has paused for longer than a lease.
-func isNoLeaseError(text string) bool {
-	for _, fault := range []string{"no barrier within the lease", "no barrier yet", "the stream has not answered yet"} {
-		if strings.Contains(text, fault) {
-			return true
-		}
-	}
-	return false
-}
-
 // RetryCommand repeats a command while it ends with exit code 3 and reports that it has
 // changed nothing, for up to 30 s. This happens if the machine pauses for a moment:
 // the command then has no lease, or cannot write to the audit log.
 func RetryCommand(run func() cluster.Result) (r cluster.Result) {
 	for began := time.Now(); ; {
 		r = run()
-		unchanged := isNoLeaseError(r.Stderr) || strings.Contains(r.Stderr, "so nothing was changed")
-		if r.Code != 3 || !unchanged || time.Since(began) > 30*time.Second {
+		if !r.HasChangedNothing() || time.Since(began) > 30*time.Second {
 			return r
 		}
 		log.Printf("a command has changed nothing, and runs again: %s", r.Stderr)

@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"strings"
+
+	"unibus.internal/test/tier"
+)
+
+// maxRepeats is how often a command runs again after a stall. A fault that lasts still fails its test.
+const maxRepeats = 2
+
+// IsNoLeaseError reports whether an error says that a View has no lease. This happens if
+// the View is new, or if the machine has paused for longer than a lease.
+func IsNoLeaseError(text string) bool {
+	for _, fault := range []string{"no barrier within the lease", "no barrier yet", "the stream has not answered yet"} {
+		if strings.Contains(text, fault) {
+			return true
+		}
+	}
+	return false
+}
+
+// HasChangedNothing reports whether a command has given up before its first change, because it had no lease or could
+// not write to the audit log.
+func (r Result) HasChangedNothing() bool {
+	return r.Code == 3 && (IsNoLeaseError(r.Stderr) || strings.Contains(r.Stderr, "so nothing was changed"))
+}
+
+// mayRepeat reports whether only a stall of the machine explains that a command had no lease. If the test has stopped
+// or may have cut off a server, or judges times, that result is what it looks at.
+func (c *Cluster) mayRepeat(r Result) bool {
+	hadNoLease := r.Code == 3 && r.Stdout == "" && IsNoLeaseError(r.Stderr)
+	if !hadNoLease || tier.IsTimed() || c.network != nil {
+		return false
+	}
+	for _, i := range c.Nodes() {
+		if !c.Alive(i, NATS) || c.hasPausedService(i) {
+			return false
+		}
+	}
+	return true
+}
