@@ -487,6 +487,8 @@ func TestPublishWaitsForTheKey(t *testing.T) {
 func TestDroppedMessagesAreReported(t *testing.T) {
 	t.Parallel()
 	const messages, size = 200, 1 << 20 // more than maxPendingBytes
+
+	const patience = 3 * time.Minute // the race detector watches each of those bytes
 	subject := bus.RoomSubject("ops", newIdentity(t).Key(), "x")
 	body := string(bytes.Repeat([]byte("x"), size))
 	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
@@ -520,11 +522,11 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 		if bus.CodeOf(why) != bus.Unavailable || !strings.Contains(why.Error(), "were dropped") {
 			t.Errorf("told: %v", why)
 		}
-	case <-time.After(20 * time.Second):
+	case <-time.After(patience):
 		t.Fatal("nothing is told")
 	}
 	close(goOn)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for heard.Load()+sub.Dropped() < messages && ctx.Err() == nil {
 		<-time.After(10 * time.Millisecond)

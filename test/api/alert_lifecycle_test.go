@@ -20,7 +20,7 @@ import (
 
 // TestAlertsOfHooks follows alerts from a webhook's body to the commands that respond to them.
 func TestAlertsOfHooks(t *testing.T) {
-	tier.Slow(t, tier.Area("monitoring"))
+	tier.Long(t, tier.Area("monitoring"))
 	t.Parallel()
 	w := &alertWorld{hookWorld{apiWorld: newAPIWorld(t, cluster.Options{})}}
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})

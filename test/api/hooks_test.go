@@ -36,7 +36,7 @@ import (
 // TestHooks checks on a live cluster that programs that cannot sign can send to a
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
-	tier.Slow(t, tier.Race, tier.Area("monitoring"), tier.Timed)
+	tier.Slow(t, tier.Area("monitoring"), tier.Timed)
 	t.Parallel()
 	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it

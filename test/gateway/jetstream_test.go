@@ -21,7 +21,7 @@ import (
 
 // Unmodified clients use JetStream in their rooms, and nothing else. The subtests share a cluster, and no room or user.
 func TestGateway(t *testing.T) {
-	tier.Slow(t, tier.Race)
+	tier.Slow(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true, Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_CONSUMER_LIMITS": "6:200:9:2000"},

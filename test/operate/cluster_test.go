@@ -33,7 +33,7 @@ const (
 // TestStart checks that the first start of a cluster waits for all three nodes, that
 // later starts work in every order, and that nodes do not serve with wrong streams.
 func TestStart(t *testing.T) {
-	tier.Slow(t)
+	tier.Long(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{Long: true, Membership: true, Start: []int{1, 2}, NoWait: true})
 	runInOrder(t, c,

@@ -86,7 +86,7 @@ const (
 // TestContext checks that the stock nats CLI works with only the files that `unibusctl
 // user context` or `unibusctl join` wrote.
 func TestContext(t *testing.T) {
-	tier.Slow(t, tier.Area("sso"))
+	tier.Long(t, tier.Area("sso"))
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
 	alice, bob := w.AddUser("alice"), w.AddUser("bob")

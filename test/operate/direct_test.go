@@ -34,7 +34,7 @@ import (
 // TestDirect runs unibusctl --direct on one cluster, starting before its first admin
 // exists. The subtests depend on each other and share their users.
 func TestDirect(t *testing.T) {
-	tier.Slow(t, tier.Timed)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	d := &directSuite{&world{team.Open(t,
 		cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}

@@ -122,7 +122,7 @@ func certPool(t *testing.T, c *cluster.Cluster, authority string) *x509.CertPool
 // route may break, and no user may be refused. A command must refuse to run a stage
 // out of order, or while one node is not ready for it.
 func TestAuthorities(t *testing.T) {
-	tier.Slow(t)
+	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

@@ -34,7 +34,7 @@ var listenerConfig = jetstream.ConsumerConfig{Durable: "listener", AckPolicy: je
 // Queues, the durable consumers of members and the cursors of forwarders keep their positions through a refilled node, a lost
 // stream and the loss of all nodes.
 func TestQueueBackup(t *testing.T) {
-	tier.Slow(t)
+	tier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	b := &backupWorld{

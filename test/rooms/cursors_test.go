@@ -30,7 +30,7 @@ import (
 // TestCursors checks that no kind of reader skips a message of a durable room without delivering it or
 // reporting the gap. Each subtest has rooms and users of its own.
 func TestCursors(t *testing.T) {
-	tier.Slow(t)
+	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)

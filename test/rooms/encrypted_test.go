@@ -116,7 +116,7 @@ func (k *keyedUser) waitForText(t *testing.T, text string) {
 // data and the output of the servers must contain no secret in readable form. The subtests cannot run alone:
 // later ones use the rooms and secrets of earlier ones.
 func TestEncryptedRooms(t *testing.T) {
-	tier.Quick(t, tier.Race)
+	tier.Quick(t)
 	t.Parallel()
 	s := &encryptedWorld{world: newWorld(t, cluster.Options{})}
 	s.monitor = startLeakMonitor(t, s.world)

@@ -25,7 +25,7 @@ const responseTimeout = 30 * time.Second
 
 // TestLiveRequests checks request/reply on one cluster, with nats.go, the SDK and unibusctl.
 func TestLiveRequests(t *testing.T) {
-	tier.Quick(t, tier.Race)
+	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

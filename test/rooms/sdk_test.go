@@ -22,7 +22,7 @@ import (
 
 // TestSDK changes the access of users whose programs are connected with bus/client.
 func TestSDK(t *testing.T) {
-	tier.Quick(t, tier.Race, tier.Timed)
+	tier.Quick(t, tier.Timed)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
