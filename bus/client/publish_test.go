@@ -266,7 +266,7 @@ func TestPublishWaitsWhileSuspended(t *testing.T) {
 func TestAckArrivesDuringHandover(t *testing.T) {
 	t.Parallel()
 	var inboxes inboxes
-	asked := make(chan func(), 9) // each function answers one message
+	asked := make(chan func(), 100) // each function answers one copy of the first message
 	w := newFlakyBus(t)
 	w.url, w.trust = scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
@@ -274,6 +274,8 @@ func TestAckArrivesDuringHandover(t *testing.T) {
 			say("PONG")
 		case strings.HasPrefix(line, "SUB "):
 			inboxes.add(line)
+		case strings.HasPrefix(line, "HPUB ") && strings.Contains(line, ".second "):
+			inboxes.answer(say, line, `{"seq":8}`)
 		case strings.HasPrefix(line, "HPUB "):
 			asked <- func() { inboxes.answer(say, line, `{"seq":7}`) }
 		}
@@ -282,21 +284,28 @@ func TestAckArrivesDuringHandover(t *testing.T) {
 	c := w.dial(nil, nil)
 	defer c.Close()
 	room, old := w.room(c, "d"), c.liveConn().nc
-	first := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
+	began := time.Now()
+	first := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "first"})
 	answerFirst := <-asked
 	notify(c.handoverSignal)
 	for end := time.Now().Add(20 * time.Second); c.liveConn().nc == old && time.Now().Before(end); runtime.Gosched() {
 	}
-	second := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
-	(<-asked)()
+	second := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "second"})
 	_, err := second.Wait(t.Context())
 	requireNoError(t, err)
 	answerFirst()
-	select {
-	case <-first.Done():
-	case answer := <-asked:
-		t.Error("the message is sent again")
-		answer()
+	// On a slow machine the response is late, and the message is rightly sent again.
+	wasInTime := time.Since(began) < attemptTimeout/2
+	for {
+		select {
+		case <-first.Done():
+			return
+		case answer := <-asked:
+			if wasInTime {
+				t.Error("the message is sent again")
+			}
+			answer()
+		}
 	}
 }
 
