@@ -178,7 +178,7 @@ func TestDeepCheckFindsDamageInAccounts(t *testing.T) {
 // Streams of every kind are written, emptied, scaled and deleted while the deep check runs. It accuses none, takes no job, and
 // says which it could not compare in full.
 func TestDeepCheckAccusesNoBusyStream(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Alone) // its programs fill the processors, and a starved check compares only counts
 	t.Parallel()
 	w := startShop(t, "streams=30", cluster.Options{Long: true})
 	js := w.jetStream(1)
