@@ -96,10 +96,13 @@ report:
 	@cd test && go build -o $(REPORT) ./cmd/testreport
 
 # The .json beside each log has the time of each test. A test that hangs is named last, below the goroutines.
-REPORTED = 2>&1 | tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
+REPORTED = 2>&1 | tee $(BIN)/$@.json | $(REPORT) $(LOGGED)
+LOGGED = | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
-# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors.
-units = @{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(1) -json -p 4 -timeout 30m ./...) || bad=1; done; exit $$bad; } $(REPORTED)
+# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors. Two modules run at
+# a time, or the processors would idle while the last test of each one waits.
+units = @printf '%s\n' $(UNITS) | xargs -P 2 -I {} $(IN_MODULE) {} $(CLEAN_ENV) $(1) -json -p 3 -timeout 30m ./... $(LOGGED)
+IN_MODULE = bash -o pipefail -c 'cd $$0 && "$$@" 2>&1 | tee $(BIN)/$@.$${0\#\#*/}.json | $(REPORT)'
 
 # $(call clusters,GO_TEST,ARGUMENTS): each test declares its tier in its source, see test/tier.
 # These tests wait: for a new cluster that is too young to confirm a change, for elections,
