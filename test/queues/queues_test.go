@@ -311,22 +311,24 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 	work := func(p *team.Person) *cliWorker {
 		return w.startCLIWorker(p, dir, "ending", "jobs", "--exec", "echo $(cat) >>done")
 	}
-	finish := func(job string) {
+	finish := func(n int) {
+		job := strconv.Itoa(n)
 		publish(t, room, "jobs", job)
+		waitForLines(t, dir, "done", n) // the queue also looks drained until it has heard of the job
 		waitForQueue(t, queue, "job "+job, isDrained)
 	}
 	worker := work(user)
-	finish("1")
+	finish(1)
 	w.run(w.Admin, 0, "", "user", "suspend", "machine", "--yes")
 	publish(t, room, "jobs", "2")
 	waitForQueue(t, queue, "a job that nobody takes", func(q sdk.QueueInfo) bool { return q.Waiting == 1 })
 	w.run(w.Admin, 0, "", "user", "resume", "machine")
-	finish("3")
+	finish(3)
 	successor := team.NewPerson(t, "successor")
 	w.run(w.Admin, 0, "", "user", "rotate", "machine", "--sign-pub", successor.Key().NKey(), "--yes")
 	worker.wantExit(t, 1, "revoked")
 	worker = work(successor)
-	finish("4")
+	finish(4)
 	w.run(w.owner, 0, "", "room", "archive", "ending", "--yes")
 	worker.wantExit(t, 1, "only writers")
 	if got := strings.Join(readLines(dir, "done"), " "); got != "1 2 3 4" {
