@@ -26,11 +26,30 @@ func (r Result) HasChangedNothing() bool {
 	return r.Code == 3 && (IsNoLeaseError(r.Stderr) || strings.Contains(r.Stderr, "so nothing was changed"))
 }
 
-// mayRepeat reports whether only a stall of the machine explains that a command had no lease. If the test has stopped
-// or may have cut off a server, or judges times, that result is what it looks at.
-func (c *Cluster) mayRepeat(r Result) bool {
-	hadNoLease := r.Code == 3 && r.Stdout == "" && IsNoLeaseError(r.Stderr)
-	if !hadNoLease || tier.IsTimed() || c.network != nil {
+// hadNoLease reports whether a command has ended for lack of a lease, before it printed any result.
+func (r Result) hadNoLease() bool {
+	return r.Code == 3 && r.Stdout == "" && IsNoLeaseError(r.Stderr)
+}
+
+// RepeatAfterStall runs a command, and runs it again if it timed out and only a stall of the machine explains that.
+// The command must be safe to repeat whenever timedOut is true. Each repetition is logged.
+func (c *Cluster) RepeatAfterStall(run func() Result, timedOut func(Result) bool) Result {
+	c.t.Helper()
+	r := run()
+	for range maxRepeats {
+		if !timedOut(r) || !c.mustAnswer() {
+			break
+		}
+		c.t.Logf("a command has timed out although all servers run, and runs again: %.1000s%.1000s", r.Stderr, r.Stdout)
+		r = run()
+	}
+	return r
+}
+
+// mustAnswer reports whether every server should answer. If the test has stopped or may have cut off a server, or
+// judges times, a timeout is what it looks at.
+func (c *Cluster) mustAnswer() bool {
+	if tier.IsTimed() || c.network != nil {
 		return false
 	}
 	for _, i := range c.Nodes() {
