@@ -105,6 +105,9 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 	if err != nil || o.DryRun {
 		return plan.report(), err
 	}
+	if len(plan.writes[PartUsers]) > 0 {
+		defer announceRestore(v.Config().Conn)()
+	}
 	for _, part := range writeOrder {
 		if err := writePart(ctx, store, part, plan); err != nil {
 			return plan.report(), err

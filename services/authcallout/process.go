@@ -166,7 +166,7 @@ func (p *process) connect() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := p.service.WatchClaims(p.ctrlConn); err != nil {
+	if err := p.service.UseControl(p.ctrlConn); err != nil {
 		return err
 	}
 	if p.busConn, err = sys.Connect(p.connSettings(busSeedFile, "notices", slowPingInterval)); err != nil {
@@ -185,7 +185,6 @@ func (p *process) connect() (err error) {
 			p.enforcer.Resync()
 		}
 	})
-	p.service.Listen(p.authConns...)
 	p.reg.MustRegister(
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "unibus_audit_dropped_total", Help: "Audit entries lost, because there were too many at once or no quorum for too long.",
@@ -205,7 +204,10 @@ func (p *process) connect() (err error) {
 				return float64(p.enforcer.NumClosing())
 			}),
 	)
-	return p.enforcer.Watch()
+	if err := p.enforcer.Watch(); err != nil {
+		return err
+	}
+	return p.service.Listen(p.authConns...)
 }
 
 func newGaugeFunc(name, help string, f func() float64) prometheus.Collector {
@@ -276,7 +278,7 @@ loop:
 }
 
 // handleNodeReport handles a health report about this node. If the node is out of service, this instance releases its lease
-// and leaves the queue group, and the other instances respond for the node's server.
+// and claims no more requests, and the other instances respond for the node's server.
 func (p *process) handleNodeReport(m *nats.Msg) {
 	var r bus.NodeReport
 	if json.Unmarshal(m.Data, &r) != nil || r.V != 1 {
@@ -303,14 +305,12 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 		p.setStatus("waiting for the own server's list of connections")
 		return
 	}
-	if err := p.service.Join(); err != nil {
-		p.log.Error("cannot subscribe to authorization requests", "err", err)
-	}
+	p.service.Join()
 	p.enforcer.Resync()
 }
 
 // reportStatus reports to the systemd watchdog from the main loop, so a hanging loop is
-// noticed. It also joins the queue group again if an earlier attempt failed.
+// noticed. It also makes the service decide again if the sweep before that has failed.
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL { // handleNodeReport applies any newer report
@@ -401,7 +401,7 @@ func (p *process) isListening() bool {
 func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 	common := []nats.Option{
 		nats.ClientTLSConfig(nil, p.rootCAs), nats.NoReconnect(), nats.Timeout(2 * time.Second),
-		nats.Name("unibus-authcallout probe"),
+		nats.Name(callout.ProbeName),
 	}
 	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(pub, kp.Sign))} {
 		nc, err := nats.Connect(p.cfg.natsURL, opts...)

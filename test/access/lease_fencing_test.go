@@ -277,7 +277,7 @@ func TestLeaseFencingWithoutQuorum(t *testing.T) {
 	lost := time.Now()
 	for time.Since(lost) < lease.MaxLease+500*time.Millisecond {
 		if v, _ := w.TryLogin(1, p); v == team.LoginDenied {
-			t.Fatal("a member was refused, not met with silence, without a quorum")
+			t.Fatal("a member was refused without a quorum")
 		}
 		cluster.Wait(t.Context(), 100*time.Millisecond) // leave processor time for the other tests
 	}

@@ -82,7 +82,7 @@ func (t Test) SharedPattern() string {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, inputs, singleSignOn, damageControls, accountDamageControls, networks, clients, queueControls, inviteControls, cursors, loginControls, credentialControls, appServerControls, appRepairControls, auditorControls)
+var Table = slices.Concat(core, requests, topics, gateway, backupControls, leases, delegation, settings, inputs, singleSignOn, damageControls, accountDamageControls, networks, clients, queueControls, inviteControls, cursors, loginControls, closedLoginControls, credentialControls, appServerControls, appRepairControls, auditorControls)
 
 var core = []Control{
 	// Decisions about access
@@ -94,6 +94,7 @@ var core = []Control{
 	return decision{plain, s.cfg.Now().Add(responseTTL), decide(plain, err, s.cfg.Now())}`),
 			{"services/authcallout/callout/callout.go", "if _, held := s.view.Lease(); !held {", "if false {"},
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
+			{"services/authcallout/callout/dispatch.go", "return held && s.Joined()", "return held || s.Joined()"},
 			{"bus/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
 			before("cli/unibusctl/nodeconf/templates/nats/conf.d/accounts.conf", `"unibus.audit.authcallout-{{.}}"`, `"$JS.API.DIRECT.GET.>"`),
 			before("bus/lease/renew.go", "// handleBarrierAck handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {

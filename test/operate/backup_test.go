@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -793,7 +794,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	}
 	b.WaitHealthy(90 * time.Second)
 	cluster.WaitFor(t, 30*time.Second, "nobody to be admitted", func() error {
-		if v, err := b.TryLogin(1, b.alice); v != team.LoginDenied {
+		if v, err := b.TryLogin(1, b.alice); !errors.Is(err, io.EOF) {
 			return fmt.Errorf("%s: %w", v, err)
 		}
 		return nil
@@ -807,7 +808,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	}
 	b.run(t, 0, "archived rooms get no stream",
 		append([]string{"--ops-seed", alone}, append(restore, "--dry-run", "--without-messages", "--without-files")...)...)
-	b.WantLoginResult(team.LoginDenied, b.Admin)
+	b.WantLoginClosed(b.Admin)
 	// A restore refuses a room whose stream has other messages. It continues one that
 	// an interrupted restore has left half full.
 	b.createRoomStream(t, "short",
@@ -954,7 +955,7 @@ func (b *backupSuite) checkKilledRestore(t *testing.T, restore ...string) {
 	if r.Code == 0 || !strings.Contains(r.Stderr, "room large") {
 		t.Errorf("it was not killed in time: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	b.WantLoginResult(team.LoginDenied, b.Admin)
+	b.WantLoginClosed(b.Admin)
 }
 
 // runWatched runs unibusctl, and calls look with its process and output every 20 ms.

@@ -31,10 +31,10 @@ var ended = map[string]map[string]string{
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
 var amendments = map[string][]amendment{
-	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService),
-	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService),
-	cluster.Release8: append([]amendment{finishReachesNewestLevel}, noAuthService...),
-	cluster.Release9: {finishReachesNewestLevel},
+	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7),
+	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7),
+	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8),
+	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel}, emptyClusterCloses8),
 }
 
 var finishReachesNewestLevel = amendment{
@@ -45,6 +45,26 @@ var finishReachesNewestLevel = amendment{
 		}
 	} else if is, err := stream.LevelOf(s.CachedInfo().Config); is != level || err != nil {`, stream.NewestLevel),
 	"finish raises the level to that of today's programs, which the test's own code does not know",
+}
+
+// The helpers of the tests have had other names since level 8.
+var (
+	emptyClusterCloses7 = emptyClusterCloses("b.Attempt", "b.Answers", "team.Refused", "team.Silent")
+	emptyClusterCloses8 = emptyClusterCloses("b.TryLogin", "b.WantLoginResult", "team.LoginDenied", "team.LoginTimedOut")
+)
+
+func emptyClusterCloses(try, want, denied, undecided string) []amendment {
+	const (
+		file   = "test/operate/backup_test.go"
+		reason = "a cluster without users refused the programs that waited for its restore: now it closes their logins"
+	)
+	wantDenied := want + "(" + denied + ", b.Admin)\n"
+	wantUndecided := "if v, err := " + try + "(1, b.Admin); v != " + undecided + " { t.Error(v, err) }\n"
+	return []amendment{
+		{file, try + "(1, b.alice); v != " + denied, try + "(1, b.alice); v != " + undecided + " || os.IsTimeout(err)", reason},
+		{file, wantDenied + "\t// A restore", wantUndecided + "\t// A restore", reason},
+		{file, wantDenied + "}", wantUndecided + "}", reason},
+	}
 }
 
 const loginOutage = "cluster check only warned while nobody could connect"

@@ -19,6 +19,9 @@ import (
 var newServerNames = map[string]string{
 	"bus/stream.Level10": "each service and unibusctl ask for the level of what they store",
 
+	"bus/sys.RestoreNoticeSubject":  "bus/rescue publishes on it, and the auth service subscribes",
+	"bus/sys.RestoreNoticeInterval": "the same",
+
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 }
 

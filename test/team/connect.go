@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync"
 	"testing"
@@ -27,7 +28,7 @@ type LoginResult int
 const (
 	LoginAccepted LoginResult = iota
 	LoginDenied               // an explicit denial
-	LoginTimedOut             // no response in time: the auth service could not decide, or the node is down
+	LoginTimedOut             // closed, or no response in time: the auth service could not decide, or the node is down
 )
 
 func (r LoginResult) String() string { return [...]string{"admitted", "refused", "silent"}[r] }
@@ -82,6 +83,23 @@ func (w *World) WaitForLogin(p *Person, nodes ...int) {
 				return fmt.Errorf("%s: %w", result, err)
 			}
 			return nil
+		})
+	}
+}
+
+// WantLoginClosed fails the test unless every node closes a login of p without an answer.
+func (w *World) WantLoginClosed(p *Person) {
+	w.T.Helper()
+	for _, i := range w.Nodes() {
+		cluster.WaitFor(w.T, 30*time.Second, fmt.Sprintf("n%d to close a login of %s", i, p.Name), func() error {
+			result, err := w.TryLogin(i, p)
+			if result != LoginTimedOut {
+				w.T.Fatalf("%s on n%d: %s", p.Name, i, result)
+			}
+			if errors.Is(err, io.EOF) {
+				return nil
+			}
+			return err
 		})
 	}
 }

@@ -42,6 +42,7 @@ type Message struct {
 type Conn struct {
 	Info         Info
 	Messages     []Message // delivered so far
+	Pings        int       // received so far
 	conn         net.Conn
 	r            *bufio.Reader
 	timeout      time.Duration
@@ -203,6 +204,7 @@ func (c *Conn) read() (string, error) {
 	case "-ERR":
 		c.serverErrors = append(c.serverErrors, rest)
 	case "PING":
+		c.Pings++
 		return line, c.write("PONG\r\n")
 	case "MSG", "HMSG":
 		return line, c.readMessage(word, strings.Fields(rest))

@@ -11,12 +11,12 @@
 //	mint    write the decision into a signed JWT (mint.go)
 //
 // A refused client always gets the same text at once. The reason goes only to the
-// log, the metrics and the audit. If the Service cannot know the right answer (no
-// lease, no barrier, or too little time), it does not answer. The client then runs
-// into its own timeout and tries again. A refusal would be worse: after two
-// refusals by one server a default client stops reconnecting. An instance without
-// a lease unsubscribes, so that the others answer for its node. They also do if it
-// hangs (dispatch.go).
+// log, the metrics and the audit. After two refusals most clients stop reconnecting.
+// So if the Service cannot admit a client for a reason that will pass, such as a
+// missing lease, it sends no answer, and closes the connection a little later
+// (undecided.go). An instance without a lease claims no request, so that the others
+// answer for its node. They also do if it hangs (dispatch.go). A request that is
+// stale, or shed in an overload, only stays unanswered.
 //
 // The Service sets a hold on the user before it reads the View, and keeps it
 // until its answer can have no further effect. The hold delays the
@@ -44,6 +44,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -115,10 +116,11 @@ type Service struct {
 	inflight     *inflightResponses
 	limiter      *connectLimiter // nil: no limit
 
-	dispatch dispatcher
+	dispatch          dispatcher
+	closer            *loginCloser
+	lastRestoreNotice atomic.Pointer[time.Time]
 
 	mu     sync.Mutex
-	conns  []*nats.Conn
 	subs   []*nats.Subscription
 	joined bool
 	probes map[bus.UserKey]chan struct{}
@@ -129,6 +131,8 @@ type authJob struct {
 	respond  func([]byte) error
 	received time.Time
 	standby  bool // another instance had priority for this request
+
+	isOnlyObserved bool // this instance may not decide, and closes the login if no other one does
 }
 
 // New creates a Service. Call Run to start it.
@@ -144,7 +148,7 @@ func New(cfg Config) (*Service, error) {
 	return &Service{
 		limiter: limiter, cfg: cfg, view: cfg.View, decoder: newRequestDecoder(cfg.Keys, cfg.Now), minter: m,
 		jobs: make(chan authJob, maxQueuedRequests), barrierSlots: make(chan struct{}, maxQueuedRequests),
-		inflight: newInflightResponses(), probes: map[bus.UserKey]chan struct{}{},
+		inflight: newInflightResponses(), probes: map[bus.UserKey]chan struct{}{}, closer: newLoginCloser(),
 		dispatch: dispatcher{
 			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
 			afterFunc: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
@@ -152,56 +156,40 @@ func New(cfg Config) (*Service, error) {
 	}, nil
 }
 
-// Listen sets the NATS connections, in account AUTH, on which the Service receives authorization requests. It does not
-// subscribe; Join does.
-func (s *Service) Listen(conns ...*nats.Conn) {
+// Listen subscribes to authorization requests on conns, which must be connections to account AUTH. Until Join, the Service only
+// closes the logins that no instance decides.
+func (s *Service) Listen(conns ...*nats.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.conns = conns
-}
-
-// Join subscribes the Service to authorization requests in its queue group. Join and Leave may be called at any time
-// and repeatedly.
-func (s *Service) Join() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.joined {
-		return nil
-	}
-	for _, nc := range s.conns {
+	for _, nc := range conns {
 		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest)
 		if err == nil {
-			err = sub.SetPendingLimits(maxQueuedRequests, 64<<20)
 			s.subs = append(s.subs, sub)
+			err = sub.SetPendingLimits(maxQueuedRequests, 64<<20)
 		}
 		if err != nil {
-			s.leaveLocked((*nats.Subscription).Unsubscribe)
-			return bus.E(bus.Unavailable, "cannot join the queue group: %w", err)
+			return bus.E(bus.Unavailable, "cannot subscribe to authorization requests: %w", err)
 		}
 	}
-	s.joined = true
 	return nil
 }
 
-// Leave unsubscribes from authorization requests immediately. Requests that were received but not yet queued get no
-// response.
+// Join makes the Service one of the instances that claim and decide requests, for as long as it has a lease. Join and Leave may be
+// called at any time and repeatedly.
+func (s *Service) Join() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.joined = true
+}
+
+// Leave undoes Join.
 func (s *Service) Leave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.leaveLocked((*nats.Subscription).Unsubscribe)
-}
-
-func (s *Service) leaveLocked(end func(*nats.Subscription) error) {
-	for _, sub := range s.subs {
-		if err := end(sub); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			s.cfg.Log.Warn("leaving the queue group", "err", err)
-		}
-	}
-	s.subs = nil
 	s.joined = false
 }
 
-// Joined reports whether the Service is in the queue group.
+// Joined reports whether Join was called after the last Leave.
 func (s *Service) Joined() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -210,14 +198,16 @@ func (s *Service) Joined() bool {
 
 // enqueue queues an authorization request for the workers, or drops it if the queue is full. Dropping is safe: a
 // request that waits too long is useless anyway, and a client that gets no response waits for its timeout before
-// retrying.
+// retrying. To close its login would only add to the overload.
 func (s *Service) enqueue(j authJob) (queued bool) {
 	select {
 	case s.jobs <- j:
 		s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
 		return true
 	default:
-		s.cfg.Metrics.shed.Inc()
+		if !j.isOnlyObserved {
+			s.cfg.Metrics.shed.Inc()
+		}
 		return false
 	}
 }
@@ -242,13 +232,18 @@ func (s *Service) Run(ctx context.Context) {
 }
 
 // leaveAndDrain drains the subscriptions for authorization requests, and waits up to Deadline until every request
-// already sent to this instance is queued. Unlike Leave, it can use Drain, because the connections are about to be
-// closed.
+// already sent to this instance is queued.
 func (s *Service) leaveAndDrain() {
 	s.mu.Lock()
 	subs := s.subs
-	s.leaveLocked((*nats.Subscription).Drain)
+	s.subs = nil
 	s.mu.Unlock()
+	defer s.Leave()
+	for _, sub := range subs {
+		if err := sub.Drain(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
+			s.cfg.Log.Warn("leaving the queue group", "err", err)
+		}
+	}
 	timeout := time.NewTimer(Deadline)
 	defer timeout.Stop()
 	for _, sub := range subs {
@@ -286,6 +281,10 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
 	now := s.cfg.Now()
 	s.dispatch.markProgress(now)
+	if j.isOnlyObserved {
+		s.observeJob(j, now)
+		return
+	}
 	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
 	// a claim from the server's own node counts here, or two standbys could both skip the request.
 	if j.standby && s.dispatch.claimedByOwner.has(j.msg.Reply) {
@@ -300,6 +299,10 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		s.recordOutcome(j, nil, noResponseOutcome("malformed", err), nil)
 		return
 	}
+	if s.closer.closed.has(responseKey{c.serverID, c.clientID}) {
+		s.endServerWait(j, c)
+		return
+	}
 	if j.standby {
 		if s.dispatch.admittedConns.has(responseKey{c.serverID, c.clientID}) { // an older release has answered, or its claim is late
 			return
@@ -309,7 +312,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	req, refusal, ok := s.identify(c)
 	switch {
 	case !ok && refusal.noResponse:
-		s.recordOutcome(j, c, refusal, nil)
+		s.withholdResponse(j, c, refusal, nil)
 		return
 	case !ok:
 		s.deny(j, c, refusal, nil)
@@ -318,13 +321,11 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	c.login = req.describeLogin()
 	s.signalProbe(req.User)
 	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(c.serverName) {
-		s.recordOutcome(j, c, noResponseOutcome("unswept", nil), nil)
+		s.withholdResponse(j, c, closeOutcome("unswept", nil), nil)
 		return
 	}
-	// A user who connects too often gets no answer. The client then waits for its
-	// own timeout, which slows it down.
 	if s.limiter != nil && !s.limiter.allow(req.rateLimitKey(), s.cfg.Now()) {
-		s.recordOutcome(j, c, noResponseOutcome("pace", nil), nil)
+		s.withholdResponse(j, c, closeOutcome("pace", nil), nil)
 		return
 	}
 	if req.tokenID == "" && s.cfg.BackupKeys.has(c.nkey) {
@@ -332,6 +333,21 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		return
 	}
 	s.decideAndReply(ctx, j, c, req)
+}
+
+// observeJob handles a request that this instance may not decide. It counts and logs nothing, because normally another instance
+// answers.
+func (s *Service) observeJob(j authJob, now time.Time) {
+	if now.Sub(j.received) > Deadline || s.dispatch.claimed.has(j.msg.Reply) {
+		return
+	}
+	switch c, err := s.decoder.open(j.msg); {
+	case err != nil:
+	case s.closer.closed.has(responseKey{c.serverID, c.clientID}):
+		s.endServerWait(j, c)
+	default:
+		s.scheduleClose(j, c, "no_lease")
+	}
 }
 
 // decideAndReply decides whether a verified user may connect, and sends the response. Before reading the View it sets a
@@ -360,9 +376,12 @@ func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest,
 		bctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), j.received.Add(Deadline))
 		defer cancel()
 		if err := s.view.Barrier(bctx); err != nil {
-			v.outcome = noResponseOutcome("no_barrier", err)
+			v.outcome = closeOutcome("no_barrier", err)
 		} else {
 			v = s.evaluate(req)
+		}
+		if v.outcome.reason == reasonUnknown {
+			v.outcome = s.refuseOrCloseUnknown(c, v.outcome)
 		}
 		s.reply(j, c, req, release, v)
 	}()
@@ -377,11 +396,11 @@ type decision struct {
 }
 
 // evaluate decides an authorization request from the in-memory View, without I/O. If the View has no lease, its data
-// may be stale, and the outcome is to send no response.
+// may be stale, and the outcome is to close the login.
 func (s *Service) evaluate(req Request) decision {
 	until, held := s.view.Lease()
 	if !held {
-		return decision{leaseExpiry: until, outcome: noResponseOutcome("no_lease", nil)}
+		return decision{leaseExpiry: until, outcome: closeOutcome("no_lease", nil)}
 	}
 	access, err := s.view.Access(req.User)
 	access, out := decideLogin(req, access, err, s.cfg.Now())
@@ -401,7 +420,7 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 	out := v.outcome
 	switch {
 	case out.noResponse:
-		s.recordOutcome(j, c, out, access)
+		s.withholdResponse(j, c, out, access)
 		return
 	case !out.allow && !out.suspended:
 		s.deny(j, c, out, access)
@@ -432,7 +451,7 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 	// again. If a pause comes after this line, the answer's own expiry makes it
 	// void.
 	if _, held := s.view.Lease(); !held {
-		s.recordOutcome(j, c, noResponseOutcome("lease_lost", nil), access)
+		s.withholdResponse(j, c, closeOutcome("lease_lost", nil), access)
 		return
 	}
 	kept = true
@@ -448,6 +467,14 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		return
 	}
 	s.recordOutcome(j, c, noResponseOutcome("reply", err), access)
+}
+
+// withholdResponse records an outcome without a response, and arranges for the login to be closed if the outcome says so.
+func (s *Service) withholdResponse(j authJob, c *authRequest, out outcome, access *access.Access) {
+	if out.closes {
+		s.scheduleClose(j, c, out.reason)
+	}
+	s.recordOutcome(j, c, out, access)
 }
 
 func (s *Service) deny(j authJob, c *authRequest, out outcome, access *access.Access) {

@@ -45,6 +45,7 @@ type connection struct {
 	kick             *kick          // the current attempt to close it
 	closeUnconfirmed bool           // the server did not confirm that it was closed
 	renewTimer       *time.Timer    // closes it before its credential expires; may be nil
+	lastCloseTimer   *time.Timer    // closes it in the last seconds of its credential, also without a lease; may be nil
 }
 
 // userConns holds the open connections of one user.
@@ -116,6 +117,9 @@ func (t *connTable) remove(c *connection) {
 	delete(t.byID, c.id)
 	if c.renewTimer != nil {
 		c.renewTimer.Stop()
+	}
+	if c.lastCloseTimer != nil {
+		c.lastCloseTimer.Stop()
 	}
 	u := c.owner
 	if i := slices.Index(u.conns, c); i >= 0 {

@@ -12,6 +12,7 @@ type outcome struct {
 	allow      bool
 	permanent  bool   // the denial is permanent: no later change can reverse it
 	noResponse bool   // send no answer
+	closes     bool   // with noResponse: close the login, so that its client tries again
 	logAsError bool   // log it as an error
 	suspended  bool   // admit the suspended user to the WAIT account
 	reason     string // for log and metrics; the client never gets it
@@ -38,6 +39,11 @@ func denyOutcome(reason string) outcome { return outcome{reason: reason} }
 
 func noResponseOutcome(reason string, err error) outcome {
 	return outcome{noResponse: true, reason: reason, err: err}
+}
+
+// closeOutcome is the outcome for a login that cannot be admitted now, and may be later. reason becomes a label of metrics.
+func closeOutcome(reason string, err error) outcome {
+	return outcome{noResponse: true, closes: true, reason: reason, err: err}
 }
 
 // decide reports whether a user with access a may connect. It admits the user only if the user's record is readable

@@ -1,6 +1,7 @@
 package callout
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,8 +21,8 @@ import (
 // instance has its own group and receives every request. The instance on the server's node claims the request
 // immediately. The others stand by, and take over one after another if nobody has claimed it.
 //
-// Claims only avoid duplicate work. A server uses the first response and ignores later ones, and every response has its
-// own lease and hold.
+// Claims avoid duplicate work, and keep the other instances from closing the login (undecided.go). No admission depends on them:
+// a server uses the first response and ignores later ones, and every response has its own lease and hold.
 
 const (
 	// claimPrefix is the subject prefix, in account CTRL, on which an instance announces (claims) that it is handling
@@ -103,13 +104,18 @@ type dispatcher struct {
 	order          standbyOrder
 	orderUpdatedAt time.Time // when order was computed
 	lastProgress   time.Time // when the queue was last empty, or a worker last took a request from it
+	lastClaim      time.Time // when another instance last claimed a request
 }
 
-// WatchClaims subscribes to claims, the messages with which auth service instances announce the requests they are
-// handling. The Service also publishes its own claims on control, which must be a connection to account CTRL. Call
-// WatchClaims before Join.
-func (s *Service) WatchClaims(control *nats.Conn) error {
+// UseControl gives the Service a connection to account CTRL. On it the instances exchange claims, the messages with which they
+// announce the requests they are handling. The Service also closes logins through it, and learns of restores. Call UseControl
+// before Listen.
+func (s *Service) UseControl(control *nats.Conn) error {
 	s.dispatch.publish = control.Publish
+	s.closer.servers = controlServers{control}
+	if _, err := control.Subscribe(sys.RestoreNoticeSubject, s.handleRestoreNotice); err != nil {
+		return bus.E(bus.Unavailable, "cannot subscribe to the notices of restores: %w", err)
+	}
 	if _, err := control.Subscribe(claimPrefix+"*", s.handleClaim); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the claims of other auth services: %w", err)
 	}
@@ -124,6 +130,7 @@ func (s *Service) handleClaim(m *nats.Msg) {
 	reply := string(m.Data)
 	now := s.cfg.Now()
 	s.dispatch.claimed.add(reply, now)
+	s.dispatch.markClaim(now)
 	if serverIDFromReply(reply) == sys.PeerID(node) {
 		s.dispatch.claimedByOwner.add(reply, now)
 	}
@@ -133,16 +140,18 @@ func (s *Service) handleClaim(m *nats.Msg) {
 func (s *Service) handleRequest(m *nats.Msg) {
 	j := authJob{msg: m, respond: m.Respond, received: s.cfg.Now()}
 	turn := s.standbyRank(m.Reply, j.received)
-	if turn == 0 {
+	if turn == 0 || !s.mayDecide() {
 		s.claimRequest(j)
 		return
 	}
 	j.standby = true
-	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() {
-		if s.Joined() {
-			s.claimRequest(j)
-		}
-	})
+	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.claimRequest(j) })
+}
+
+// mayDecide reports whether this instance may claim requests. It checks the lease too, because Leave comes a moment after its end.
+func (s *Service) mayDecide() bool {
+	_, held := s.view.Lease()
+	return held && s.Joined()
 }
 
 func (s *Service) standbyRank(reply string, now time.Time) int {
@@ -158,7 +167,8 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 
 // claimRequest queues a request and announces to the other instances that this one is handling it. It does nothing if
 // another instance has already announced that. It skips the announcement if the request might not be handled here: the
-// queue is full, or the workers are blocked, for example on a full log pipe.
+// queue is full, or the workers are blocked, for example on a full log pipe. An instance that may not decide only observes the
+// request.
 func (s *Service) claimRequest(j authJob) {
 	d := &s.dispatch
 	if d.claimed.has(j.msg.Reply) {
@@ -168,7 +178,8 @@ func (s *Service) claimRequest(j authJob) {
 	if len(s.jobs) == 0 {
 		d.markProgress(now)
 	}
-	if s.enqueue(j) && !d.isStalled(now) {
+	j.isOnlyObserved = !s.mayDecide()
+	if s.enqueue(j) && !j.isOnlyObserved && !d.isStalled(now) {
 		_ = d.publish(claimPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the request is answered twice
 	}
 }
@@ -179,15 +190,29 @@ func (d *dispatcher) markProgress(now time.Time) {
 	d.lastProgress = now
 }
 
+func (d *dispatcher) markClaim(now time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.lastClaim = now
+}
+
+func (d *dispatcher) hasClaimSince(t time.Time) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.lastClaim.After(t)
+}
+
 func (d *dispatcher) isStalled(now time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return now.Sub(d.lastProgress) > 2*standbyDelay
 }
 
-// recentSet remembers each key for at least maxRequestAge, unless there are very many. It needs no
+// recentSet remembers each key for at least its ttl, unless there are very many. It needs no
 // timer, so it costs nothing while nobody logs in. It is safe for concurrent use.
 type recentSet[K comparable] struct {
+	ttl time.Duration // 0: maxRequestAge
+
 	mu                sync.Mutex
 	current, previous map[K]bool
 	rotatedAt         time.Time // when current was started
@@ -196,7 +221,7 @@ type recentSet[K comparable] struct {
 func (r *recentSet[K]) add(k K, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.current == nil || now.Sub(r.rotatedAt) > maxRequestAge || len(r.current) >= maxRecentKeys {
+	if r.current == nil || now.Sub(r.rotatedAt) > cmp.Or(r.ttl, maxRequestAge) || len(r.current) >= maxRecentKeys {
 		r.previous = r.current
 		r.current = map[K]bool{}
 		r.rotatedAt = now

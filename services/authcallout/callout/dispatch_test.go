@@ -83,7 +83,7 @@ func TestAStandbyTakesOnlyUnclaimedRequests(t *testing.T) {
 	g.want(t, "without a claim", 2, 2)
 	g.service.Leave()
 	g.timers[2]()
-	g.want(t, "without a lease", 2, 2)
+	g.want(t, "without a lease, it is only observed", 3, 2)
 }
 
 func TestStalledWorkersPublishNoClaims(t *testing.T) {

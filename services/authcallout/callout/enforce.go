@@ -200,6 +200,7 @@ func (e *Enforcer) handleDisconnect(id connID) {
 func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) *connection {
 	c := e.table.add(s, seen, e.cfg.Now())
 	e.scheduleRenewal(c)
+	e.scheduleLastClose(c)
 	e.cfg.Service.dispatch.admittedConns.add(responseKey{s.id, seen.CID}, e.cfg.Now())
 	hold := e.cfg.Service.inflight.remove(responseKey{s.id, seen.CID}, nil)
 	_, held := e.view.Lease()

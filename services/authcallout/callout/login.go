@@ -71,6 +71,13 @@ func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.S
 	return Request{User: u.Key, account: token.Account, tokenID: id}, ""
 }
 
+// isUnknownToken reports whether no record has the ID of a login token.
+func isUnknownToken(token string, state access.State) bool {
+	id, _ := bus.LoginTokenID(token)
+	_, isKnown := state.TokenHolder(id)
+	return !isKnown
+}
+
 // identify returns who the client is. If it has not proven that, ok is false, and refusal is the outcome of the request.
 //
 // A wrong token is denied from memory, before the rate limit of any user and without a barrier, so that no number of them delays a
@@ -83,9 +90,13 @@ func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok boo
 		req, reason = c.verifyClient(claimed)
 	default:
 		if _, held := s.view.Lease(); !held {
-			return req, noResponseOutcome("no_lease", nil), false
+			return req, closeOutcome("no_lease", nil), false
 		}
-		req, reason = c.verifyLoginToken(claimed, s.view.State())
+		state := s.view.State()
+		req, reason = c.verifyLoginToken(claimed, state)
+		if reason != "" && isUnknownToken(claimed.Token, state) {
+			return req, s.refuseOrCloseUnknown(c, denyOutcome(reason)), false
+		}
 	}
 	return req, denyOutcome(reason), reason == ""
 }

@@ -13,7 +13,8 @@ type Metrics struct {
 	queueDepth prometheus.Gauge
 	shed       prometheus.Counter
 
-	takeovers prometheus.Counter
+	takeovers    prometheus.Counter
+	closedLogins *prometheus.CounterVec
 }
 
 // NewMetrics registers the metrics of a Service.
@@ -39,13 +40,20 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Name: "unibus_auth_takeovers_total",
 			Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
 		}),
+		closedLogins: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "unibus_auth_closed_total",
+			Help: "Logins closed without an answer, so that their clients try again, by reason.",
+		}, []string{"reason"}),
+	}
+	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "pace", "no_users", "restoring"} {
+		m.closedLogins.WithLabelValues(reason)
 	}
 	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
 		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
 			m.requests.WithLabelValues(result, reason)
 		}
 	}
-	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers)
+	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins)
 	return m
 }
 

@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	mrand "math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -286,7 +285,7 @@ func (m *minter) admitToAccount(
 		return nil, errors.New("the access belongs to another user")
 	}
 	now := m.now()
-	until := now.Add(m.ttl - mrand.N(m.ttl/10+1)).Unix() // jitter, so that sessions that began together do not end together
+	until := now.Add(sessionLength(m.ttl, c.serverID, c.clientID)).Unix()
 	if e := a.CredentialExpiry(); e != 0 {
 		until = min(until, e)
 	}

@@ -105,6 +105,7 @@ func TestSessionExpiryHasJitter(t *testing.T) {
 	m := newTestMinter(t, s.keys)
 	ends := map[int64]bool{}
 	for range 20 {
+		c.clientID++
 		reply, err := m.admit(c, req, s.access(t), testTime.Add(responseTTL))
 		must(t, err)
 		_, user := s.decodeResponse(t, reply)

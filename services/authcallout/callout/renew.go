@@ -1,6 +1,8 @@
 package callout
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"math/rand/v2"
 	"time"
 
@@ -11,7 +13,8 @@ import (
 // This file closes connections that are allowed, so that their clients connect again
 // and get a new credential or more rights. A client that follows the hint, such as the
 // Go SDK, loses no message, because it opens the new connection before it closes the
-// old one. The standard NATS libraries ignore the hint.
+// old one. The standard NATS libraries pass the hint on as the notice of a server's
+// shutdown, on which some programs stop. So connections to application accounts get none.
 
 const (
 	// reconnectTimeout is how long a client has to reconnect after a hint.
@@ -19,20 +22,18 @@ const (
 	// drainTimeout is the time from the hint until the old connection is closed, if the client has opened a new one.
 	// It lets the client drain the old connection.
 	drainTimeout = 35 * time.Second
+	// lastCloseMargin is how long before the expiry of its credential a connection is closed at the latest. A credential's expiry is
+	// rounded down to a second, and comes from the clock of another node.
+	lastCloseMargin = time.Second + maxClockSkew
 )
 
 // requestReconnect asks a client to reconnect, and closes its connection after a grace period. The connection stays
 // open if wanted returns false at that point.
 func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() bool) {
-	e.afterUnlock = append(e.afterUnlock, func() {
-		subject, body := sys.LameDuckRequest(c.id.server.id, c.id.cid)
-		if err := e.send(subject, e.inbox+".0", body); err != nil {
-			e.cfg.Log.Warn("a hint was not sent", "err", err)
-			e.mu.Lock()
-			defer e.unlock()
-			c.hintedAccess = nil // the next check retries, at the latest after a reconnect
-		}
-	})
+	getsHint := c.Login.Account == ""
+	if getsHint {
+		e.afterUnlock = append(e.afterUnlock, func() { e.sendHint(c) })
+	}
 	hinted := e.cfg.Now()
 	var check func(last bool)
 	check = func(last bool) {
@@ -42,13 +43,24 @@ func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() 
 		case e.table.byID[c.id] != c || !wanted():
 		case !held: // the client could not connect again
 			time.AfterFunc(reconnectTimeout, func() { check(last) })
-		case !last && c.hasReplacement(hinted):
+		case getsHint && !last && c.hasReplacement(hinted):
 			time.AfterFunc(drainTimeout-reconnectTimeout, func() { check(true) })
 		default:
 			e.kick(c, reason)
 		}
 	}
 	time.AfterFunc(reconnectTimeout, func() { check(false) })
+}
+
+// sendHint makes c's server advise the client to reconnect. The caller must not hold mu.
+func (e *Enforcer) sendHint(c *connection) {
+	subject, body := sys.LameDuckRequest(c.id.server.id, c.id.cid)
+	if err := e.send(subject, e.inbox+".0", body); err != nil {
+		e.cfg.Log.Warn("a hint was not sent", "err", err)
+		e.mu.Lock()
+		defer e.unlock()
+		c.hintedAccess = nil // the next check retries, at the latest after a reconnect
+	}
 }
 
 // hasReplacement reports whether c's user has opened another connection with the same host and client name after since.
@@ -85,6 +97,42 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 			e.requestReconnect(c, "session", func() bool { return true })
 		}
 	})
+}
+
+// sessionLength returns how long the credential of a connection is valid: 9 to 10 tenths of ttl, so that sessions that began
+// together do not end together. No server reports a credential's expiry, so every instance must be able to compute it.
+func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(serverID), cid))
+	spread := time.Duration(binary.BigEndian.Uint64(sum[:]) >> 1)
+	return ttl - spread%(ttl/10+1)
+}
+
+// scheduleLastClose closes a connection in the last seconds of its credential. Its renewal waits for a lease, and may not have
+// happened by then. The server would end the session with an error, after which some libraries never reconnect.
+func (e *Enforcer) scheduleLastClose(c *connection) {
+	expiry := c.Start.Add(sessionLength(e.cfg.TTL, c.id.server.id, c.id.cid))
+	endsWithAccess := c.Ends != 0 && c.Ends < expiry.Unix()
+	if endsWithAccess {
+		expiry = time.Unix(c.Ends, 0)
+	}
+	left := expiry.Sub(e.cfg.Now())
+	if e.cfg.TTL == 0 || left < 0 { // the connection is still open, so its credential is from a longer TTL
+		return
+	}
+	c.lastCloseTimer = time.AfterFunc(left-lastCloseMargin, func() {
+		e.mu.Lock()
+		defer e.unlock()
+		if e.table.byID[c.id] == c && (!endsWithAccess || e.isRenewalOverdue(c)) {
+			e.kick(c, "session")
+		}
+	})
+}
+
+// isRenewalOverdue reports whether c's access was extended, and no lease has allowed its client to get the longer credential.
+func (e *Enforcer) isRenewalOverdue(c *connection) bool {
+	_, held := e.view.Lease()
+	a, _ := e.view.Access(c.owner.key)
+	return !held && a != nil && expiresTooEarly(c.Session, a, e.cfg.TTL, e.cfg.Now())
 }
 
 // expiresTooEarly reports whether a session's credential expires earlier than the user's access now requires. That happens

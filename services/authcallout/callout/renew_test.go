@@ -1,12 +1,14 @@
 package callout
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
@@ -219,4 +221,80 @@ func TestExtendedExpiryForcesReconnect(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Without a lease a connection stays for as long as its credential allows, and is closed before the server would end it with an error.
+func TestSessionWithoutLeaseIsClosedInItsLastSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newEnforcerFixture(t)
+		w.cfg.TTL = 12 * time.Hour
+		c, req := w.keys.validRequest(t)
+		c.serverID = "NA"
+		reply, err := newTestMinter(t, w.keys.keys).admit(c, req, w.access[w.user], testTime.Add(responseTTL))
+		must(t, err)
+		var answer jwt.AuthorizationResponseClaims
+		var user jwt.UserClaims
+		opened, err := w.keys.serverCurve.Open(reply, w.keys.curve.pub)
+		must(t, err)
+		must(t, decodePart(bytes.Split(opened, []byte("."))[1], &answer))
+		must(t, decodePart(bytes.Split([]byte(answer.Jwt), []byte("."))[1], &user))
+
+		w.hasLease = false
+		w.connect(int(c.clientID))
+		<-time.After(time.Unix(user.Expires, 0).Sub(testTime) - 4*time.Second)
+		w.wantSent(t)
+		<-time.After(3 * time.Second)
+		w.wantSent(t, kickRequest(7))
+	})
+}
+
+// The credential ends with the user's expiry. Only if that was extended has the client a reason to come back.
+func TestExtendedExpiryWithoutLeaseClosesInTheLastSeconds(t *testing.T) {
+	for isExtended, want := range map[bool][]string{true: {kickRequest(1)}, false: nil} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newEnforcerFixture(t)
+			w.cfg.TTL = 12 * time.Hour
+			w.hasLease = false
+			w.access[w.user].User.ExpiresAt = new(time.Now().Add(time.Hour))
+			w.connect(1)
+			if isExtended {
+				w.setAccess(w.newAccess(t, opsGrant))
+			}
+			<-time.After(time.Hour - 4*time.Second)
+			w.wantSent(t)
+			<-time.After(3 * time.Second)
+			w.wantSent(t, want...)
+		})
+	}
+}
+
+// After UNIBUS_USER_TTL was lowered, older connections have longer credentials.
+func TestOlderSessionStaysWithoutLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newEnforcerFixture(t)
+		w.cfg.TTL = time.Minute
+		w.hasLease = false
+		w.sendList(1)
+		<-time.After(time.Minute)
+		w.wantSent(t)
+	})
+}
+
+// Libraries report a hint as the shutdown of a server.
+func TestAccountSessionEndsWithoutHint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newEnforcerFixture(t)
+		w.cfg.TTL = 12 * time.Hour
+		a := w.access[w.user]
+		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{
+			AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}},
+			GrantedAt:     a.User.CreatedAt, GrantedBy: "direct",
+		}})
+		inShop, _ := a.ForLogin(access.Login{Account: "shop"}, time.Now())
+		w.connectWithAccess(1, inShop)
+		<-time.After(8*72*time.Minute - time.Second)
+		w.wantSent(t)
+		<-time.After(72*time.Minute + 2*time.Second)
+		w.wantSent(t, kickRequest(1))
+	})
 }

@@ -3,6 +3,7 @@ package callout
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"slices"
@@ -18,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/access/accesstest"
 )
 
 // scriptedView is a stub View whose results come from functions set by the test. It records the calls.
@@ -25,6 +27,7 @@ type scriptedView struct {
 	lease   func() (time.Time, bool)
 	lookup  func() (*access.Access, error)
 	barrier func() error
+	isEmpty bool // no user is stored
 
 	mu    sync.Mutex
 	calls []string // the calls, in order
@@ -534,4 +537,13 @@ func BenchmarkHandleJob(b *testing.B) {
 	}
 }
 
-func (s *scriptedView) State() access.State { return access.NewTable(access.Keep{}).At(testTime, 0) }
+// State has one user, who is not the client of the tests, unless isEmpty is set.
+func (s *scriptedView) State() access.State {
+	all := accesstest.New(nil)
+	if !s.isEmpty {
+		other := bus.User{V: bus.UserVersion, Key: bus.UserKey{1}, Handle: "other", Role: bus.Admin, Status: bus.Active}
+		value, _ := json.Marshal(other)
+		all.Put(1, other.Key.Hex(), value)
+	}
+	return all.State()
+}

@@ -287,7 +287,7 @@ func (e *Enforcer) beginListing() []string {
 	if e.closedWhileListing == nil {
 		e.closedWhileListing = map[connID]bool{}
 	}
-	nodes := map[string]bool{}
+	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum it is the only known one
 	for _, n := range e.peers {
 		nodes[n] = true
 	}

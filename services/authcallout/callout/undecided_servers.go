@@ -1,0 +1,62 @@
+package callout
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/sys"
+)
+
+// connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. The configuration of every release allows it, and kicks.
+const connzSubject = "sys.connz"
+
+// controlServers implements loginServers with a connection to account CTRL.
+type controlServers struct{ control *nats.Conn }
+
+func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outcome {
+	return sys.Kick(ctx, cs.control, c.serverID, c.clientID)
+}
+
+func (cs controlServers) queryLogin(ctx context.Context, c *authRequest) loginState {
+	// Several servers may respond on this subject, so the server keeps the way back for minutes, unless the inbox is unsubscribed.
+	inbox := cs.control.NewInbox()
+	responses := make(chan *nats.Msg, 4)
+	sub, err := cs.control.ChanSubscribe(inbox, responses)
+	if err != nil {
+		return loginUnknown
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	query, _ := json.Marshal(map[string]any{"server_name": c.serverName, "exact_match": true, "cid": c.clientID, "auth": true})
+	if cs.control.PublishRequest(connzSubject, inbox, query) != nil {
+		return loginUnknown
+	}
+	select {
+	case m := <-responses:
+		return parseLoginState(m.Data, c.serverID)
+	case <-ctx.Done():
+		return loginUnknown
+	}
+}
+
+// parseLoginState reads a server's list that has at most one connection. A connection has an account once it is admitted.
+func parseLoginState(response []byte, serverID string) loginState {
+	var list struct {
+		Data struct {
+			ServerID    string `json:"server_id"`
+			Connections []struct {
+				Account string `json:"account"`
+			} `json:"connections"`
+		} `json:"data"`
+	}
+	if json.Unmarshal(response, &list) != nil || list.Data.ServerID != serverID {
+		return loginUnknown
+	}
+	for _, conn := range list.Data.Connections {
+		if conn.Account != "" {
+			return loginAdmitted
+		}
+	}
+	return loginNotAdmitted
+}
