@@ -154,6 +154,17 @@ func connectStorm(w *world, users []*team.Person, want error) stormResult {
 // connectAll is connectStorm with a given concurrency.
 func (w *world) connectAll(users []*team.Person, atATime int, want error) stormResult {
 	w.T.Helper()
+	return w.connectAllWith(toRooms, users, atATime, want)
+}
+
+// loginFields returns the fields of CONNECT with which p logs in.
+type loginFields func(p *team.Person, nonce string) dict
+
+func toRooms(p *team.Person, nonce string) dict { return wire.AuthFields(p.Pair, nonce) }
+
+// connectAllWith is connectAll with a given kind of login.
+func (w *world) connectAllWith(login loginFields, users []*team.Person, atATime int, want error) stormResult {
+	w.T.Helper()
 	conns := make([]*wire.Conn, len(users))
 	took := make([]time.Duration, len(users))
 	errs := make([]error, len(users))
@@ -165,7 +176,7 @@ func (w *world) connectAll(users []*team.Person, atATime int, want error) stormR
 		wg.Go(func() {
 			for i := int(next.Add(1)) - 1; i < len(users); i = int(next.Add(1)) - 1 {
 				begun := time.Now()
-				conns[i], errs[i] = w.connectOnce(i%3+1, users[i])
+				conns[i], errs[i] = w.connectOnce(i%3+1, users[i], login)
 				took[i] = time.Since(begun)
 			}
 		})
@@ -188,12 +199,12 @@ func (w *world) connectAll(users []*team.Person, atATime int, want error) stormR
 	return stormResult{rate: n / elapsed.Seconds(), p50: quantile(took, .50), p99: quantile(took, .99), callouts: callouts / n, servers: servers / n, clients: clients / n}
 }
 
-func (w *world) connectOnce(i int, p *team.Person) (*wire.Conn, error) {
+func (w *world) connectOnce(i int, p *team.Person, login loginFields) (*wire.Conn, error) {
 	c, err := wire.Dial(w.NATSURL(i), w.TLSConfig, 10*time.Second)
 	if err != nil {
 		return nil, err
 	}
-	return c, c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce))
+	return c, c.Connect(login(p, c.Info.Nonce))
 }
 
 // measureIdle returns the processor time that the leases need while nobody connects,

@@ -153,7 +153,7 @@ func (f *fleet) measureUsage(b *testing.B, args ...string) string {
 func (f *fleet) publish(b *testing.B) { f.run(b, io.Discard, "room", "pub", fleetRoom, "hello") }
 
 func (f *fleet) login(b *testing.B) {
-	c, err := f.connectOnce(1, f.users[f.n])
+	c, err := f.connectOnce(1, f.users[f.n], toRooms)
 	must(b, err)
 	c.Close()
 }
