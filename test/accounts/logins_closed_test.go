@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -168,27 +169,29 @@ func (p *stockProgram) wantBack(t *testing.T) {
 	})
 }
 
-// A login over its rate is closed, and a wrong credential is still refused.
+// A login over its rate is closed, and a wrong credential is still refused. Such logins do not block a reload on a request, as in a
+// rollout, during which the server handles no kicks.
 func TestLoginOverItsRateIsClosed(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	limit := map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1:5"}}
 	w := startLoginWorld(t, cluster.Options{Env: limit})
 	token, _ := w.token(w.granted("program"), "--account", "shop")
-	var credentials []credential
-	for range 40 {
-		credentials = append(credentials, tokenOf(token))
-	}
-	ends, stop := w.keepTrying(1, credentials)
+	ends, stop := w.keepTrying(1, slices.Repeat([]credential{tokenOf(token)}, 60))
 	w.waitForEnds(ends, endClosed, 40)
 	w.wantRefused("a wrong token", tokenOf(token[:len(token)-32]+strings.Repeat("a", 32)))
 	w.wantRefused("an unknown key", keyInShop(team.NewPerson(t, "stranger")))
 	w.waitForEnds(ends, endAdmitted, 10)
-	stop()
 	lines := strings.Count(w.LogTail(1, cluster.Authcallout, 10_000), "logins are closed")
 	if closed := w.closedLogins("pace"); closed < 40 || lines == 0 || lines > 10 {
 		t.Errorf("%v closed logins are counted, and logged in %d lines", closed, lines)
 	}
+	began := time.Now()
+	w.ReloadServer(1) // fails after a minute
+	t.Logf("the reload took %s", time.Since(began).Round(time.Millisecond))
+	stop()
+	t.Logf("attempts: %v", ends.counts)
+	w.WaitForLogin(w.Admin, 1)
 }
 
 // After a power cut from which one node returns first, logins are closed before the server's first PING, which makes the Java client
@@ -216,19 +219,21 @@ func TestLoginsWithoutQuorumAreClosed(t *testing.T) {
 			w.wantLoginClosed(1, with)
 		}
 	})
-	t.Run("a reload", func(t *testing.T) {
+	crowd := slices.Repeat([]credential{tokenOf(token)}, 60) // to wait 1.6 s for each would take more than a minute
+	t.Run("a reload by a signal", func(t *testing.T) {
 		w := w.in(t)
-		var credentials []credential
-		for range 60 {
-			credentials = append(credentials, tokenOf(token))
-		}
-		ends, _ := w.keepTrying(1, credentials)
-		w.waitForEnds(ends, endClosed, len(credentials))
+		ends, _ := w.keepTrying(1, crowd)
+		w.waitForEnds(ends, endClosed, len(crowd))
 		began := time.Now()
-		w.ReloadServer(1) // within a minute; to close each waiting login in turn would take longer
+		w.Reload(1, cluster.NATS)
+		cluster.WaitWithin(t, 20*time.Second, "the end of the reload", func() error {
+			if !strings.Contains(w.LogTail(1, cluster.NATS, 2000), "Reloaded server configuration") {
+				return errors.New("it is not logged")
+			}
+			return nil
+		})
 		t.Logf("the reload took %s", time.Since(began).Round(time.Millisecond))
-		w.wantLoginClosed(1, tokenOf(token))
-		w.waitForEnds(ends, endClosed, 2*len(credentials))
+		w.waitForEnds(ends, endClosed, ends.count(endClosed)+len(crowd))
 	})
 	cluster.Hold(t, 30*time.Second, "the patient program to keep trying", func() error { // the server's limit is 25 s
 		if patient.authErrors.Load() > 0 || !patient.IsReconnecting() {

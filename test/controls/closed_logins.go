@@ -39,7 +39,7 @@ var closedLoginControls = []Control{
 	},
 	{
 		"close-ends-wait", "a reload without a quorum blocks a server for minutes",
-		[]Edit{{calloutDir + "/undecided.go", "s.closer.closed.add(responseKey{c.serverID, c.clientID}, s.cfg.Now())", ""}},
+		[]Edit{{calloutDir + "/undecided.go", "s.closer.ended.add(c.key(), s.cfg.Now())", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestRepeatedRequestForClosedLoginIsAnsweredAtOnce"}},
 	},
 	{

@@ -133,6 +133,7 @@ type authJob struct {
 	standby  bool // another instance had priority for this request
 
 	isOnlyObserved bool // this instance may not decide, and closes the login if no other one does
+	isRepeated     bool // an earlier request about the same connection got no answer either
 }
 
 // New creates a Service. Call Run to start it.
@@ -299,7 +300,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		s.recordOutcome(j, nil, noResponseOutcome("malformed", err), nil)
 		return
 	}
-	if s.closer.closed.has(responseKey{c.serverID, c.clientID}) {
+	if s.closer.ended.has(c.key()) {
 		s.endServerWait(j, c)
 		return
 	}
@@ -343,7 +344,7 @@ func (s *Service) observeJob(j authJob, now time.Time) {
 	}
 	switch c, err := s.decoder.open(j.msg); {
 	case err != nil:
-	case s.closer.closed.has(responseKey{c.serverID, c.clientID}):
+	case s.closer.ended.has(c.key()):
 		s.endServerWait(j, c)
 	default:
 		s.scheduleClose(j, c, "no_lease")

@@ -26,8 +26,8 @@ const (
 	// maxCloseRequests limits the simultaneous requests to servers. A server handles them in one queue with the kicks of a revoke,
 	// which no flood of logins may delay.
 	maxCloseRequests = 16
-	// closedLoginTTL is how long a closed login is remembered, for a server that asks about it again.
-	closedLoginTTL = time.Minute
+	// endedLoginTTL is how long a login is remembered after it was closed or given up, for a server that asks about it again.
+	endedLoginTTL = time.Minute
 	// closeLogInterval is the shortest time between two log lines about closed logins with the same reason.
 	closeLogInterval = 10 * time.Second
 )
@@ -49,6 +49,7 @@ type undecidedLogin struct {
 	isClaimedByOther bool
 	isOnlyObserved   bool // this instance had no lease, and so has not tried to decide
 	isOtherDeciding  bool // another instance has claimed some request since this one arrived
+	isRepeated       bool // the server has asked about this connection before, which it does in a reload
 }
 
 // closeStep is what to do next about an undecidedLogin.
@@ -58,23 +59,31 @@ const (
 	staySilent closeStep = iota
 	queryServer
 	closeLogin
+	giveUp // stay silent, although nobody else will answer
+	refuseLogin
 )
 
 // decideClose decides whether a login is closed. It is a pure function.
 func decideClose(l undecidedLogin) closeStep {
+	isStale := l.age > maxRequestAge // this process was paused or is overloaded, and may have forgotten a claim
+	cannotClose := isStale || l.state == loginUnknown
 	switch {
 	case l.isClaimedByOther:
 		return staySilent
 	case l.isOnlyObserved && l.isOtherDeciding: // that instance is overloaded: it has shed the request, or may still answer
 		return staySilent
-	case l.age > maxRequestAge: // this process was paused or is overloaded, and may have forgotten a claim
+	case l.state == loginAdmitted:
 		return staySilent
+	case cannotClose && l.isRepeated:
+		// A server that reloads on a request handles no kick until it has this answer, and accepts no connection either. It would
+		// refuse the login itself, 25 s later.
+		return refuseLogin
+	case cannotClose:
+		return giveUp
 	case l.state == loginNotQueried: // claims and events can be late or lost, and the first releases send no claims
 		return queryServer
-	case l.state == loginNotAdmitted:
-		return closeLogin
 	}
-	return staySilent
+	return closeLogin
 }
 
 // loginServers makes the requests to the server on which a login waits.
@@ -87,8 +96,9 @@ type loginServers interface {
 type loginCloser struct {
 	servers loginServers // nil: no login is closed
 	waiting atomic.Int64
-	slots   chan struct{} // semaphore for requests to servers
-	closed  recentSet[responseKey]
+	slots   chan struct{}          // semaphore for requests to servers
+	seen    recentSet[responseKey] // logins for which a close was scheduled
+	ended   recentSet[responseKey] // logins that are closed or given up
 
 	mu       sync.Mutex
 	loggedAt map[string]time.Time // by reason
@@ -96,7 +106,7 @@ type loginCloser struct {
 
 func newLoginCloser() *loginCloser {
 	return &loginCloser{
-		slots: make(chan struct{}, maxCloseRequests), closed: recentSet[responseKey]{ttl: closedLoginTTL},
+		slots: make(chan struct{}, maxCloseRequests), ended: recentSet[responseKey]{ttl: endedLoginTTL},
 		loggedAt: map[string]time.Time{},
 	}
 }
@@ -110,6 +120,8 @@ func (s *Service) scheduleClose(j authJob, c *authRequest, reason string) {
 		s.closer.waiting.Add(-1)
 		return
 	}
+	j.isRepeated = s.closer.seen.has(c.key())
+	s.closer.seen.add(c.key(), s.cfg.Now())
 	s.dispatch.afterFunc(j.received.Add(closeDelay).Sub(s.cfg.Now()), func() {
 		defer s.closer.waiting.Add(-1)
 		s.closeIfUndecided(j, c, reason)
@@ -117,45 +129,58 @@ func (s *Service) scheduleClose(j authJob, c *authRequest, reason string) {
 }
 
 func (s *Service) closeIfUndecided(j authJob, c *authRequest, reason string) {
-	if decideClose(s.describeUndecided(j, c, loginNotQueried)) == staySilent {
+	step := decideClose(s.describeUndecided(j, c, loginNotQueried))
+	if step == queryServer {
+		step = s.closeOnServer(j, c, reason)
+	}
+	if step == staySilent {
 		return
 	}
-	s.closer.slots <- struct{}{}
-	defer func() { <-s.closer.slots }()
-	if decideClose(s.describeUndecided(j, c, loginNotQueried)) == staySilent { // the wait for the slot may have been long
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*kickTimeout) //nolint:forbidigo // a timer has no caller
-	defer cancel()
-	state := s.closer.servers.queryLogin(ctx, c)
-	if decideClose(s.describeUndecided(j, c, state)) != closeLogin {
-		return
-	}
-	result := s.closer.servers.kickLogin(ctx, c)
-	if !result.IsConfirmed() {
-		return
-	}
-	s.closer.closed.add(responseKey{c.serverID, c.clientID}, s.cfg.Now())
-	s.endServerWait(j, c)
-	if result == sys.Closed { // otherwise another instance was first
-		s.recordClosed(c, reason)
+	s.closer.ended.add(c.key(), s.cfg.Now())
+	if step != giveUp {
+		s.endServerWait(j, c)
 	}
 }
 
+// closeOnServer queries the server, and closes the login if decideClose agrees. It returns closeLogin only if the connection is gone.
+func (s *Service) closeOnServer(j authJob, c *authRequest, reason string) closeStep {
+	s.closer.slots <- struct{}{}
+	defer func() { <-s.closer.slots }()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*kickTimeout) //nolint:forbidigo // a timer has no caller
+	defer cancel()
+	step := decideClose(s.describeUndecided(j, c, loginNotQueried)) // the wait for the slot may have been long
+	if step == queryServer {
+		step = decideClose(s.describeUndecided(j, c, s.closer.servers.queryLogin(ctx, c)))
+	}
+	if step != closeLogin {
+		return step
+	}
+	result := s.closer.servers.kickLogin(ctx, c)
+	if !result.IsConfirmed() {
+		return decideClose(s.describeUndecided(j, c, loginUnknown))
+	}
+	if result == sys.Closed { // otherwise another instance was first
+		s.recordClosed(c, reason)
+	}
+	return closeLogin
+}
+
+func (r *authRequest) key() responseKey { return responseKey{r.serverID, r.clientID} }
+
 // describeUndecided collects what decideClose needs. state is the server's response, if it was queried.
 func (s *Service) describeUndecided(j authJob, c *authRequest, state loginState) undecidedLogin {
-	if s.dispatch.admittedConns.has(responseKey{c.serverID, c.clientID}) {
+	if s.dispatch.admittedConns.has(c.key()) {
 		state = loginAdmitted
 	}
 	return undecidedLogin{
 		age: s.cfg.Now().Sub(j.received), state: state, isClaimedByOther: s.dispatch.claimed.has(j.msg.Reply),
-		isOnlyObserved: j.isOnlyObserved, isOtherDeciding: s.dispatch.hasClaimSince(j.received),
+		isOnlyObserved: j.isOnlyObserved, isOtherDeciding: s.dispatch.hasClaimSince(j.received), isRepeated: j.isRepeated,
 	}
 }
 
-// endServerWait refuses a login whose connection is closed, so that the refusal reaches only the server. A kick does not end the
-// server's wait for an answer. That matters in a reload: the server asks again about each login that was waiting, one after the
-// other, and accepts no connection meanwhile (nats-server reload.go, reloadAuthorization).
+// endServerWait sends a refusal, which after a kick reaches only the server. The kick alone does not end the server's wait for an
+// answer. That matters in a reload: the server asks again about each login that was waiting, one after the other, and accepts no
+// connection meanwhile (nats-server reload.go, reloadAuthorization).
 func (s *Service) endServerWait(j authJob, c *authRequest) {
 	if refusal, err := s.minter.deny(c, s.cfg.Now().Add(responseTTL)); err == nil {
 		_ = j.respond(refusal) // without it the server waits until its timeout

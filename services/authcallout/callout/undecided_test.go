@@ -23,9 +23,13 @@ func TestDecideClose(t *testing.T) {
 		"no instance has a lease":           {undecidedLogin{state: loginNotAdmitted, isOnlyObserved: true}, closeLogin},
 		"ours, while others decide theirs":  {undecidedLogin{state: loginNotAdmitted, isOtherDeciding: true}, closeLogin},
 		"late, but not stale":               {undecidedLogin{state: loginNotAdmitted, age: 4 * time.Second}, closeLogin},
-		"stale":                             {undecidedLogin{state: loginNotAdmitted, age: 4*time.Second + 1}, staySilent},
+		"stale":                             {undecidedLogin{state: loginNotAdmitted, age: 4*time.Second + 1}, giveUp},
 		"admitted":                          {undecidedLogin{state: loginAdmitted}, staySilent},
-		"the server does not respond":       {undecidedLogin{state: loginUnknown}, staySilent},
+		"the server does not respond":       {undecidedLogin{state: loginUnknown}, giveUp},
+		"in a reload by a signal":           {undecidedLogin{state: loginNotAdmitted, isRepeated: true}, closeLogin},
+		"in a reload on a request":          {undecidedLogin{state: loginUnknown, isRepeated: true}, refuseLogin},
+		"in a reload, and claimed":          {undecidedLogin{state: loginUnknown, isRepeated: true, isClaimedByOther: true}, staySilent},
+		"in a reload, admitted and stale":   {undecidedLogin{state: loginAdmitted, isRepeated: true, age: time.Minute}, staySilent},
 		"claimed":                           {undecidedLogin{state: loginNotQueried, isClaimedByOther: true}, staySilent},
 		"claimed during the query":          {undecidedLogin{state: loginNotAdmitted, isClaimedByOther: true}, staySilent},
 		"shed by an instance that has work": {undecidedLogin{state: loginNotAdmitted, isOnlyObserved: true, isOtherDeciding: true}, staySilent},
@@ -272,7 +276,6 @@ func TestUnconfirmedCloseSendsNoRefusal(t *testing.T) {
 		f.loseLease()
 		f.receive(t, f.requestParts(t))
 		f.fireTimers()
-		f.receive(t, f.requestParts(t))
 		if len(f.replies) > 0 {
 			t.Errorf("after a kick that is %s, a login is refused", result)
 		}
@@ -296,6 +299,25 @@ func TestRepeatedRequestForClosedLoginIsAnsweredAtOnce(t *testing.T) {
 		if _, user := f.decodeResponse(t, f.replies[1]); user != nil {
 			t.Error("a closed login is admitted")
 		}
+	}
+}
+
+// A server that reloads on a request responds to nothing until its repeated requests are answered.
+func TestBlockedReloadGetsItsAnswers(t *testing.T) {
+	f := newCloseFixture(t)
+	f.loseLease()
+	f.state = loginUnknown
+	f.receive(t, f.requestParts(t))
+	f.receive(t, f.requestParts(t))
+	if f.fireTimers(); len(f.replies) != 1 {
+		t.Fatalf("%d answers, want one to the repeated request", len(f.replies))
+	}
+	other := f.requestParts(t)
+	other.natsClaim("client_info")["id"] = 8
+	f.receive(t, other)
+	f.fireTimers()
+	if f.receive(t, other); len(f.replies) != 2 {
+		t.Errorf("%d answers, want the second at once", len(f.replies))
 	}
 }
 
