@@ -22,7 +22,7 @@ const (
 	loadSettleTime = 4 * time.Second
 	// maxEarlyClusters is how many clusters may start before their test is scheduled. A new cluster needs
 	// little CPU, and cannot confirm a change during its first 12 s.
-	maxEarlyClusters = 3
+	maxEarlyClusters = 2
 	// slotPollInterval is the pause between attempts to acquire a slot. It is long because a hundred tests may
 	// be polling at once, which costs CPU.
 	slotPollInterval = time.Second
@@ -59,8 +59,8 @@ func waitToStart(t testing.TB, o Options) (started func()) {
 // waitForTurn waits until the processors have time for one more test. The load of
 // the tests differs a lot, because most of them mainly wait. So a fixed number of
 // tests would be either too small for a machine without other load, or so large
-// that tests miss their deadlines on a busy one. One test more than there are
-// processors may always run, and beside a quiet test one less than usual.
+// that the product misses its own timeouts on a busy one. One test for each
+// processor may always run, and beside a quiet test no more.
 func waitForTurn(t testing.TB, o Options) {
 	t.Helper()
 	if o.Quiet {
@@ -68,11 +68,11 @@ func waitForTurn(t testing.TB, o Options) {
 	}
 	slotRunning.acquire(t, "for a processor", func() bool {
 		others := slotRunning.acquiredTimes()
-		if len(slotQuiet.acquiredTimes()) > 0 {
-			return len(others) < runtime.NumCPU()
-		}
-		if len(others) <= runtime.NumCPU() {
+		if len(others) < runtime.NumCPU() {
 			return true
+		}
+		if len(slotQuiet.acquiredTimes()) > 0 {
+			return false
 		}
 		hasSettled := time.Since(slices.MaxFunc(others, time.Time.Compare)) > loadSettleTime
 		return hasSettled && cpuLoadPercent() <= maxLoadPercent
