@@ -29,7 +29,7 @@ var closedLoginControls = []Control{
 	},
 	{
 		"close-observer-claims", "an auth service without a lease claims logins, and keeps the others from admitting them",
-		[]Edit{{calloutDir + "/dispatch.go", " && !j.isOnlyObserved", ""}},
+		[]Edit{{calloutDir + "/dispatch.go", "!j.isOnlyObserved && ", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestNoLoginIsClosedInDoubt"}},
 	},
 	{

@@ -132,6 +132,7 @@ type authJob struct {
 	received time.Time
 	standby  bool // another instance had priority for this request
 
+	isClaimed      bool // this instance has published a claim
 	isOnlyObserved bool // this instance may not decide, and closes the login if no other one does
 	isRepeated     bool // an earlier request about the same connection got no answer either
 }
@@ -289,6 +290,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
 	// a claim from the server's own node counts here, or two standbys could both skip the request.
 	if j.standby && s.dispatch.claimedByOwner.has(j.msg.Reply) {
+		s.withdrawClaim(j)
 		return
 	}
 	if now.Sub(j.received) > Deadline {
@@ -473,6 +475,7 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 // withholdResponse records an outcome without a response, and arranges for the login to be closed if the outcome says so.
 func (s *Service) withholdResponse(j authJob, c *authRequest, out outcome, access *access.Access) {
 	if out.closes {
+		s.withdrawClaim(j)
 		s.scheduleClose(j, c, out.reason)
 	}
 	s.recordOutcome(j, c, out, access)

@@ -28,6 +28,9 @@ const (
 	// claimPrefix is the subject prefix, in account CTRL, on which an instance announces (claims) that it is handling
 	// an authorization request. The sender's node name follows the prefix. The payload is the request's reply subject.
 	claimPrefix = "unibus.ask.login."
+	// withdrawalPrefix is like claimPrefix, for a claimed request that the sender will not answer. If claims arrive late, several
+	// instances claim one request, and without this each would leave it to the other to close the login.
+	withdrawalPrefix = "unibus.ask.undecided."
 	// replyPrefix is the prefix of an authorization request's reply subject. It is followed by the sys.PeerID of the
 	// server that sent the request.
 	replyPrefix = "$SYS._INBOX."
@@ -98,6 +101,7 @@ type dispatcher struct {
 	afterFunc      func(time.Duration, func())
 	claimed        recentSet[string]      // reply subjects of requests that others have claimed
 	claimedByOwner recentSet[string]      // the subset claimed by the instance on the server's own node
+	withdrawn      recentSet[string]      // the subset whose claim was withdrawn, once for each such claim
 	admittedConns  recentSet[responseKey] // connections that a server has admitted
 
 	mu             sync.Mutex
@@ -116,8 +120,10 @@ func (s *Service) UseControl(control *nats.Conn) error {
 	if _, err := control.Subscribe(sys.RestoreNoticeSubject, s.handleRestoreNotice); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the notices of restores: %w", err)
 	}
-	if _, err := control.Subscribe(claimPrefix+"*", s.handleClaim); err != nil {
-		return bus.E(bus.Unavailable, "cannot subscribe to the claims of other auth services: %w", err)
+	for prefix, handle := range map[string]nats.MsgHandler{claimPrefix: s.handleClaim, withdrawalPrefix: s.handleWithdrawal} {
+		if _, err := control.Subscribe(prefix+"*", handle); err != nil {
+			return bus.E(bus.Unavailable, "cannot subscribe to the claims of other auth services: %w", err)
+		}
 	}
 	return nil
 }
@@ -134,6 +140,25 @@ func (s *Service) handleClaim(m *nats.Msg) {
 	if serverIDFromReply(reply) == sys.PeerID(node) {
 		s.dispatch.claimedByOwner.add(reply, now)
 	}
+}
+
+func (s *Service) handleWithdrawal(m *nats.Msg) {
+	if m.Subject != withdrawalPrefix+s.cfg.Node && len(m.Data) <= maxReplySubjectLen {
+		s.dispatch.withdrawn.add(string(m.Data), s.cfg.Now())
+	}
+}
+
+// withdrawClaim tells the other instances that this one will not answer a request. They may then close its login, but do not take
+// the request over: each would admit a user who is over the rate of the first.
+func (s *Service) withdrawClaim(j authJob) {
+	if j.isClaimed {
+		_ = s.dispatch.publish(withdrawalPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the login may stay open
+	}
+}
+
+// hasOpenClaim reports whether another instance has claimed the request with this reply subject, and may still answer it.
+func (d *dispatcher) hasOpenClaim(reply string) bool {
+	return d.claimed.count(reply) > d.withdrawn.count(reply)
 }
 
 // handleRequest queues a request immediately, or after the standby delay if another instance has priority.
@@ -179,7 +204,8 @@ func (s *Service) claimRequest(j authJob) {
 		d.markProgress(now)
 	}
 	j.isOnlyObserved = !s.mayDecide()
-	if s.enqueue(j) && !j.isOnlyObserved && !d.isStalled(now) {
+	j.isClaimed = !j.isOnlyObserved && !d.isStalled(now)
+	if s.enqueue(j) && j.isClaimed {
 		_ = d.publish(claimPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the request is answered twice
 	}
 }
@@ -214,7 +240,7 @@ type recentSet[K comparable] struct {
 	ttl time.Duration // 0: maxRequestAge
 
 	mu                sync.Mutex
-	current, previous map[K]bool
+	current, previous map[K]int // how often a key was added
 	rotatedAt         time.Time // when current was started
 }
 
@@ -223,14 +249,16 @@ func (r *recentSet[K]) add(k K, now time.Time) {
 	defer r.mu.Unlock()
 	if r.current == nil || now.Sub(r.rotatedAt) > cmp.Or(r.ttl, maxRequestAge) || len(r.current) >= maxRecentKeys {
 		r.previous = r.current
-		r.current = map[K]bool{}
+		r.current = map[K]int{}
 		r.rotatedAt = now
 	}
-	r.current[k] = true
+	r.current[k]++
 }
 
-func (r *recentSet[K]) has(k K) bool {
+func (r *recentSet[K]) has(k K) bool { return r.count(k) > 0 }
+
+func (r *recentSet[K]) count(k K) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.current[k] || r.previous[k]
+	return r.current[k] + r.previous[k]
 }

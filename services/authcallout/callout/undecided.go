@@ -26,8 +26,8 @@ const (
 	// maxCloseRequests limits the simultaneous requests to servers. A server handles them in one queue with the kicks of a revoke,
 	// which no flood of logins may delay.
 	maxCloseRequests = 16
-	// endedLoginTTL is how long a login is remembered after it was closed or given up, for a server that asks about it again.
-	endedLoginTTL = time.Minute
+	// loginMemoryTTL is how long an unanswered login is remembered, for a server that asks about it again.
+	loginMemoryTTL = time.Minute
 	// closeLogInterval is the shortest time between two log lines about closed logins with the same reason.
 	closeLogInterval = 10 * time.Second
 )
@@ -46,7 +46,7 @@ const (
 type undecidedLogin struct {
 	age              time.Duration // since this instance received the request
 	state            loginState
-	isClaimedByOther bool
+	isClaimedByOther bool // and that claim is not withdrawn
 	isOnlyObserved   bool // this instance had no lease, and so has not tried to decide
 	isOtherDeciding  bool // another instance has claimed some request since this one arrived
 	isRepeated       bool // the server has asked about this connection before, which it does in a reload
@@ -106,8 +106,8 @@ type loginCloser struct {
 
 func newLoginCloser() *loginCloser {
 	return &loginCloser{
-		slots: make(chan struct{}, maxCloseRequests), ended: recentSet[responseKey]{ttl: endedLoginTTL},
-		loggedAt: map[string]time.Time{},
+		slots: make(chan struct{}, maxCloseRequests), loggedAt: map[string]time.Time{},
+		seen: recentSet[responseKey]{ttl: loginMemoryTTL}, ended: recentSet[responseKey]{ttl: loginMemoryTTL},
 	}
 }
 
@@ -173,7 +173,7 @@ func (s *Service) describeUndecided(j authJob, c *authRequest, state loginState)
 		state = loginAdmitted
 	}
 	return undecidedLogin{
-		age: s.cfg.Now().Sub(j.received), state: state, isClaimedByOther: s.dispatch.claimed.has(j.msg.Reply),
+		age: s.cfg.Now().Sub(j.received), state: state, isClaimedByOther: s.dispatch.hasOpenClaim(j.msg.Reply),
 		isOnlyObserved: j.isOnlyObserved, isOtherDeciding: s.dispatch.hasClaimSince(j.received), isRepeated: j.isRepeated,
 	}
 }

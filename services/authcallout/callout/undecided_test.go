@@ -251,6 +251,31 @@ func TestNoLoginIsClosedInDoubt(t *testing.T) {
 	}
 }
 
+// On a busy machine two instances claim one request. If neither can decide, neither may wait for the other.
+func TestWithdrawnClaimLetsTheLoginBeClosed(t *testing.T) {
+	for withdrawals, kicks := range []int{0, 0, 1} {
+		f := newCloseFixture(t)
+		f.service.cfg.IsSwept = func(string) bool { return false }
+		var subjects []string
+		f.service.dispatch.publish = func(subject string, _ []byte) error { subjects = append(subjects, subject); return nil }
+		f.receive(t, f.requestParts(t))
+		if got := strings.Join(subjects, " "); got != "unibus.ask.login.n1 unibus.ask.undecided.n1" {
+			t.Errorf("published on %s", got)
+		}
+		reply := []byte(replySubject("n1", "login"))
+		f.service.handleWithdrawal(&nats.Msg{Subject: withdrawalPrefix + "n1", Data: reply}) // its own comes back
+		for i, node := range []string{"n2", "n3"} {
+			f.service.handleClaim(&nats.Msg{Subject: claimPrefix + node, Data: reply})
+			if i < withdrawals {
+				f.service.handleWithdrawal(&nats.Msg{Subject: withdrawalPrefix + node, Data: reply})
+			}
+		}
+		if f.fireTimers(); f.kicks != kicks {
+			t.Errorf("%d of 2 claims are withdrawn: %d kicks, want %d", withdrawals, f.kicks, kicks)
+		}
+	}
+}
+
 func TestStaleAndForgedRequestsCloseNothing(t *testing.T) {
 	f := newCloseFixture(t)
 	forged := f.requestParts(t)
