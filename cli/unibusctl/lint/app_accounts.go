@@ -99,8 +99,18 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 	limits.Memory = read("jetstream."+memoryLimitNames, "max_mem")
 	limits.Streams = int(read("jetstream.max_streams|streams", "max_streams"))
 	limits.Consumers = int(read("jetstream.max_consumers|consumers", "max_consumers"))
-	limits.Connections = int(read("limits.max_connections|max_conn", "max_connections"))
+	limits.Connections = l.declaredConnections(name, int(read("limits.max_connections|max_conn", "max_connections")))
 	return limits, ok
+}
+
+// declaredConnections returns the limit that an account's max_connections stands for: the one in the server's metadata, if
+// max_connections is its backstop. Otherwise it is max_connections itself, as in the configurations of level 9.
+func (l *linter) declaredConnections(name bus.AppAccount, maxConnections int) int {
+	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
+	if maxConnections == nodes.ConnectionBackstop(listed.Connections) {
+		return listed.Connections
+	}
+	return maxConnections
 }
 
 // checkAppEvents checks that the services learn of the connections to an account.

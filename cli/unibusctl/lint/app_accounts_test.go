@@ -30,7 +30,9 @@ func TestAppAccountRules(t *testing.T) {
 		{accountsConf, "max_mem: 128MB", "max_mem: -1", "no limit max_mem"},
 		{accountsConf, "max_streams: 20", "max_streams: 0", "no limit max_streams"},
 		{accountsConf, ", max_consumers: 50", "", "no limit max_consumers"},
-		{accountsConf, "limits: { max_connections: 5000 }", "", "no limit max_connections"},
+		{accountsConf, "limits: { max_connections: 20016 }", "", "no limit max_connections"},
+		{accountsConf, "max_connections: 20016", "max_connections: 20020", "unibus_accounts is"},
+		{accountsConf, "max_connections: 20016", "max_connections: 4999", "unibus_accounts is"},
 		{accountsConf, "max_consumers: 50", "max_consumers: 51", "unibus_accounts is"},
 		{accountsConf, `to: "sys.app.shop.*"`, `to: "sys.app.other.*"`, "CTRL does not import $SYS.ACCOUNT.APP_shop.*"},
 		{accountsConf, `"$SYS.ACCOUNT.WAIT.*", "sys.app.*.*"`, `"$SYS.ACCOUNT.WAIT.*"`, "may not subscribe to sys.app.*.*"},
@@ -49,6 +51,17 @@ func TestAppAccountRules(t *testing.T) {
 	writeFile(t, base.file("nodes.env"), inventoryText, 0o644)
 	if got := formatFindings(stale.check(true)); !strings.Contains(got, "nodes.env says") {
 		t.Errorf("an account that the inventory lacks:\n%s", got)
+	}
+}
+
+// The release of level 9 gave the server the declared limit of connections itself. Such a node still agrees with its inventory.
+func TestAccountWithoutBackstopHasNoFindings(t *testing.T) {
+	base := newFixture(t)
+	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)
+	l := base.render(t)
+	l.replaceInFile(accountsConf, "max_connections: 20016", "max_connections: 5000")
+	if got := l.check(true); len(got.findings) != 1 || !strings.Contains(formatFindings(got), "was edited after it was rendered") {
+		t.Errorf("findings, apart from the test's own edit:\n%s", formatFindings(got))
 	}
 }
 

@@ -303,7 +303,7 @@ func TemplateNames() (names []string) {
 }
 
 func renderTemplate(name string, c nodeConfig) []byte {
-	funcs := template.FuncMap{"size": nodes.FormatAccountSize}
+	funcs := template.FuncMap{"size": nodes.FormatAccountSize, "backstop": nodes.ConnectionBackstop}
 	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
 	var b bytes.Buffer
 	if err := t.Execute(&b, c); err != nil {
