@@ -310,6 +310,8 @@ type ConnectionQuery struct {
 	User   string
 	Room   RoomID // select only connections of this room's members
 	Server string // name of a node
+
+	Account AppAccount // select only connections to this application account
 }
 
 // AuditQuery selects a page of audit entries, oldest first.

@@ -80,6 +80,21 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	return checkServersHave(account, servers)
 }
 
+// checkAccountExists returns a bus.NotFound error if servers answer, and none of them has the account.
+func (l *Live) checkAccountExists(ctx context.Context, account bus.AppAccount) error {
+	nodes, err := l.View.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	soon, cancel := context.WithTimeout(ctx, serversTimeout)
+	defer cancel()
+	servers, _ := sys.RequestAppAccounts(soon, l.Conn, nodes) // the answers before the timeout count
+	if len(servers) == 0 || bus.CodeOf(checkServersHave(account, servers)) != bus.NotFound {
+		return nil
+	}
+	return bus.E(bus.NotFound, "there is no account %s", account).WithHint("unibusctl account list")
+}
+
 func checkServersHave(account bus.AppAccount, servers map[string]sys.AppAccounts) error {
 	var lacking []string
 	for _, node := range slices.Sorted(maps.Keys(servers)) {

@@ -182,7 +182,12 @@ func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus
 
 // Connections lists the open connections of users.
 func (l *Live) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
-	return l.Store.Connections(ctx, q)
+	list, err := l.Store.Connections(ctx, q)
+	// An empty list for a misspelt account would look like a proof that it has no connections.
+	if isProvenEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0; isProvenEmpty && q.Account != "" {
+		return list, l.checkAccountExists(ctx, q.Account)
+	}
+	return list, err
 }
 
 // Kick closes connections of a user. The user may connect again at once.

@@ -154,8 +154,11 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 			if !known && q.User == "" {
 				continue // a service, or an unknown user, whose connections the auth services close
 			}
-			t := c.Traffic()
 			login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
+			if q.Account != "" && login.Account != q.Account {
+				continue
+			}
+			t := c.Traffic()
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
 				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Machine: u.Machine, Suspended: c.IsSuspended(),
 				Address: net.JoinHostPort(string(c.Host),
@@ -176,7 +179,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 		u, _, _ := state.User(c.SignPub)
 		c.Handle = u.Handle
 		c.Machine = u.Machine
-		return inRoom(c.SignPub)
+		return q.Account == "" && inRoom(c.SignPub) // a publish stream leads only to rooms
 	})
 	return out, nil
 }

@@ -27,12 +27,16 @@ func connListCommand(a *app) *cli.Command {
 		Name: "list", Usage: "list the open connections on all nodes",
 		Description: "With --verbose, IN counts messages from the client, OUT those to it. A server that does not answer is named; its\n" +
 			"connections are missing, and the exit code is 3. A publish stream carries only messages to durable rooms.\n\n" +
-			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2",
+			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&q.User, parseUserName))},
 			&cli.StringFlag{
 				Name: "room", Usage: "only those of the present members of `ROOM`",
 				Action: skipIfEmpty(parseInto(&q.Room, bus.ParseRoomID)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "only those to the application account `ACCOUNT`",
+				Action: skipIfEmpty(parseInto(&q.Account, bus.ParseAppAccount)),
 			},
 			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &q.Server},
 		},

@@ -16,6 +16,8 @@ type connectionQuery struct {
 	Server nodeName   `query:"server"`
 	After  string     `query:"after" doc:"the value of next in the previous page"`
 	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100"`
+
+	Account bus.AppAccount `query:"app_account" doc:"only connections to this application account"`
 }
 
 type userConnectionsQuery struct {
@@ -38,7 +40,7 @@ func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuer
 			return bus.ConnectionList{}, invalidf("after is not a cursor that this list gave")
 		}
 	}
-	list, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server)})
+	list, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server), Account: in.Account})
 	if err != nil {
 		return list, err
 	}
