@@ -177,6 +177,9 @@ type AccountGrant struct {
 	GrantedAt time.Time  `json:"granted_at"`
 	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", SSOActor or InviteActor
 
+	// MaxConnections is stored from storage level 10 on. The grant of a group has none.
+	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
+
 	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so that a later
 	// one keeps its limits. If RevokedBy is set, no group and no invite gives the account again.
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
@@ -236,7 +239,7 @@ func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
 // validateLogins checks the user's grants, default account and login tokens.
 func (u User) validateLogins() error {
 	for _, g := range u.AccountGrants() {
-		if err := g.Validate(); err != nil {
+		if err := cmp.Or(g.Validate(), g.MaxConnections.Validate()); err != nil {
 			return err
 		}
 	}
@@ -264,10 +267,18 @@ type GrantChange struct {
 	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list takes the place
 	// of that direction's, and a deny list is added.
 	Amend bool
+
+	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.
+	MaxConnections *ConnectionLimit
 }
 
-// Validate checks the rights, and that a new expiry is after now.
+// Validate checks the rights and the limit, and that a new expiry is after now.
 func (c GrantChange) Validate(now time.Time) error {
+	if c.MaxConnections != nil {
+		if err := c.MaxConnections.Validate(); err != nil {
+			return err
+		}
+	}
 	if c.Rights != nil {
 		if err := c.Rights.Validate(); err != nil {
 			return err
@@ -290,6 +301,8 @@ type GrantInfo struct {
 	Default   bool       `json:"default"` // the user's bare nkey leads here
 	GrantedAt time.Time  `json:"granted_at"`
 	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", "sso" or "invite"
+
+	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"if absent, only the account's limit applies"`
 
 	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All.
 	Ended bool `json:"ended,omitempty"`

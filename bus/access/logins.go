@@ -142,6 +142,7 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 		infos = append(infos, bus.GrantInfo{
 			AccountAccess: g.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: g.ExpiresAt,
 			Default: u.DefaultAccount == g.Account, GrantedAt: g.GrantedAt, GrantedBy: g.GrantedBy, Ended: hasEnded,
+			MaxConnections: g.MaxConnections,
 		})
 	}
 	for _, g := range u.AccountGrants() { // the record has them sorted

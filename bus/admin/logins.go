@@ -27,6 +27,9 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 	if c.Rights != nil {
 		words = append(words, fmt.Sprintf("%.400s", c.Rights))
 	}
+	if c.MaxConnections != nil {
+		words = append(words, c.MaxConnections.String())
+	}
 	if c.Expires {
 		words = append(words, describeExpiry(c.ExpiresAt))
 	}

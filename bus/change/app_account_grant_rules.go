@@ -25,8 +25,10 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	if isValid {
 		next.AccountRights = current.AccountRights
 		next.ExpiresAt = current.ExpiresAt
+		next.MaxConnections = current.MaxConnections
 	} else if last, ok := ownGrant(u, account); ok {
 		next.AccountRights = last.AccountRights
+		next.MaxConnections = last.MaxConnections
 	}
 	switch {
 	case c.Rights == nil:
@@ -41,26 +43,50 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	if c.Expires {
 		next.ExpiresAt = truncateTime(c.ExpiresAt)
 	}
+	if c.MaxConnections != nil {
+		if err := checkConnectionLimit(state, u, current, c); err != nil {
+			return u, err
+		}
+		next.MaxConnections = *c.MaxConnections
+	}
 	if c.Default {
 		if err := checkHasNoRooms(state, u); err != nil {
 			return u, err
 		}
 		u.DefaultAccount = account
 	}
-	namesOnlyDefault := c.Default && c.Rights == nil && !c.Expires
-	isSame := isValid && current.Equal(next.AccountRights) && sameTime(current.ExpiresAt, next.ExpiresAt)
-	if isSame && (namesOnlyDefault || !current.IsByGroup()) {
+	namesOnlySettings := (c.Default || c.MaxConnections != nil) && c.Rights == nil && !c.Expires
+	hasSameLimits := sameTime(current.ExpiresAt, next.ExpiresAt) && current.MaxConnections == next.MaxConnections
+	isSame := isValid && current.Equal(next.AccountRights) && hasSameLimits
+	if isSame && (namesOnlySettings || !current.IsByGroup()) {
 		return u, nil
 	}
 	// A grant in place of a group's is wider too, because it stays when the user leaves the group.
 	outlasts := !sameTime(earlier(current.ExpiresAt, next.ExpiresAt), next.ExpiresAt)
-	if widens := !isValid || current.IsByGroup() || outlasts || !current.Includes(next.AccountRights); widens {
+	allowsMore := !current.Includes(next.AccountRights) || !current.MaxConnections.Includes(next.MaxConnections)
+	if widens := !isValid || current.IsByGroup() || outlasts || allowsMore; widens {
 		if err := access.MayDelegate(state, by, access.Delegation{To: u, Until: next.ExpiresAt}); err != nil {
 			return u, err
 		}
 	}
 	u = withOwnGrant(u, next)
 	return u, checkGrantsFit(u)
+}
+
+// checkConnectionLimit returns an error if u, whose valid grant is current or who has none, cannot get the limit that c names.
+func checkConnectionLimit(state access.State, u bus.User, current bus.AccountGrant, c bus.GrantChange) error {
+	if *c.MaxConnections == 0 {
+		return nil
+	}
+	if err := requireLevel(state, stream.Level10, "a grant's limit of connections needs"); err != nil {
+		return err
+	}
+	// Only a grant of the user's own has a limit, and it stays when they leave the group. A limit alone must not bring that about.
+	if current.IsByGroup() && c.Rights == nil && !c.Expires {
+		return bus.E(bus.Conflict, "%s has account %s through a group, whose grant cannot limit connections", u.Handle, current.Account).
+			WithHint("also name rights or an expiry: they then get a grant of their own, which stays when they leave the group")
+	}
+	return nil
 }
 
 // amendRights returns have with the patterns that named has, so that a limit that nobody names stays.
@@ -170,6 +196,7 @@ func hostGrants(accounts []bus.AccountAccess, former bus.User, now time.Time) (g
 			g = old
 		case old.Includes(given.AccountRights):
 			g.ExpiresAt = old.ExpiresAt
+			g.MaxConnections = old.MaxConnections
 		default: // neither includes the other, so an admin has to decide
 			g = old
 			g.EndedAt = &now

@@ -100,3 +100,94 @@ func TestAmendRights(t *testing.T) {
 		t.Errorf("an allow list for a subscriber gives %s", got)
 	}
 }
+
+// limitedUser returns a user whose grant for shop allows 5 connections, at level 10.
+func limitedUser(t *testing.T) (access.State, bus.User) {
+	t.Helper()
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level10)
+	u, err := grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", limitTo(5))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return state, u
+}
+
+func limitTo(limit bus.ConnectionLimit) bus.GrantChange {
+	return bus.GrantChange{MaxConnections: &limit}
+}
+
+// A service of level 9 would not hold the limit, and would drop it when it rewrites the user.
+func TestConnectionLimitNeedsLevel10(t *testing.T) {
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
+	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
+	if _, err := grantAccount(state, "direct", u, "shop", limitTo(5)); err == nil || !strings.Contains(err.Error(), "level 10") {
+		t.Errorf("a limit at level 9: %v", err)
+	}
+	if _, err := grantAccount(state, "direct", u, "shop", limitTo(0)); err != nil {
+		t.Errorf("no limit at level 9: %v", err)
+	}
+}
+
+// Only a command that names the limit changes it. It outlasts other changes, a revoke, and the rebuilding of a host.
+func TestConnectionLimitStaysUnlessNamed(t *testing.T) {
+	state, limited := limitedUser(t)
+	revoked, err := revokeAccount(state, "direct", limited, "shop")
+	if err != nil {
+		t.Fatal(err)
+	}
+	subscribeOnly := bus.AccountRights{Mode: bus.AccountSubscribeOnly}
+	for name, c := range map[string]struct {
+		user   bus.User
+		change bus.GrantChange
+		want   bus.ConnectionLimit
+	}{
+		"other rights":   {limited, bus.GrantChange{Rights: &subscribeOnly}, 5},
+		"an expiry":      {limited, bus.GrantChange{Expires: true, ExpiresAt: new(state.Now.Add(time.Hour))}, 5},
+		"after a revoke": {revoked, bus.GrantChange{}, 5},
+		"another limit":  {limited, limitTo(2), 2},
+		"no limit":       {limited, limitTo(0), 0},
+	} {
+		u, err := grantAccount(state, "direct", c.user, "shop", c.change)
+		if got, ok := u.GrantFor("shop", state.Now); err != nil || !ok || got.MaxConnections != c.want {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+	for _, invited := range []bus.AccountRights{{Mode: bus.AccountFull}, subscribeOnly} {
+		rebuilt := hostGrants([]bus.AccountAccess{{Account: "shop", AccountRights: invited}}, limited, state.Now)
+		if rebuilt[0].MaxConnections != 5 {
+			t.Errorf("a host that is rebuilt with %s has %s", invited, rebuilt[0].MaxConnections)
+		}
+	}
+}
+
+// Whoever may not give a grant may lower its limit, and may not raise or remove it.
+func TestHigherConnectionLimitIsWider(t *testing.T) {
+	state, u := limitedUser(t)
+	formerAdmin := bus.RandomPublicKey().NKey()
+	for limit, isAllowed := range map[bus.ConnectionLimit]bool{4: true, 5: true, 6: false, 0: false} {
+		if _, err := grantAccount(state, formerAdmin, u, "shop", limitTo(limit)); (err == nil) != isAllowed {
+			t.Errorf("%s: %v", limit, err)
+		}
+	}
+}
+
+// A limit alone never turns a group's grant into one that stays.
+func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
+	state, _ := limitedUser(t)
+	full := bus.AccountRights{Mode: bus.AccountFull}
+	member := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}.WithAccountGrants([]bus.AccountGrant{
+		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: full}, GrantedBy: bus.SSOActor},
+	})
+	if _, err := grantAccount(state, "direct", member, "shop", limitTo(5)); bus.CodeOf(err) != bus.Conflict {
+		t.Errorf("a limit alone: %v", err)
+	}
+	if u, err := grantAccount(state, "direct", member, "shop", limitTo(0)); err != nil || len(u.AccountGrants()) != 1 {
+		t.Errorf("no limit: %+v, %v", u.AccountGrants(), err)
+	}
+	withRights := limitTo(5)
+	withRights.Rights = &full
+	u, err := grantAccount(state, "direct", member, "shop", withRights)
+	if got, _ := u.GrantFor("shop", state.Now); err != nil || got.IsByGroup() || got.MaxConnections != 5 {
+		t.Errorf("a limit with rights: %+v, %v", got, err)
+	}
+}

@@ -23,6 +23,9 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, k bus.
 		next, err := grantAccount(state, s.caller.Name, u, account, c)
 		g, _ := next.GrantFor(account, state.Now)
 		what := fmt.Sprintf("granted account %s to %s: %s", account, u.Handle, g.AccountRights)
+		if g.MaxConnections != 0 {
+			what += ", " + g.MaxConnections.String()
+		}
 		if g.ExpiresAt != nil {
 			what += ", until " + formatExpiry(g.ExpiresAt)
 		}

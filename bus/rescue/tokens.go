@@ -175,6 +175,9 @@ func reportWiderLogins(saved, live bus.User, now time.Time, add reportFunc) {
 			add(revoke, "%s has account %s until %s in the backup, and longer here", name, here.Account, formatTime(was.ExpiresAt))
 		case was.IsByGroup() && !here.IsByGroup():
 			add(revoke, "%s keeps account %s here, which ends with a group in the backup", name, here.Account)
+		case !was.MaxConnections.Includes(here.MaxConnections):
+			add(bus.Command("unibusctl account grant %s %s --max-connections %d", here.Account, name, int(was.MaxConnections)),
+				"%s may open more connections to account %s here than in the backup (%s)", name, here.Account, was.MaxConnections)
 		}
 	}
 	for _, here := range live.LoginTokens() {

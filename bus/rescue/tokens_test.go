@@ -149,6 +149,7 @@ func TestMergeReportsWiderGrantsAndTokens(t *testing.T) {
 		"grant narrower":  {func(u *bus.User) { (*u.Grants)[0].Mode = bus.AccountSubscribeOnly }, revoke},
 		"grant temporary": {func(u *bus.User) { (*u.Grants)[0].ExpiresAt = &nextYear }, revoke},
 		"grant by group":  {func(u *bus.User) { (*u.Grants)[0].GrantedBy = bus.SSOActor }, revoke},
+		"grant limited":   {func(u *bus.User) { (*u.Grants)[0].MaxConnections = 5 }, []string{"account grant shop bot --max-connections 5"}},
 		"token revoked":   {func(u *bus.User) { (*u.Tokens)[1].Ended = bus.TokenRevoked }, []string{"token revoke " + roomsToken}},
 		"token unknown":   {func(u *bus.User) { *u.Tokens = (*u.Tokens)[1:] }, []string{"token revoke " + shopToken}},
 	} {

@@ -82,7 +82,8 @@ func accountGrantCommand(a *app) *cli.Command {
 		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "let a user connect to an account, or change their grant",
 		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
 			"NATS: an --allow flag replaces that list, a --deny flag adds to it, and --full drops all earlier\n" +
-			"ones. They prevent mistakes, and do not isolate users.\n\n" +
+			"ones. They prevent mistakes, and do not isolate users. Beyond --max-connections, new logins are\n" +
+			"closed; open connections stay.\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
@@ -90,6 +91,10 @@ func accountGrantCommand(a *app) *cli.Command {
 			&cli.StringFlag{
 				Name: "expires", Usage: "when the grant ends: a `TIME`, a duration (8h, 30d) or never",
 				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
+			},
+			&cli.StringFlag{
+				Name: "max-connections", Usage: "the user may have `N|unlimited` connections to the account",
+				Action: parseIntoNew(&o.change.MaxConnections, parseConnectionLimit),
 			},
 			&cli.BoolFlag{Name: "default", Usage: "the user's bare nkey leads here; for users without rooms", Destination: &o.change.Default},
 		),
@@ -108,6 +113,14 @@ func accountGrantCommand(a *app) *cli.Command {
 			return runAccountGrant(c.Context, a, o)
 		},
 	}
+}
+
+func parseConnectionLimit(s string) (bus.ConnectionLimit, error) {
+	if s == "unlimited" {
+		return 0, nil
+	}
+	n, err := numberParser("--max-connections", 1, bus.MaxConnectionLimit)(s)
+	return bus.ConnectionLimit(n), err
 }
 
 func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
@@ -199,9 +212,12 @@ func findGrant(grants []bus.GrantInfo, account bus.AppAccount) (bus.GrantInfo, b
 	return bus.GrantInfo{}, false
 }
 
-// describeGrant returns a grant's rights with its expiry and origin, on one line.
+// describeGrant returns a grant's rights with its limit, expiry and origin, on one line.
 func describeGrant(g bus.GrantInfo) string {
 	text := g.String()
+	if g.MaxConnections != 0 {
+		text += ", " + g.MaxConnections.String()
+	}
 	if g.ExpiresAt != nil {
 		text += ", until " + term.FormatTime(g.ExpiresAt)
 	}

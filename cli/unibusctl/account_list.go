@@ -161,6 +161,9 @@ func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 		if g.Status != bus.Active {
 			notes = append(notes, string(g.Status))
 		}
+		if g.MaxConnections != 0 {
+			notes = append(notes, g.MaxConnections.String())
+		}
 		if g.Default {
 			notes = append(notes, "default")
 		}

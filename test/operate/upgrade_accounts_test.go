@@ -28,7 +28,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	w := newWorld(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop"}})
 	w.WriteAdminSeed(w.Admin)
 	useEverything(t, w)
-	checks := []func(){useLevel7(t, w), useLevel8(t, w), useLevel9(t, w)}
+	checks := []func(){useLevel7(t, w), useLevel8(t, w), useLevel9(t, w), func() { wantDeclaredConnections(t, w) }}
 	program := startShopProgram(t, w)
 	sender := w.AddUser("sender")
 	w.Join("counted", sender, bus.Writer)
@@ -39,6 +39,10 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	refill := []string{"cluster", "refill", "n1", "--stream", "shop/ORDERS", "--yes"}
 	if r := w.CLI(refill...); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") || !strings.Contains(r.Stderr, "cluster rollout finish") {
 		t.Errorf("the repair of a stream of an account at level 9: %+v", r)
+	}
+	limit := []string{"account", "grant", "shop", "sender", "--max-connections", "5"}
+	if r := team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") {
+		t.Errorf("a grant's limit of connections at level 9: %+v", r)
 	}
 
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
@@ -52,6 +56,15 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	program.checkProgress()
 	program.stopAndCheck()
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
+	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
+}
+
+// wantDeclaredConnections fails the test unless shop shows its declared limit, which only older servers have as max_connections.
+func wantDeclaredConnections(t *testing.T, w *world) {
+	t.Helper()
+	if r := team.RetryCommand(func() cluster.Result { return w.CLI("account", "list") }); !strings.Contains(r.Stdout, "/500") {
+		t.Errorf("account list: %+v", r)
+	}
 }
 
 // rollThereAndBack takes a cluster from the release old to now, back, and forward again, while people and programs use it. It runs

@@ -169,6 +169,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
 	program.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
+		MaxConnections: 7,
 	}}
 	_, token := bus.GenerateLoginToken()
 	token.Account = "shop"

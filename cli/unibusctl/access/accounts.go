@@ -24,6 +24,8 @@ type Grant struct {
 	Publish   *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
 	Subscribe *Patterns       `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
 	Expires   string          `yaml:"expires,omitempty" json:"expires,omitempty"` // empty: never
+
+	MaxConnections *int `yaml:"max_connections,omitempty" json:"max_connections,omitempty"` // nil: only the account's limit
 }
 
 // Patterns are the NATS permissions of one direction.
@@ -78,6 +80,18 @@ func (g Grant) rights() (r bus.AccountRights, err error) {
 	return r, r.Validate()
 }
 
+// connectionLimit refuses 0, which a reader could take for no connections, and which would mean any number.
+func (g Grant) connectionLimit() (bus.ConnectionLimit, error) {
+	if g.MaxConnections == nil {
+		return 0, nil
+	}
+	if *g.MaxConnections == 0 {
+		return 0, errors.New("max_connections must be at least 1: for no limit, leave it out")
+	}
+	limit := bus.ConnectionLimit(*g.MaxConnections)
+	return limit, limit.Validate()
+}
+
 func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 	if p == nil {
 		return bus.SubjectPatterns{}, nil
@@ -112,7 +126,11 @@ func exportAccounts(f *File, s State) {
 	}
 	for _, g := range s.Grants {
 		if _, named := f.Users[g.Handle]; named {
-			entry(g.Account).Users[g.Handle] = exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
+			exported := exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
+			if g.MaxConnections != 0 {
+				exported.MaxConnections = new(int(g.MaxConnections))
+			}
+			entry(g.Account).Users[g.Handle] = exported
 		}
 	}
 	for _, group := range s.SSO.Groups {
@@ -185,6 +203,9 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 		rights, err := entry.rights()
 		if err == nil && entry.Expires != "" {
 			err = errors.New("a group's grant cannot have an expiry")
+		}
+		if err == nil && entry.MaxConnections != nil {
+			err = errors.New("a group's grant cannot have max_connections")
 		}
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)

@@ -1,12 +1,14 @@
 package access
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 )
 
 // stateWithGrants is testState in which bob has shop in full, carl subscribes there by default, eve has it through a group, and ann
@@ -132,5 +134,44 @@ func TestExportAccounts(t *testing.T) {
 		if steps, err := planSteps(file, s, Options{}); err != nil || len(steps) != want {
 			t.Errorf("%s: %q, %v", file, steps, err)
 		}
+	}
+}
+
+// An entry states the limit of connections too. A plan names a limit that comes, changes or goes, and an export keeps it.
+func TestPlanConnectionLimits(t *testing.T) {
+	s, _ := stateWithGrants(t)
+	s.Grants = slices.Delete(s.Grants, 2, 3)
+	s.Grants[0].MaxConnections = 5
+	s.Level = stream.Level10
+	users := func(entries string) string { return "version: 3\naccounts: {shop: {users: {" + entries + "}}}" }
+	exported, err := Export(s).Bytes()
+	if err != nil || !strings.Contains(string(exported), "bob: {access: full, max_connections: 5}") {
+		t.Fatalf("%v\n%s", err, exported)
+	}
+	const sso = "version: 3\nsso: {issuer: 'https://id.example.org', client: unibus, groups: {dev: {}}}\n"
+	for _, c := range []struct{ file, step, wrong string }{
+		{file: string(exported)},
+		{file: users("bob: {access: full, max_connections: 1}"), step: "-grant account shop to bob: full, at most 1 connection"},
+		{file: users("bob: {access: full, max_connections: 6}"), step: "+grant account shop to bob: full, at most 6 connections"},
+		{file: users("bob: full"), step: "+grant account shop to bob: full, no limit of connections"},
+		{file: users("ann: {access: full, max_connections: 2}"), step: "+grant account shop to ann: full, at most 2 connections"},
+		{file: users("bob: {access: full, max_connections: 0}"), wrong: "at least 1"},
+		{file: users("bob: {access: full, max_connections: -1}"), wrong: "from 1 to 1000000"},
+		{file: users("bob: {access: full, max_connections: }"), wrong: "has no value"},
+		{file: users("bob: {max_connections: 5}"), wrong: "needs access"},
+		{file: sso + "accounts: {shop: {groups: {dev: {access: full, max_connections: 5}}}}", wrong: "group's grant cannot have max_connections"},
+		{
+			file:  "version: 3\ninvites: [{handles: web-*, uses: 2, accounts: {shop: {access: full, max_connections: 5}}}]",
+			wrong: "invite's grant cannot have max_connections",
+		},
+	} {
+		steps, err := planSteps(c.file, s, Options{})
+		if (err != nil) != (c.wrong != "") || !strings.Contains(fmt.Sprint(err), c.wrong) || strings.Join(steps, "\n") != c.step {
+			t.Errorf("%s: steps %q, error %v; want %q, %q", c.file, steps, err, c.step, c.wrong)
+		}
+	}
+	s.Level = stream.Level9
+	if _, err := planSteps(users("ann: {access: full, max_connections: 2}"), s, Options{}); !strings.Contains(fmt.Sprint(err), "needs level 10") {
+		t.Errorf("at level 9: %v", err)
 	}
 }

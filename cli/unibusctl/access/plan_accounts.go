@@ -76,7 +76,8 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	h := key.user
 	rights, rightsErr := want.rights()
 	end, endErr := parseExpiry(want.Expires)
-	if err := cmp.Or(rightsErr, endErr); err != nil {
+	limit, limitErr := want.connectionLimit()
+	if err := cmp.Or(rightsErr, endErr, limitErr); err != nil {
 		p.addProblem("account %s, user %s: %v", key.account, h, err)
 		return
 	}
@@ -94,8 +95,8 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 		p.recordDateOnlyExpiry(want.Expires)
 	}
 	becomesDefault := p.file.Users[h].DefaultAccount == key.account && p.users[h].DefaultAccount != key.account
-	keepsRights := hasOwn && rights.Includes(have.AccountRights) && !endsBefore(end, have.ExpiresAt)
-	gainsNothing := hasOwn && have.Includes(rights) && !endsBefore(have.ExpiresAt, end)
+	keepsRights := hasOwn && rights.Includes(have.AccountRights) && !endsBefore(end, have.ExpiresAt) && limit.Includes(have.MaxConnections)
+	gainsNothing := hasOwn && have.Includes(rights) && !endsBefore(have.ExpiresAt, end) && have.MaxConnections.Includes(limit)
 	if keepsRights && gainsNothing && have.Equal(rights) && !becomesDefault {
 		return
 	}
@@ -105,8 +106,14 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 	if !hasOwn {
 		p.checkAccountUsable(key.account)
 	}
+	if limit != 0 {
+		p.checkLevel(stream.Level10, "max_connections of "+string(h))
+	}
 	stepPhase := phaseMembers
 	what := fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
+	if limit != 0 || have.MaxConnections != 0 {
+		what += ", " + limit.String()
+	}
 	if end != nil {
 		what += ", until " + end.Format(time.RFC3339)
 	}
@@ -118,6 +125,10 @@ func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
 		p.newDefaults[h] = true
 	}
 	change := bus.GrantChange{Rights: &rights, Expires: true, ExpiresAt: end, Default: becomesDefault}
+	// An ended grant may have a limit, which must not return. Below level 10 none has, and an older service refuses the field.
+	if limit != 0 || have.MaxConnections != 0 || p.Level >= stream.Level10 {
+		change.MaxConnections = &limit
+	}
 	who := p.users[h].SignPub.NKey()
 	p.addStep(stepPhase, h, what, bus.Command("unibusctl account grant %s %s", key.account, h),
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {

@@ -91,6 +91,9 @@ func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 		if err == nil && invite.Accounts[name].Expires != "" {
 			err = errors.New("an invite's grant cannot have its own expiry")
 		}
+		if err == nil && invite.Accounts[name].MaxConnections != nil {
+			err = errors.New("an invite's grant cannot have max_connections")
+		}
 		if err != nil {
 			return nil, fmt.Errorf("account %.64s: %w", name, err)
 		}

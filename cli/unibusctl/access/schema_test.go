@@ -97,6 +97,8 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"publish":   "NATS patterns for publishing.",
 		"subscribe": "NATS patterns for subscribing.",
 		"expires":   "A date or time. Default: never.",
+
+		"max_connections": "The most connections of this user to the account. Not for groups and invites. Default: no limit.",
 	},
 	reflect.TypeFor[Patterns](): {"allow": "Default: all that is not denied.", "deny": "These overrule allow."},
 	reflect.TypeFor[SSO](): {

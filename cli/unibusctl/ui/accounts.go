@@ -134,7 +134,11 @@ func (s *server) loadGrants(ctx context.Context, name bus.AppAccount) ([]grantRo
 	grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: name})
 	rows := []grantRow{}
 	for _, g := range grants {
-		rows = append(rows, grantRow{g, g.String()})
+		rights := g.String()
+		if g.MaxConnections != 0 {
+			rights += ", " + g.MaxConnections.String()
+		}
+		rows = append(rows, grantRow{g, rights})
 	}
 	slices.SortFunc(rows, func(a, b grantRow) int { return cmp.Compare(a.Handle, b.Handle) })
 	return rows, err

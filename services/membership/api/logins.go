@@ -25,11 +25,14 @@ type grantRequest struct {
 	ExpiresAt patchTime          `json:"expires_at" doc:"null: no expiry; if absent, unchanged, and none for a new grant"`
 	Default   bool               `json:"default,omitempty" doc:"the user's bare nkey leads to this account; refused for a user with rooms"`
 	Amend     bool               `json:"amend,omitempty" doc:"the patterns in rights amend the present rights: allow replaces that list, and deny is added"`
+
+	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"the most connections of the user to the account; 0: no limit; if absent, unchanged"`
 }
 
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
 		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend,
+		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections),
 	})
 }
 
@@ -179,7 +182,7 @@ func loginOperations() []operation {
 			id: "grantAccount", method: http.MethodPut, path: "/v1/users/{user}/grants/{account}", tag: "users",
 			summary: "Let a user connect to an application account",
 			detail: "Admins only. What the request does not name stays as it is. " +
-				"If the rights change, the user's connections to the account are closed.",
+				"If the rights change, the user's connections to the account are closed. A lower max_connections closes none.",
 			body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
 		writeOperation(operationSpec{
