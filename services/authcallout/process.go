@@ -30,6 +30,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/authcallout/callout"
+	"unibus.internal/services/authcallout/internal/connlimit"
 )
 
 // process is the running service.
@@ -157,9 +158,13 @@ func (p *process) connect() (err error) {
 		return err
 	}
 	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log})
+	places := connlimit.New()
+	if err := places.Watch(p.ctrlConn); err != nil {
+		return err
+	}
 	p.service, err = callout.New(callout.Config{
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
-		Audit: p.audit, Now: time.Now,
+		Audit: p.audit, Now: time.Now, Places: places,
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
 		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
 	})

@@ -52,6 +52,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
+	"unibus.internal/services/authcallout/internal/connlimit"
 )
 
 const (
@@ -88,6 +89,7 @@ type Config struct {
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
 
 	BackupKeys BackupKeys
+	Places     *connlimit.Limiter // nil: only nats-server limits the connections of application accounts
 
 	// IsSwept reports whether the open connections on a node's nats-server have been checked against current
 	// permissions. The Service does not respond to a server until they have. If IsSwept is nil, all servers are treated
@@ -112,7 +114,8 @@ type Service struct {
 	decoder      *requestDecoder
 	minter       *minter
 	jobs         chan authJob
-	barrierSlots chan struct{} // semaphore for requests that wait for a barrier
+	barrierSlots chan struct{}  // semaphore for requests that wait for a barrier
+	placeChecks  sync.WaitGroup // requests that wait for the servers in replyWithinLimits
 	inflight     *inflightResponses
 	limiter      *connectLimiter // nil: no limit
 
@@ -230,6 +233,7 @@ func (s *Service) Run(ctx context.Context) {
 	for range cap(s.barrierSlots) { // with all slots taken, no request waits any more
 		s.barrierSlots <- struct{}{}
 	}
+	s.placeChecks.Wait()
 	s.inflight.waitIdle(responseTTL + expiryMargin)
 }
 
@@ -364,7 +368,7 @@ func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest,
 	release := s.view.Hold(req.User)
 	v := s.evaluate(req)
 	if !v.outcome.mayBeStale() {
-		s.reply(j, c, req, release, v)
+		s.replyWithinLimits(ctx, j, c, req, release, v)
 		return
 	}
 	select {
@@ -386,7 +390,7 @@ func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest,
 		if v.outcome.reason == reasonUnknown {
 			v.outcome = s.refuseOrCloseUnknown(c, v.outcome)
 		}
-		s.reply(j, c, req, release, v)
+		s.replyWithinLimits(ctx, j, c, req, release, v)
 	}()
 }
 

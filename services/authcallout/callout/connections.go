@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/authcallout/internal/connlimit"
 )
 
 // connTable is the table of users' open connections, built from the servers' connect and disconnect events.
@@ -19,6 +20,7 @@ type connTable struct {
 	byID    map[connID]*connection
 	users   map[string]*userConns // by the nkey that the servers report
 	servers map[string]*server    // by id; a server has a new id after each start
+	places  *connlimit.Limiter    // is told of the connections to application accounts; may be nil
 }
 
 // connID identifies a client connection by its server and client ID (cid). It is never reused, because a server never
@@ -93,6 +95,7 @@ func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection 
 		name: truncateName(e.Name), firstSeen: now,
 	}
 	t.byID[id] = c
+	t.takePlace(c)
 	u.conns = append(u.conns, c)
 	return c
 }
@@ -115,6 +118,7 @@ func (t *connTable) remove(c *connection) {
 		return
 	}
 	delete(t.byID, c.id)
+	t.freePlace(c)
 	if c.renewTimer != nil {
 		c.renewTimer.Stop()
 	}
@@ -156,8 +160,7 @@ func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*c
 	}
 	live := make([]*connection, 0, len(u.conns))
 	for _, c := range u.conns {
-		isInApp := c.Login.Account != "" && !c.Waits
-		if c.kick == nil && !isInApp && isResponsive(c.id.server) {
+		if c.kick == nil && !c.isInApp() && isResponsive(c.id.server) {
 			live = append(live, c)
 		}
 	}

@@ -106,6 +106,7 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
 		unresponsiveNodes: map[string]bool{}, awaitingEvent: map[connID]bool{},
 	}
+	e.table.places = cfg.Service.cfg.Places
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
 		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticeFlushTimeout) }

@@ -45,7 +45,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Logins closed without an answer, so that their clients try again, by reason.",
 		}, []string{"reason"}),
 	}
-	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "pace", "no_users", "restoring"} {
+	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "pace", "no_users", "restoring", "account_full", "grant_full"} {
 		m.closedLogins.WithLabelValues(reason)
 	}
 	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {

@@ -133,7 +133,7 @@ func (n *Node) troubledAccountStreamsLocked() (ids []string) {
 const stepDownInterval = 5 * time.Second
 
 // stepDownInAccounts is stepDownDamaged for application accounts, until ctx ends. It has its own goroutine, because it needs the auth
-// service and a free connection of the account.
+// service, and a server that takes another connection to the account.
 func (n *Node) stepDownInAccounts(ctx context.Context) {
 	for pause := recoveryInterval; stream.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval

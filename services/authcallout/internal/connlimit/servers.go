@@ -1,0 +1,96 @@
+package connlimit
+
+import (
+	"encoding/json"
+	"maps"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+// This file finds out which servers are alive, and which limits they declare. It asks them only when somebody logs in to an account.
+
+const (
+	// pingSubject asks all servers for their STATSZ, in account CTRL. A server answers that on a queue of its own, and so not
+	// behind long lists of streams or connections. Each response has the server's metadata.
+	pingSubject = "unibus.ask.servers.statsz"
+	// minPingInterval bounds the work that the clients of a full account cause by trying again.
+	minPingInterval = 50 * time.Millisecond
+	// forgetAfter is how long a server without connections stays known after its last response.
+	forgetAfter = time.Minute
+)
+
+// server is one nats-server process. After a restart it has another ID, and is another server.
+type server struct {
+	places    map[uint64]place // by client ID
+	byAccount map[bus.AppAccount]int
+	byHolder  map[Holder]int
+
+	declared     sys.AppAccounts
+	respondedAt  time.Time
+	lastResponse uint64 // Limiter.responses at that time
+	isSilent     bool   // a login has waited for it in vain, and it has not responded since
+}
+
+// Watch lets the Limiter ask the servers over control, a connection to account CTRL. Call it before the first login.
+func (l *Limiter) Watch(control *nats.Conn) error {
+	inbox := control.NewInbox()
+	if _, err := control.Subscribe(inbox, func(m *nats.Msg) { l.handleResponse(m.Data) }); err != nil {
+		return bus.E(bus.Unavailable, "cannot subscribe to the servers' limits of connections: %w", err)
+	}
+	l.ping = func() { _ = control.PublishRequest(pingSubject, inbox, nil) } // a ping that is not sent is one without responses
+	return nil
+}
+
+// schedulePing makes sure that a ping follows. The caller must hold mu.
+func (l *Limiter) schedulePing() {
+	if l.isPingScheduled {
+		return
+	}
+	l.isPingScheduled = true
+	time.AfterFunc(minPingInterval-time.Since(l.pingedAt), func() {
+		l.mu.Lock()
+		l.isPingScheduled = false
+		l.pingedAt = time.Now()
+		l.mu.Unlock()
+		l.ping()
+	})
+}
+
+// handleResponse takes a server's response to a ping. It also counts when it is late, as that of a frozen server that returns.
+func (l *Limiter) handleResponse(data []byte) {
+	var response struct {
+		Server struct {
+			ID       string            `json:"id"`
+			Metadata map[string]string `json:"metadata"`
+		} `json:"server"`
+	}
+	if json.Unmarshal(data, &response) != nil || response.Server.ID == "" {
+		return
+	}
+	declared := sys.AppAccountsIn(response.Server.Metadata)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.servers, func(_ string, s *server) bool { return len(s.places) == 0 && time.Since(s.respondedAt) > forgetAfter })
+	l.responses++
+	s := l.ensureServer(response.Server.ID)
+	s.declared = declared
+	s.respondedAt = time.Now()
+	s.lastResponse = l.responses
+	s.isSilent = false
+	close(l.nextResponse)
+	l.nextResponse = make(chan struct{})
+}
+
+// ensureServer returns the server with this ID, and adds it if it is new. The caller must hold mu.
+func (l *Limiter) ensureServer(id string) *server {
+	s := l.servers[id]
+	if s == nil {
+		s = &server{places: map[uint64]place{}, byAccount: map[bus.AppAccount]int{}, byHolder: map[Holder]int{}}
+		l.servers[id] = s
+	}
+	return s
+}
