@@ -36,6 +36,7 @@ func TestBackupWithoutANode(t *testing.T) {
 		name := fmt.Sprint("SINGLE", n)
 		byIsLost[nodeOfStream(t, fillStream(t, shop, jetstream.StreamConfig{Name: name}, 3)) == lost] = name
 	}
+	removeBackstop(t, s.World, 20, 1)
 	full := s.enter(t, 1, "full")
 	fillStream(t, full, jetstream.StreamConfig{Name: "ANY", Replicas: 3}, 1)
 	cluster.WaitFor(t, 2*time.Minute, "a backup that finds no free connection", func() error {

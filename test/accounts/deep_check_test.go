@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -277,13 +278,19 @@ func finishJobs(consumer jetstream.Consumer, most int) {
 	}
 }
 
-// An account without a free connection is compared by its counts, and that is no failure.
+// The deep check needs no place in a full account. If the servers themselves have no connection left for it, as with a configuration
+// of level 9, the account is compared by its counts, and that is no failure.
 func TestDeepCheckOfAFullAccount(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	w := startShop(t, "connections=2", cluster.Options{})
 	createStream(t, w.jetStream(1), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 3)
 	w.connectShop(2)
+	if got := w.checkDeep().of("ORDERS"); got.Compared != "messages" {
+		t.Errorf("in a full account: %+v", got)
+	}
+	w.waitForShop("the check to leave", func(i bus.AppAccountInfo) bool { return i.Usage.Connections == 2 })
+	removeBackstop(t, w.World, 24, 2)
 	cluster.WaitFor(t, 2*time.Minute, "every server to know that the account is full", func() error {
 		r := w.checkDeep()
 		if r.Code != 0 {

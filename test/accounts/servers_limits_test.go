@@ -130,25 +130,14 @@ func fillSpace(t *testing.T, js jetstream.JetStream, stream string) {
 	})
 }
 
-// fillConnections opens connections to all nodes in turn, and waits until each node refuses another.
+// fillConnections opens connections to all nodes in turn, and waits until each node closes one more login.
 func (w shopWorld) fillConnections(count int) (conns []*nats.Conn) {
 	w.t.Helper()
 	for n := range count {
 		conns = append(conns, w.connectShop(n%3+1, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})))
 	}
-	for _, i := range w.Nodes() {
-		cluster.WaitFor(w.t, time.Minute, "the refusal of one more connection", func() error {
-			nc, err := w.dialShop(i, nats.NoReconnect())
-			if err == nil { // the servers exchange their counts with a delay
-				nc.Close()
-				return errors.New("it is accepted")
-			}
-			if !strings.Contains(err.Error(), "maximum account active connections") {
-				return err
-			}
-			return nil
-		})
-	}
+	w.waitUntilCounted(count + 1) // the caller has one too
+	w.wantClosedLogins("account_full", keyInShop(w.program), w.Nodes()...)
 	return conns
 }
 

@@ -34,7 +34,7 @@ var amendments = map[string][]amendment{
 	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7),
 	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7),
 	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8),
-	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel}, emptyClusterCloses8),
+	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel}, emptyClusterCloses8, fullAccount),
 }
 
 var finishReachesNewestLevel = amendment{
@@ -225,4 +225,16 @@ var amendments6 = []amendment{
 type amendment struct {
 	file, before, after string // before occurs once in the file
 	reason              string
+}
+
+var fullAccount = []amendment{
+	{
+		"test/accounts/servers_limits_test.go", `"maximum account active connections"`, `"EOF"`,
+		"a full account refused logins with an error, after which some libraries stop for good: now they are closed",
+	},
+	{
+		"test/accounts/backup_faults_test.go",
+		`if r.Code != 3 || !strings.Contains(r.Stderr, "the streams of account full") || !strings.Contains(r.Stderr, "no connection left") {`,
+		"if r.Code != 0 {", "a backup lacked the streams of an account whose programs had taken all its connections",
+	},
 }

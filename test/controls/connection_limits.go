@@ -1,0 +1,60 @@
+package controls
+
+const (
+	connLimitDir = "services/authcallout/internal/connlimit"
+	grantRules   = "bus/change/app_account_grant_rules.go"
+)
+
+// connectionLimitControls has the controls for the limits of connections to application accounts.
+var connectionLimitControls = []Control{
+	{
+		"limit-backstop", "nats-server counts a dead node's connections, and locks their programs out",
+		[]Edit{{"cli/unibusctl/nodes/connection_backstop.go", "return (1+crashes)*declared + ownLogins", "return declared"}},
+		[]Test{{Dir: "test/accounts", Name: "TestFullAccountSurvivesThreeCrashes", WantMessage: "clients are locked out"}},
+	},
+	{
+		"limit-held", "an account takes four times its connections",
+		[]Edit{{"services/authcallout/callout/limits.go", "if !needsPlace || ", "if true || !needsPlace || "}},
+		[]Test{{Dir: "test/accounts", Name: "TestAccountConnectionLimit/a_full_account_admits_no_more", WantMessage: "admits a login beyond the limit"}},
+	},
+	{
+		"limit-dead-server", "the auth service counts a dead node's connections, and locks their programs out",
+		[]Edit{{connLimitDir + "/limiter.go", "s.isSilent = true", "s.isSilent = false"}},
+		[]Test{{Dir: connLimitDir, Name: "TestDeadServerKeepsNobodyOut"}},
+	},
+	{
+		"limit-server-returns", "the connections of a node that was slow once never count again",
+		[]Edit{{connLimitDir + "/servers.go", "s.isSilent = false", ""}},
+		[]Test{{Dir: connLimitDir, Name: "TestServerThatReturnsCountsAgain"}},
+	},
+	{
+		"limit-reservation", "all logins of a burst take the same free place",
+		[]Edit{{connLimitDir + "/limiter.go", "l.reserve(login)", ""}},
+		[]Test{{Dir: connLimitDir, Name: "TestBurstTakesOnlyTheFreePlaces"}},
+	},
+	{
+		"limit-own-place", "an auth service closes the connection to which another has given the last place",
+		[]Edit{{connLimitDir + "/limiter.go", "hasPlace && p.holder", "false && hasPlace && p.holder"}},
+		[]Test{{Dir: connLimitDir, Name: "TestLoginDoesNotCountAgainstItself"}},
+	},
+	{
+		"limit-of-grant", "one user takes all connections of an account",
+		[]Edit{{"services/authcallout/callout/limits.go", "int(grant.MaxConnections)", "0 * int(grant.MaxConnections)"}},
+		[]Test{{Dir: "test/accounts", Name: "TestGrantConnectionLimit", WantMessage: "admits a login beyond the limit"}},
+	},
+	{
+		"limit-level", "a service of level 9 ignores a grant's limit, and drops it when it rewrites the user",
+		[]Edit{{grantRules, "stream.Level10", "stream.Level9"}},
+		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitNeedsLevel10"}},
+	},
+	{
+		"limit-stays", "a command that does not name a grant's limit lifts it",
+		[]Edit{{grantRules, "next.MaxConnections = current.MaxConnections", ""}},
+		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitStaysUnlessNamed"}},
+	},
+	{
+		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
+		[]Edit{{grantRules, " || !current.MaxConnections.Includes(next.MaxConnections)", ""}},
+		[]Test{{Dir: "bus/change", Name: "TestHigherConnectionLimitIsWider"}},
+	},
+}
