@@ -171,13 +171,17 @@ upgrade: tools ## All tests of the releases, with the programs of today (TESTS=T
 convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
 
-# Debian and conda-forge have no Dex and no nats.py. DEX is the path of a dex binary. NATS_PY lists
-# directories with the packages nats and nkeys, as PYTHONPATH does.
+# Debian and conda-forge have no Dex, nats.py, nats-pure or jnats. DEX is the path of a dex binary. NATS_PY lists
+# directories with the packages nats and nkeys, as PYTHONPATH does. NATS_RB lists those with the gems nats-pure and
+# nkeys and what they need, as RUBYLIB does. NATS_JAVA is a class path with jnats and what it needs.
 DEX ?=
 NATS_PY ?=
+NATS_RB ?=
+NATS_JAVA ?=
 # Where tests find what the targets needs-AREA install.
 TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/browser/node_modules UNIBUS_SITE=$(BIN)/site \
-	UNIBUS_PICTURES=$(BIN)/pictures UNIBUS_DEX='$(abspath $(DEX))' UNIBUS_NATS_PY='$(NATS_PY)' UNIBUS_UPDATE=$(UPDATE)
+	UNIBUS_PICTURES=$(BIN)/pictures UNIBUS_DEX='$(abspath $(DEX))' UNIBUS_NATS_PY='$(NATS_PY)' UNIBUS_NATS_RB='$(NATS_RB)' \
+	UNIBUS_NATS_JAVA='$(NATS_JAVA)' UNIBUS_UPDATE=$(UPDATE)
 
 RESULTS ?= $(BIN)/verify
 VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
@@ -199,7 +203,7 @@ soak: ## The longest forms of tests, all controls, the suites of older releases,
 clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
 controls: ## Prove that the tests notice: take one protection away at a time
 monitoring: ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
-programs: ## Programs that were written for plain NATS, unmodified, in an application account
+programs: ## Programs that were written for plain NATS, unmodified, in an account and beside bare servers (NATS_PY, NATS_RB, NATS_JAVA add libraries)
 sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
 upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
 clients controls monitoring programs sso upstream:
@@ -224,8 +228,9 @@ needs-operate:
 
 # test/programs/testdata pins the libraries, which the tests install.
 needs-programs:
-	$(call want,node npm)
+	$(call want,node npm gcc libnats $(if $(NATS_PY),pynacl) $(if $(NATS_RB),ruby) $(if $(NATS_JAVA),javac))
 	@test/tools.sh conda $(TOOLS) minio $(MINIO_VERSION) minio-server
+	$(call install,$(TOOLS),prometheus-nats-exporter,github.com/nats-io/prometheus-nats-exporter,github.com/nats-io/prometheus-nats-exporter,$(NATS_EXPORTER_VERSION))
 
 needs-sso:
 	$(call want,chromium node npm)
@@ -311,8 +316,8 @@ fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI 
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
 	$(IN_TEST) UNIBUS_SEED=$(or $(SEED),$$(date +%s)) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
-.PHONY: check check-needs check-tools check-format check-style check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript
-check: check-tree check-docs check-format check-style check-lint check-modules check-shell check-javascript check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
+.PHONY: check check-needs check-tools check-format check-style check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript check-echo
+check: check-tree check-docs check-format check-style check-lint check-modules check-shell check-javascript check-echo check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
 	@echo "check: all clean"
 
 check-needs:
@@ -352,6 +357,10 @@ check-shell: check-needs
 check-javascript: check-needs
 	$(call want,node npm)
 	@test/javascript/check.sh $(TOOLS)/javascript
+
+check-echo: check-needs
+	$(call want,gcc libnats mypy ruby checkstyle)
+	@test/programs/testdata/echo/check.sh
 
 check-units: check-needs
 	@deploy/systemd/check.sh

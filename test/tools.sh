@@ -27,6 +27,7 @@ install() {
 			packages+=(libnats-dev)
 			;;
 		node) packages+=(nodejs) ;;
+		javac) packages+=(default-jdk-headless) ;;
 		certificates) # without them go downloads nothing
 			[[ -e /etc/ssl/certs/ca-certificates.crt || ! -e /etc/debian_version ]] && continue
 			packages+=(ca-certificates)

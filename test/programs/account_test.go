@@ -36,8 +36,13 @@ type account struct {
 // startAccount starts the cluster. Limits have the form of the inventory, such as streams=100.
 func startAccount(t *testing.T, limits ...string) *account {
 	t.Helper()
-	row := strings.Join(append([]string{string(accountName)}, limits...), " ")
-	w := team.Start(t, cluster.Options{Accounts: []string{row}})
+	return startAccountWith(t, cluster.Options{}, limits...)
+}
+
+func startAccountWith(t *testing.T, o cluster.Options, limits ...string) *account {
+	t.Helper()
+	o.Accounts = []string{strings.Join(append([]string{string(accountName)}, limits...), " ")}
+	w := team.Start(t, o)
 	w.WriteAdminSeed(w.Admin)
 	a := &account{World: w, t: t, machine: team.NewPerson(t, "app")}
 	a.seedFile = a.machine.SeedFile(t)

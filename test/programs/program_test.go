@@ -63,6 +63,7 @@ type process struct {
 	name   string
 	stdout cluster.Buffer
 	stderr cluster.Buffer
+	kill   func()
 	ended  chan struct{}
 	err    error // valid once it has ended
 }
@@ -73,6 +74,7 @@ func (p program) start(args ...string) *process {
 	args = slices.Concat(p.args, args)
 	started := &process{t: p.t, name: filepath.Base(p.path) + " " + strings.Join(args, " "), ended: make(chan struct{})}
 	ctx, cancel := context.WithTimeout(p.t.Context(), runTimeout)
+	started.kill = cancel
 	home := p.t.TempDir()
 	cmd := exec.CommandContext(ctx, p.path, args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "XDG_CONFIG_HOME=" + home}, p.env...)
@@ -134,3 +136,23 @@ func (p *process) waitForOutput(text string) {
 }
 
 func (p *process) output() string { return p.stdout.String() + p.stderr.String() }
+
+func (p *process) lastLines(count int) string {
+	lines := strings.Split(strings.TrimSpace(p.output()), "\n")
+	return strings.Join(lines[max(0, len(lines)-count):], "\n")
+}
+
+func (p *process) hasEnded() bool {
+	select {
+	case <-p.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// stop kills the process, and waits for its end.
+func (p *process) stop() {
+	p.kill()
+	<-p.ended
+}

@@ -15,7 +15,9 @@ const fullEnv = "UNIBUS_FULL"
 var (
 	// largerVariables make a test do more than in .ci/run, which sets none of them. All but the first name the tools that only
 	// make verify installs. A test that looks for a tool in another way skips without it, and that fails .ci/run.
-	largerVariables = []string{fullEnv, "UNIBUS_CLIENTS", "UNIBUS_BROWSER_MODULES", "UNIBUS_SITE", "UNIBUS_DEX", "UNIBUS_NATS_PY"}
+	largerVariables = []string{
+		fullEnv, "UNIBUS_CLIENTS", "UNIBUS_BROWSER_MODULES", "UNIBUS_SITE", "UNIBUS_DEX", "UNIBUS_NATS_PY", "UNIBUS_NATS_RB", "UNIBUS_NATS_JAVA",
+	}
 
 	// sameAtEachSize has the functions of test/cluster that ask for the size only to choose the disk, the threads and a time
 	// limit. Each test on a cluster calls them, and asserts no more because of them.

@@ -1,0 +1,65 @@
+// Command echo responds to requests on the subject in its argument, until nats.go gives its connection up. The programs in
+// testdata/echo do the same with other libraries. Each leaves its library's defaults alone, apart from unlimited reconnects, prints
+// "reconnected" after each reconnect, and reads these variables:
+//
+//	NATS_URL       the addresses, separated by commas
+//	NATS_CA        the file of the CA
+//	NATS_PASSWORD  the password of the user app, or
+//	NATS_NKEY      the file of a seed, whose public key is NATS_NKEY_PUBLIC, or
+//	NATS_CREDS     a creds file
+//	NATS_PERSIST   if set, adds the options with which docs/use/differences.md makes the library reconnect for ever
+package main
+
+import (
+	"fmt"
+	"log"
+	"os"
+
+	"github.com/nats-io/nats.go"
+)
+
+func main() {
+	log.Fatal(respond(os.Args[1]))
+}
+
+func respond(subject string) error {
+	options, err := optionsFromEnvironment()
+	if err != nil {
+		return err
+	}
+	closed := make(chan struct{})
+	options = append(options,
+		nats.ReconnectHandler(func(*nats.Conn) { log.Print("reconnected") }),
+		nats.ClosedHandler(func(*nats.Conn) { close(closed) }),
+	)
+	nc, err := nats.Connect(os.Getenv("NATS_URL"), options...)
+	if err != nil {
+		return err
+	}
+	if _, err := nc.Subscribe(subject, func(m *nats.Msg) { _ = m.Respond(m.Data) }); err != nil {
+		return err
+	}
+	<-closed
+	return fmt.Errorf("closed: %w", nc.LastError())
+}
+
+func optionsFromEnvironment() ([]nats.Option, error) {
+	options := []nats.Option{nats.RootCAs(os.Getenv("NATS_CA")), nats.MaxReconnects(-1)}
+	if password := os.Getenv("NATS_PASSWORD"); password != "" {
+		options = append(options, nats.UserInfo("app", password))
+	}
+	if file := os.Getenv("NATS_NKEY"); file != "" {
+		key, err := nats.NkeyOptionFromSeed(file)
+		if err != nil {
+			return nil, err
+		}
+		options = append(options, key)
+	}
+	if file := os.Getenv("NATS_CREDS"); file != "" {
+		options = append(options, nats.UserCredentials(file))
+	}
+	if os.Getenv("NATS_PERSIST") != "" {
+		options = append(options, nats.IgnoreAuthErrorAbort())
+	}
+	return options, nil
+}
