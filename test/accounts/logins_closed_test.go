@@ -357,15 +357,23 @@ func (w loginWorld) withholdLease() {
 	})
 }
 
-// wantStormAdmitted logs in 300 clients at once, and then a few in turn. None may be closed, neither before nor after its admission.
-// afterwards runs when all are admitted.
-func (w loginWorld) wantStormAdmitted(with credential, afterwards func()) {
+// wantStormAdmitted logs in 300 clients at once, and then a few in turn, while the auth services of the given nodes are frozen. None
+// may be closed, neither before nor after its admission.
+//
+// An overloaded machine needs more attempts: requests are shed, answers expire on their way and so are refused, and a server that
+// lists its connections too late counts as unswept. No auth service admits such a login.
+func (w loginWorld) wantStormAdmitted(with credential, frozen ...int) {
 	w.t.Helper()
 	const inStorm, inTurn = 300, 6
+	const unswept = `unibus_auth_requests_total{reason="unswept",result="error"}`
+	unsweptBefore := w.Metric(cluster.Authcallout, unswept)
+	for _, i := range frozen {
+		w.Pause(i, cluster.Authcallout)
+	}
 	ends := &loginEnds{}
 	conns := make([]*wire.Conn, inStorm+inTurn)
 	logIn := func(n int) {
-		for attempts := 0; conns[n] == nil && attempts < 10; attempts++ { // an overloaded machine sheds some
+		for attempts := 0; conns[n] == nil && attempts < 10; attempts++ {
 			var end loginEnd
 			end, conns[n] = w.attempt(n%3+1, with)
 			ends.add(end)
@@ -379,11 +387,14 @@ func (w loginWorld) wantStormAdmitted(with credential, afterwards func()) {
 	for n := range inTurn {
 		logIn(inStorm + n)
 	}
-	w.t.Logf("attempts: %v", ends.counts)
-	if ends.count(endAdmitted) < len(conns) || ends.count(endClosed)+ends.count(endClosedLate)+ends.count(endRefused) > 0 {
+	for _, i := range frozen {
+		w.Resume(i, cluster.Authcallout)
+	}
+	undecidable := int(w.Metric(cluster.Authcallout, unswept) - unsweptBefore)
+	w.t.Logf("attempts: %v; unswept: %d; shed so far: %v", ends.counts, undecidable, w.Metric(cluster.Authcallout, "unibus_auth_shed_total"))
+	if ends.count(endAdmitted) < len(conns) || ends.count(endClosed)+ends.count(endClosedLate) > undecidable {
 		w.t.Fatalf("valid logins are closed or not admitted: %v", ends.counts)
 	}
-	afterwards()
 	cluster.Hold(w.t, 5*time.Second, "the admitted connections to stay", func() error {
 		if closed := team.ClosedIndexes(conns); len(closed) > 0 {
 			return fmt.Errorf("valid logins are closed after their admission: %d", len(closed))
@@ -400,17 +411,12 @@ func TestValidLoginsAreNotClosed(t *testing.T) {
 	t.Parallel()
 	w := startLoginWorld(t, cluster.Options{Env: unlimitedRate, Long: true, Quiet: true})
 	token, _ := w.token(w.granted("program"), "--account", "shop")
-	t.Run("a storm", func(t *testing.T) { w.in(t).wantStormAdmitted(tokenOf(token), func() {}) })
-	t.Run("one is frozen", func(t *testing.T) {
-		w := w.in(t)
-		w.Pause(1, cluster.Authcallout)
-		defer w.Resume(1, cluster.Authcallout)
-		w.wantStormAdmitted(tokenOf(token), func() { w.Resume(1, cluster.Authcallout) })
-	})
+	t.Run("a storm", func(t *testing.T) { w.in(t).wantStormAdmitted(tokenOf(token)) })
+	t.Run("one is frozen", func(t *testing.T) { w.in(t).wantStormAdmitted(tokenOf(token), 1) })
 	t.Run("one has no lease", func(t *testing.T) {
 		w := w.in(t)
 		w.withholdLease()
-		w.wantStormAdmitted(tokenOf(token), func() {})
+		w.wantStormAdmitted(tokenOf(token))
 	})
 }
 
@@ -427,7 +433,7 @@ func TestLoginsAreClosedDuringUpgrade(t *testing.T) {
 	w.StartNode(1, cluster.Authcallout)
 	w.WaitHealthy(time.Minute)
 	w.withholdLease()
-	w.wantStormAdmitted(tokenOf(token), func() {})
+	w.wantStormAdmitted(tokenOf(token))
 	w.Term(2, cluster.Authcallout)
 	w.Term(3, cluster.Authcallout)
 	for _, i := range w.Nodes() {
