@@ -22,10 +22,12 @@ type Credential struct {
 // ReadCredential finds the credential in f. If there is none, or no clear one, reason is a short label for logs and metrics.
 //
 // Client libraries differ in the field into which they put the parts of a URL, so all three are searched. Text that has neither
-// the form of a login token nor that of an account's name is ignored, as it was before there were any.
+// the form of a login token nor that of an account's name is ignored, as it was before there were any. So is white
+// space around a field: programs send the whole content of a file, with its final line feed.
 func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	var keyInURL string
 	for _, text := range []string{f.Token, f.Password, f.User} {
+		text = strings.TrimSpace(text)
 		_, isToken := bus.LoginTokenID(text)
 		account, isAccount := bus.AppAccountOf(text)
 		switch {

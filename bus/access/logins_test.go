@@ -28,7 +28,14 @@ func TestReadCredential(t *testing.T) {
 		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_a", User: "APP_b"}, reason: "ambiguous"},
 		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_Shop"}, reason: "no_grant"},
 		{sent: ConnectFields{User: key, Password: "APP_shop"}, reason: "anonymous"},
-		{sent: ConnectFields{Token: token + "\n"}, reason: "anonymous"},
+		{sent: ConnectFields{Token: token + "\n"}, want: Credential{Token: token}},
+		{sent: ConnectFields{User: "web", Password: token + "\r\n"}, want: Credential{Token: token}},
+		{sent: ConnectFields{Token: " " + token + "\n", Password: token}, want: Credential{Token: token}},
+		{sent: ConnectFields{NKey: key, Signature: "s", Token: "APP_shop\n"}, want: Credential{NKey: key, Account: "shop"}},
+		{sent: ConnectFields{Token: token + "\n" + other + "\n"}, reason: "anonymous"},
+		{sent: ConnectFields{Token: token[:30] + "\n" + token[30:]}, reason: "anonymous"},
+		{sent: ConnectFields{Token: token + "\n", Password: other + "\n"}, reason: "ambiguous"},
+		{sent: ConnectFields{Token: "\n"}, reason: "anonymous"},
 		{sent: ConnectFields{Signature: "s"}, reason: "key"},
 	} {
 		if got, reason := ReadCredential(c.sent); got != c.want || reason != c.reason {

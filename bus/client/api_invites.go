@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"unibus.internal/bus"
 )
@@ -85,8 +86,8 @@ const maxBusyRounds = 60
 // complete its registration. It is also retried while the nodes are busy, as when a fleet starts behind one address.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	in := nonZeroParams("handle", handle)
-	in["token"] = token
-	body, _ := json.Marshal(in) // two strings
+	in["token"] = strings.TrimSpace(token) // it may be the content of a file
+	body, _ := json.Marshal(in)            // two strings
 	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
 	for round := 0; ; round++ {
 		resp, err := c.send(ctx, r)

@@ -120,7 +120,7 @@ func (p *pagerCommand) configure(a *app, c *cli.Context) error {
 		if line, ok := file[name]; ok || p.envFile == "" {
 			return line.Value
 		}
-		return a.Getenv(name)
+		return strings.TrimRight(a.Getenv(name), "\r\n") // a Kubernetes Secret keeps the line feed of its file
 	}
 	for _, s := range p.settings() {
 		value := c.String(s.flag)

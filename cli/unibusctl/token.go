@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -105,7 +106,8 @@ func deliverToken(a *app, created bus.LoginTokenCreated, file string, toFile boo
 	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
 	if toFile {
-		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false); err != nil {
+		// No line feed: it would break a URL that is put together from the file's content, as in a Kubernetes manifest.
+		if err := term.WriteFile(file, []byte(created.Token), 0o600, false); err != nil {
 			return err
 		}
 		if a.JSON {
@@ -237,6 +239,7 @@ func tokenRevokeCommand(a *app) *cli.Command {
 
 // parseTokenID tells somebody who has pasted a whole token what to type, without repeating its secret.
 func parseTokenID(s string) (string, error) {
+	s = strings.TrimSpace(s)
 	if id, isToken := bus.LoginTokenID(s); isToken {
 		return "", bus.E(bus.Invalid, "give the token's ID, not its secret").WithHint("unibusctl token revoke %s", id)
 	}

@@ -203,7 +203,7 @@ var reasonTexts = map[string]string{
 
 // requestSecret returns the secret in the path or in a header; "" if there is none.
 func requestSecret(r *http.Request) string {
-	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/"), headerSecret(r))
+	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/\r\n"), headerSecret(r))
 }
 
 // headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For programs that
@@ -213,7 +213,7 @@ func headerSecret(r *http.Request) string {
 		return secret
 	}
 	if _, secret, ok := r.BasicAuth(); ok {
-		return secret
+		return strings.TrimSpace(secret) // base64 has kept the line feed of a password file
 	}
 	kind, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if !strings.EqualFold(kind, "bearer") {

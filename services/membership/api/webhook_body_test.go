@@ -63,13 +63,15 @@ func TestDecodeHookBody(t *testing.T) {
 	}
 }
 
-// Each way in which a program can send a secret works.
+// Each way in which a program can send a secret works, also with the final line feed of a file.
 func TestRequestSecret(t *testing.T) {
 	const secret = "ubh_x"
 	for _, set := range []func(r *http.Request){
 		func(r *http.Request) { r.URL.Path += "/" + secret },
 		func(r *http.Request) { r.Header.Set("Authorization", "bearer "+secret) },
 		func(r *http.Request) { r.SetBasicAuth("hook", secret) },
+		func(r *http.Request) { r.SetBasicAuth("hook", secret+"\r\n") },
+		func(r *http.Request) { r.URL.Path += "/" + secret + "\n" },
 		func(r *http.Request) { r.Header.Set("X-Gitlab-Token", secret) },
 	} {
 		r := httptest.NewRequest(http.MethodPost, webhookPath, nil)
