@@ -20,7 +20,8 @@ const maxSecretFileSize = 64 << 10
 // ReadSecret reads a file that contains a key or a password. It returns an Invalid error if anybody but the owner can read
 // the file. Such a secret must be replaced, because changing the mode does not undo a theft.
 //
-// Group read permission is allowed if another user owns the file, because root gives keys to services in this way.
+// Group read permission is allowed if another user owns the file, because root gives keys to services in this way. It is also
+// allowed in a Kubernetes volume, whose group is the pod's own fsGroup.
 // ReadSecret ignores the mode on Windows, in $CREDENTIALS_DIRECTORY of systemd, and in /run/secrets of a container.
 //
 // The caller must clear the bytes after use. If the file does not exist, the error is fs.ErrNotExist.
@@ -61,7 +62,8 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 		return nil
 	}
 	mode := info.Mode().Perm()
-	if mode&0o077 == 0 || (mode&0o037 == 0 && ownedByOtherUser(info)) {
+	isReadByGroupOnly := mode&0o037 == 0
+	if mode&0o077 == 0 || (isReadByGroupOnly && (ownedByOtherUser(info) || isKubernetesVolume(path, info))) {
 		return nil
 	}
 	err := E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode)
@@ -72,11 +74,26 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 }
 
 // isKubernetesVolume reports whether the file was mounted by Kubernetes, in which case its mode cannot be changed from
-// inside the pod. A volume is recognized by its ..data link. A file mounted with subPath can only be recognized by its
-// owner.
+// inside the pod. A file mounted with subPath has no links to tell by. It is recognized as one that the pod has not written.
 func isKubernetesVolume(path string, info fs.FileInfo) bool {
-	_, err := os.Lstat(filepath.Join(filepath.Dir(path), "..data"))
-	return err == nil || (os.Getenv("KUBERNETES_SERVICE_HOST") != "" && ownedByOtherUser(info))
+	isInPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+	isReadOnly := info.Mode().Perm()&0o222 == 0
+	return isBelowDataLink(path) || (isInPod && (ownedByOtherUser(info) || isReadOnly))
+}
+
+// isBelowDataLink reports whether path leads into the directory to which the link ..data of a Kubernetes volume points.
+func isBelowDataLink(path string) bool {
+	file, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return false
+	}
+	for dir := filepath.Dir(file); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		target, err := os.Readlink(filepath.Join(filepath.Dir(dir), "..data"))
+		if err == nil && filepath.Base(target) == filepath.Base(dir) {
+			return true
+		}
+	}
+	return false
 }
 
 // ReadSeed reads a user's nkey seed (SU...) from a file, ignoring surrounding white space. The rules and errors of

@@ -123,12 +123,13 @@ run_pods() {
 	quietly pod "$1" "$(mount_secret 400 65532)" "$at"
 	! grep -iE 'warning|read-only' "$work/said" || fail "a read-only profile causes a warning"
 	quietly pod "$1" "$(mount_secret 400 2000)" "$at" '--user 1000:3000 --group-add 2000 --passwd=false'
+	quietly pod "$1" "$(mount_secret 400 2000)" "$at" '--user 0:0 --group-add 2000'
 	quietly pod "$1" "$(mount_secret 644)" /run/secrets/unibus
 	refuses 'defaultMode: 0400' pod "$1" "$(mount_secret 644)" "$at"
 	refuses 'defaultMode: 0400' pod "$1" "$(mount_secret 644 65532)" "$at"
 	refuses 'permission denied' pod "$1" "$(mount_secret 400)" "$at"
 	quietly in_trial 'unibusctl history ops'
-	[[ $(grep -c 'deploy begins' "$work/said") == 3 ]] || fail "three pods have published: $(<"$work/said")"
+	[[ $(grep -c 'deploy begins' "$work/said") == 4 ]] || fail "four pods have published: $(<"$work/said")"
 	echo "pods publish with a Secret that is mounted as Kubernetes does, and a key that all can read is refused"
 }
 
