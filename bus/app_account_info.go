@@ -23,6 +23,8 @@ type AppAccountInfo struct {
 	Usage     AppAccountLimits `json:"usage"` // of each limit; its consumers are those of the stream that has the most
 	Users     int              `json:"users"` // number of those with a grant, among the users that the query selects
 	Streams   []AppStream      `json:"streams"`
+	// Reservations is about ten seconds old. It is nil unless every node has reported its part, and with direct access.
+	Reservations *AppReservations `json:"reservations,omitempty"`
 }
 
 // AppStream is a stream of an application account. Key-value buckets and object stores are streams too.

@@ -73,6 +73,20 @@ func warnAboutAccount(a *app, i bus.AppAccountInfo) {
 	case len(i.MissingOn) > 0:
 		a.Infof("WARNING: account %s is missing on %s: unibusctl cluster rollout reload --yes", i.Name, strings.Join(i.MissingOn, " and "))
 	}
+	if i.Reservations != nil {
+		warnAboutHeadroom(a, i.Name, "disk", i.Reservations.Disk, i.Limits.Disk)
+		warnAboutHeadroom(a, i.Name, "memory", i.Reservations.Memory, i.Limits.Memory)
+	}
+}
+
+// warnAboutHeadroom tells of streams that will stop when they are full. resource is the key of the limit in the inventory.
+func warnAboutHeadroom(a *app, name bus.AppAccount, resource string, r bus.AppReservation, limit int64) {
+	if !r.LacksHeadroom(limit) {
+		return
+	}
+	a.Infof("WARNING: the streams of account %s reserve %s of its %s of %s, which leaves no headroom: a full stream may refuse new "+
+		"messages instead of discarding old ones. Lower a max_bytes, or give the account at least %[4]s=%dMB: %s",
+		name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource, (r.Needed()+1<<20-1)>>20, declareAccountsHint)
 }
 
 func checkAccountsComplete(list bus.AppAccountList) error {

@@ -234,6 +234,26 @@ tests:
             exp_annotations:
               summary: "Account shop uses more than 80 % of its limit of disk"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # An account whose full streams discard their old messages, until another stream takes the space that they need for that.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_app_account_usage{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '90x60'
+      - series: 'unibus_app_account_limit{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '100x60'
+      - series: 'unibus_app_account_bounded{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '1x30 0x30'
+      - series: 'unibus_app_account_bounded{cluster="c1",node="n1",app_account="shop",resource="memory"}'
+        values: '1x60'
+    alert_rule_test:
+      - {eval_time: 7m, alertname: UnibusAppAccountNearLimit, exp_alerts: []}
+      - eval_time: 12m
+        alertname: UnibusAppAccountNearLimit
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, resource: disk, severity: warning}
+            exp_annotations:
+              summary: "Account shop uses more than 80 % of its limit of disk"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Durable rooms that reserve the space of others.
   - interval: 15s
     input_series:

@@ -170,8 +170,11 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # At a limit, the account's programs get errors. The rooms and other accounts go on.
+      # Streams that discard their old messages are meant to be full, and never reach the limit.
       - alert: UnibusAppAccountNearLimit
-        expr: max by (cluster, app_account, resource) (unibus_app_account_usage / unibus_app_account_limit) > 0.8
+        expr: >-
+          max by (cluster, app_account, resource) (unibus_app_account_usage / unibus_app_account_limit) > 0.8
+          unless min by (cluster, app_account, resource) (unibus_app_account_bounded) == 1
         for: 2m
         labels:
           severity: warning

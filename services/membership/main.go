@@ -245,6 +245,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
+		AppReservations: self.AppReservations,
 	})
 	ln, err := net.Listen("tcp", c.listen)
 	if err != nil {

@@ -56,6 +56,16 @@ var appServerControls = []Control{
 		[]Test{{Dir: accountsDir, Name: "TestAddingAnAccountDisconnectsNobody", WantMessage: "there is no account shop"}},
 	},
 	{
+		"secret-in-pod", "a key that its group can read is accepted outside of a Kubernetes volume",
+		[]Edit{{"bus/secret.go", "(ownedByOtherUser(info) || isKubernetesVolume(path, info))", "true"}},
+		[]Test{{Dir: "bus", Name: "TestReadSecretInPodOfItsOwner"}},
+	},
+	{
+		"app-headroom", "the alert is silent about full streams that have no space for another message",
+		[]Edit{{"bus/app_account_reservations.go", "left := limit - r.Reserved - AppHeadroom", "left := limit - r.Reserved"}},
+		[]Test{{Dir: "bus", Name: "TestAppReservationJudgesHeadroom"}},
+	},
+	{
 		"app-finish", "the level rises while a server hides the connections of accounts from the auth service",
 		[]Edit{{ctlDir + "/rollout/accounts.go", "case accounts == nil:", "case accounts == nil && false:"}},
 		[]Test{{Dir: accountsDir, Name: "TestAccountsAfterAnUpgrade", WantMessage: "the level rises with the configuration of the release"}},

@@ -158,8 +158,8 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 		if _, ok := declared[node][account]; ok {
 			continue
 		}
-		return bus.E(bus.Conflict, "the backup has streams of account %s, which %s does not declare; they need %s",
-			account, node, strings.Join(needsOf(streams, accountUsage{}).beyond(accountLimits{}), " ")).
+		return bus.E(bus.Conflict, "the backup has streams of account %s, which %s does not declare; they need %s%s",
+			account, node, strings.Join(needsOf(streams, accountUsage{}).beyond(accountLimits{}), " "), adviseHeadroom(streams, accountUsage{})).
 			WithHint("declare it "+declareHint, account)
 	}
 	return nil
@@ -184,6 +184,28 @@ func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 	}
 	needs.Disk = max(now.Stored, now.Reserved)
 	return needs
+}
+
+// adviseHeadroom returns a clause with the disk at which the streams to be written can also discard their old messages, or "" if
+// they need no more than the account has. It is only advice: a backup must fit into the account that it was made of.
+func adviseHeadroom(streams []*StreamReport, now accountUsage) string {
+	// What is stored already may or may not be within a reservation, so this errs on the large side.
+	space := bus.AppReservation{Reserved: now.Reserved, Unreserved: now.Stored}
+	for _, report := range streams {
+		if report.Action != ActionWrite {
+			continue
+		}
+		switch maxBytes := report.saved.settings.MaxBytes; {
+		case maxBytes <= 0 || report.As != "":
+			space.Unreserved += report.Bytes * int64(report.Replicas)
+		case !report.isReplaced:
+			space.Reserved += maxBytes * int64(report.Replicas)
+		}
+	}
+	if now.Limits.Disk < 0 || !space.LacksHeadroom(now.Limits.Disk) {
+		return ""
+	}
+	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages", (space.Needed()+1<<20-1)>>20)
 }
 
 // beyond returns those values of l that exceed limits, as they are written in the inventory.
@@ -235,7 +257,8 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if beyond := needs.Disk - usage.Limits.Disk; beyond > 0 && beyond <= max(maxDiskOverrun, usage.Limits.Disk/10) {
 		why = " (a full account exceeds its limit a little, which a restore may not)"
 	}
-	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s", account, strings.Join(lacking, " "), why).
+	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
+		account, strings.Join(lacking, " "), why, adviseHeadroom(streams, usage)).
 		WithHint("raise its limits "+declareHint, account)
 }
 

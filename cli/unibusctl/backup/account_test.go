@@ -212,6 +212,12 @@ func TestLimitsThatARestoreNeeds(t *testing.T) {
 	if err := checkDeclared("shop", declared, streams); !strings.Contains(fmt.Sprint(err), "n2 does not declare; they need disk=7MB") {
 		t.Errorf("an account that one server lacks: %v", err)
 	}
+	if got := adviseHeadroom(streams, accountUsage{}); !strings.Contains(got, "disk=17MB leaves the headroom") {
+		t.Errorf("6 MB stored and 7 MB reserved: %q", got)
+	}
+	if got := adviseHeadroom(streams, accountUsage{Limits: accountLimits{Disk: 17 << 20}}) + adviseHeadroom(streams[:1], accountUsage{}); got != "" {
+		t.Errorf("with headroom, or without max_bytes: %q", got)
+	}
 }
 
 // A repair from an earlier copy makes the operator choose, and then lets only the chosen tokens work.

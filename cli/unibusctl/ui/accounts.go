@@ -49,8 +49,13 @@ func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
 			percent = 100 * used / limit
 		}
 	}
-	consider("disk", a.Usage.Disk, a.Limits.Disk)
-	consider("memory", a.Usage.Memory, a.Limits.Memory)
+	// Streams that discard their old messages are meant to be full.
+	if a.Reservations == nil || !a.Reservations.Disk.IsBounded(a.Limits.Disk) {
+		consider("disk", a.Usage.Disk, a.Limits.Disk)
+	}
+	if a.Reservations == nil || !a.Reservations.Memory.IsBounded(a.Limits.Memory) {
+		consider("memory", a.Usage.Memory, a.Limits.Memory)
+	}
 	consider("streams", int64(a.Usage.Streams), int64(a.Limits.Streams))
 	consider("consumers", int64(a.Usage.Consumers), int64(a.Limits.Consumers))
 	consider("connections", int64(a.Usage.Connections), int64(a.Limits.Connections))

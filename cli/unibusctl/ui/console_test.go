@@ -173,3 +173,17 @@ func TestTopicFilters(t *testing.T) {
 		}
 	}
 }
+
+// An account is not nearly full for streams that are meant to be full, unless they lack headroom.
+func TestFullStreamsAreNoFinding(t *testing.T) {
+	a := bus.AppAccountInfo{
+		Declared: true, Usage: bus.AppAccountLimits{Disk: 90 << 20},
+		Reservations: &bus.AppReservations{Disk: bus.AppReservation{Reserved: 90 << 20}},
+	}
+	for limit, want := range map[int64]string{100 << 20: "", 91 << 20: "uses 98 % of its limit of disk"} {
+		a.Limits.Disk = limit
+		if got := judgeAccount(a).Text; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

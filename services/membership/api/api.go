@@ -65,6 +65,8 @@ type Config struct {
 	Lease   time.Duration
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
 
+	AppReservations func(bus.AppAccount) *bus.AppReservations // returns nil if they are unknown
+
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
 	Gateway  *gateway.Gateway // creates queues
@@ -132,6 +134,7 @@ func NewServer(cfg Config) *Server {
 			Changed: m.observeChange,
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
+		reservations:   cfg.AppReservations,
 		changeTimeout:  cfg.Lease + ProofMargin,
 		auditVerifySem: make(chan struct{}, 1), metrics: m,
 		quotas: &quotaManager{

@@ -16,6 +16,11 @@ func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User:
 
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
+	for i, account := range list.Accounts {
+		if account.Declared {
+			list.Accounts[i].Reservations = a.reservations(account.Name)
+		}
+	}
 	if err != nil || c.mayInspect() {
 		return list, err
 	}
@@ -38,6 +43,7 @@ func appAccountOperations() []operation {
 		Streams: []bus.AppStream{
 			{Account: "shop", Name: "ORDERS", Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Messages: 4096, Bytes: 1 << 20, Consumers: 2},
 		},
+		Reservations: &bus.AppReservations{Disk: bus.AppReservation{Reserved: 300 << 20}},
 	}
 	return []operation{
 		queryOperation(operationSpec{

@@ -65,6 +65,8 @@ type api struct {
 	audit    *denialAuditor
 	cluster  func() bus.Cluster
 
+	reservations func(bus.AppAccount) *bus.AppReservations
+
 	forecaster *capacityForecaster
 	presence   *presence.Tracker
 	queues     *queues.Service

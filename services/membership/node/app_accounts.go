@@ -148,6 +148,7 @@ func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeSt
 	if c.isCurrent {
 		n.publishAccountCounts(countReplicas(n.cfg.Node, c.replicas, c.faults, now))
 	}
+	out.Reservations = c.measureReservations(ctx)
 	leaderless := c.leaderless(n.isLedElsewhere, now)
 	differences := n.findAccountDifferences(ctx, c.replicas)
 	warnings := c.warnings(leaderless, now)

@@ -55,6 +55,8 @@ type nodeStats struct {
 
 	SingleReplicas     []string `json:"single_replicas,omitempty"` // see bus.ClusterNode
 	SingleReplicaCount int      `json:"single_replica_count,omitempty"`
+
+	Reservations accountReservations `json:"reservations"` // nil if the node has not measured, or runs an earlier release
 }
 
 // statsCollector collects the stats of the local nats-server.

@@ -18,8 +18,10 @@ import (
 // Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because asking the servers takes seconds
 // while one is down.
 type Collector struct {
-	view                  *lease.View
-	usage, limit, singles *prometheus.Desc
+	view         *lease.View
+	reservations func(bus.AppAccount) *bus.AppReservations
+
+	usage, limit, singles, bounded *prometheus.Desc
 
 	mu         sync.Mutex
 	accounts   []bus.AppAccountInfo
@@ -27,10 +29,10 @@ type Collector struct {
 	isUnread   bool // no scrape has read accounts yet
 }
 
-// New returns a Collector that asks the servers over the connection of view.
-func New(view *lease.View) *Collector {
+// New returns a Collector that asks the servers over the connection of view. reservations returns nil if they are unknown.
+func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservations) *Collector {
 	return &Collector{
-		view: view,
+		view: view, reservations: reservations,
 		usage: prometheus.NewDesc("unibus_app_account_usage",
 			"What an application account uses of a limit: bytes of disk or memory, streams, consumers of its busiest stream, or connections.",
 			[]string{"app_account", "resource"}, nil),
@@ -38,6 +40,9 @@ func New(view *lease.View) *Collector {
 			[]string{"app_account", "resource"}, nil),
 		singles: prometheus.NewDesc("unibus_app_account_single_replica_streams",
 			"Streams of an application account that have only one replica.", []string{"app_account"}, nil),
+		bounded: prometheus.NewDesc("unibus_app_account_bounded",
+			"1 if the max_bytes of its streams keep an application account below its limit of disk or memory.",
+			[]string{"app_account", "resource"}, nil),
 	}
 }
 
@@ -72,6 +77,7 @@ func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 	to <- c.usage
 	to <- c.limit
 	to <- c.singles
+	to <- c.bounded
 }
 
 // Collect implements prometheus.Collector. It makes no requests.
@@ -93,7 +99,19 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 			}
 		}
 		to <- prometheus.MustNewConstMetric(c.singles, prometheus.GaugeValue, float64(singles), name)
+		if r := c.reservations(a.Name); r != nil {
+			to <- c.boundedMetric(r.Disk.IsBounded(a.Limits.Disk), name, "disk")
+			to <- c.boundedMetric(r.Memory.IsBounded(a.Limits.Memory), name, "memory")
+		}
 	}
+}
+
+func (c *Collector) boundedMetric(isBounded bool, labels ...string) prometheus.Metric {
+	value := 0.0
+	if isBounded {
+		value = 1
+	}
+	return prometheus.MustNewConstMetric(c.bounded, prometheus.GaugeValue, value, labels...)
 }
 
 // byResource names the limits as the inventory does.

@@ -1,0 +1,35 @@
+package bus
+
+// AppHeadroom is the space, in bytes, that an application account needs beyond what its streams reserve. nats-server checks the
+// account's limit before a full stream discards anything, so three replicas of one more message must fit. This is enough for
+// messages of 1 MiB.
+const AppHeadroom = 4 << 20
+
+// AppReservations says how far the streams of an application account can grow.
+type AppReservations struct {
+	Disk   AppReservation `json:"disk"`
+	Memory AppReservation `json:"memory"`
+}
+
+// AppReservation is about the streams of an account that have one kind of storage. Sizes are in bytes, and every replica counts.
+type AppReservation struct {
+	Reserved   int64 `json:"reserved"`   // the sum of max_bytes
+	Unreserved int64 `json:"unreserved"` // what the streams without max_bytes hold
+	// Filling is set if a stream holds more than 80 % of its max_bytes, and is not meant to be full: it then refuses new messages,
+	// as a bucket does, or discards messages that nobody has consumed.
+	Filling bool `json:"filling"`
+}
+
+// Needed returns the lowest limit of the account at which all streams can reach their max_bytes, and then go on.
+func (r AppReservation) Needed() int64 { return r.Reserved + r.Unreserved + AppHeadroom }
+
+// LacksHeadroom reports whether a stream that should discard its old messages could refuse new ones instead, at this limit of the
+// account.
+func (r AppReservation) LacksHeadroom(limit int64) bool { return r.Reserved > 0 && r.Needed() > limit }
+
+// IsBounded reports whether the streams' own max_bytes keep the account below this limit, so that a high usage is no fault. The
+// streams without max_bytes may hold up to 80 % of the space that is left to them.
+func (r AppReservation) IsBounded(limit int64) bool {
+	left := limit - r.Reserved - AppHeadroom
+	return r.Reserved > 0 && !r.Filling && left >= 0 && r.Unreserved <= left/5*4
+}
