@@ -24,7 +24,7 @@ func localAccountCommand(a *app) *cli.Command {
 
 func localAccountAddCommand(a *app) *cli.Command {
 	var name bus.AppAccount
-	defaults := nodes.DefaultAccountLimits()
+	defaults := nodes.NewAccountLimits()
 	limit := func(name, usage string, value any) cli.Flag {
 		return &cli.StringFlag{Name: name, Usage: fmt.Sprintf("%s; default: %v", usage, value)}
 	}

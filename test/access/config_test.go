@@ -579,7 +579,7 @@ func TestConfiguredServers(t *testing.T) {
 			{"tls_required", varz.TLSRequired, true},
 			{"max_payload", varz.MaxPayload, 1 << 20},
 			{"max_connections", varz.MaxConnections, 10000},
-			{"max_subscriptions", varz.MaxSubs, 4096},
+			{"max_subscriptions", varz.MaxSubs, 50000},
 			{"ping_interval", varz.PingInterval, 20 * time.Second},
 			{"ping_max", varz.PingMax, 2},
 			{"system_account", varz.SystemAccount, "SYS"},

@@ -160,7 +160,7 @@ func TestConfigCheckPredictsReload(t *testing.T) {
 		{"strict", "conf.d/jetstream.conf", "strict: true", "strict: false", true},
 		{"unique_tag", "conf.d/jetstream.conf", "strict: true", "strict: true\nunique_tag: az", true},
 		{"lame duck", "nats-server.conf", `lame_duck_duration:     "30s"`, `lame_duck_duration: "40s"`, true},
-		{"max_subscriptions", "nats-server.conf", "max_subscriptions: 4096", "max_subscriptions: 4097", true},
+		{"max_subscriptions", "nats-server.conf", "max_subscriptions: 50000", "max_subscriptions: 50001", true},
 		{"listen", "node.conf", fmt.Sprintf("\nlisten: \"127.0.0.1:%d", p.NATS), fmt.Sprintf("\nlisten: \"127.0.0.1:%d", p.API), true},
 		{"monitor", "node.conf", fmt.Sprintf("127.0.0.1:%d", p.Monitor), fmt.Sprintf("127.0.0.1:%d", p.API), true},
 		{"route listen", "node.conf", fmt.Sprintf("127.0.0.1:%d", p.Route), fmt.Sprintf("127.0.0.1:%d", p.API), true},

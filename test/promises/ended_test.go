@@ -31,10 +31,25 @@ var ended = map[string]map[string]string{
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
 var amendments = map[string][]amendment{
-	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7),
-	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7),
-	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8),
-	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel}, emptyClusterCloses8, fullAccount),
+	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
+	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
+	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8, moreSubscriptions),
+	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory}, emptyClusterCloses8, fullAccount, moreSubscriptions),
+}
+
+const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"
+
+var moreSubscriptions = []amendment{
+	{"test/access/config_test.go", "varz.MaxSubs, 4096}", "varz.MaxSubs, 50000}", deafPrograms},
+	{
+		"test/operate/lint_test.go", `"max_subscriptions: 4096", "max_subscriptions: 4097"`,
+		`"max_subscriptions: 50000", "max_subscriptions: 50001"`, deafPrograms,
+	},
+}
+
+var moreMemory = amendment{
+	"test/accounts/servers_declare_test.go", "disk=3GB memory=32MB", "disk=3GB memory=128MB",
+	"a new account refused one memory bucket of 16 MB with three replicas",
 }
 
 var finishReachesNewestLevel = amendment{

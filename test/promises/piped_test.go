@@ -102,7 +102,7 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	t.Helper()
 	o := cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true}
 	if r.level >= stream.Level9 {
-		o.Accounts = []string{"shop"}
+		o.Accounts = []string{"shop consumers=50"} // account show prints it, and its default has risen
 	}
 	c := cluster.Start(t, o)
 	defer func() {

@@ -107,7 +107,7 @@ func (c *Conn) Close() {
 }
 
 // KeepAlive flushes the connection every 10 s until Close. A server closes connections
-// that do not answer its pings, in our configuration after 40 to 60 s.
+// that do not answer its pings, in our configuration after 40 to 80 s.
 func (c *Conn) KeepAlive() {
 	go func() {
 		for ticker := time.NewTicker(10 * time.Second); ; {

@@ -29,11 +29,11 @@ func TestAppAccountRules(t *testing.T) {
 		{accountsConf, "max_file: 7GB, ", "", "no limit max_file"},
 		{accountsConf, "max_mem: 128MB", "max_mem: -1", "no limit max_mem"},
 		{accountsConf, "max_streams: 20", "max_streams: 0", "no limit max_streams"},
-		{accountsConf, ", max_consumers: 50", "", "no limit max_consumers"},
+		{accountsConf, ", max_consumers: 250", "", "no limit max_consumers"},
 		{accountsConf, "limits: { max_connections: 20016 }", "", "no limit max_connections"},
 		{accountsConf, "max_connections: 20016", "max_connections: 20020", "unibus_accounts is"},
 		{accountsConf, "max_connections: 20016", "max_connections: 4999", "unibus_accounts is"},
-		{accountsConf, "max_consumers: 50", "max_consumers: 51", "unibus_accounts is"},
+		{accountsConf, "max_consumers: 250", "max_consumers: 251", "unibus_accounts is"},
 		{accountsConf, `to: "sys.app.shop.*"`, `to: "sys.app.other.*"`, "CTRL does not import $SYS.ACCOUNT.APP_shop.*"},
 		{accountsConf, `"$SYS.ACCOUNT.WAIT.*", "sys.app.*.*"`, `"$SYS.ACCOUNT.WAIT.*"`, "may not subscribe to sys.app.*.*"},
 		{jetstreamConf, "26GB", "25GB", "may fill 72 % of max_file_store"}, // a third of the account's limit would fit

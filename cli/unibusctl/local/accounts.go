@@ -30,7 +30,7 @@ func (c *Cluster) AddAccount(ctx context.Context, name bus.AppAccount, limits ma
 	err = c.changeAccounts(ctx, func(accounts []nodes.Account) ([]nodes.Account, error) {
 		var exists bool
 		if account, exists = c.inventory.Account(name); !exists {
-			account = nodes.Account{Name: name, Limits: nodes.DefaultAccountLimits()}
+			account = nodes.Account{Name: name, Limits: nodes.NewAccountLimits()}
 		}
 		isNew = !exists
 		for _, key := range slices.Sorted(maps.Keys(limits)) {

@@ -26,11 +26,26 @@ func TestAccountsInTheInventory(t *testing.T) {
 #ACCOUNT_9=later
 ACCOUNTS_DISK_GB=9
 ACCOUNTS_MEMORY_MB=232
-ACCOUNT_1="ci disk=1GB memory=32MB streams=3 consumers=50 connections=500"
-ACCOUNT_2="shop disk=1GB memory=200MB streams=20 consumers=50 connections=500"
+ACCOUNT_1="ci disk=1GB memory=32MB streams=3 consumers=250 connections=500"
+ACCOUNT_2="shop disk=1GB memory=200MB streams=20 consumers=250 connections=500"
 `
 	if string(got) != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+// A new row gets more memory than one that names none, and the nodes get the space for it.
+func TestNewAccountGetsMoreMemory(t *testing.T) {
+	c := configuredCluster(t)
+	text, err := os.ReadFile(c.path(inventoryFile))
+	must(t, err)
+	must(t, os.WriteFile(c.path(inventoryFile), append(text, "ACCOUNT_1=ci ACCOUNTS_DISK_GB=1\n"...), 0o600))
+	old, _, err := c.AddAccount(t.Context(), "ci", map[string]string{"streams": "3"})
+	must(t, err)
+	added, _, err := c.AddAccount(t.Context(), "shop", nil)
+	must(t, err)
+	if old.Limits.Memory != 32<<20 || added.Limits.Memory != 128<<20 || c.inventory.AccountsMemoryMB != 160 {
+		t.Errorf("%s, %s, and %d MB for both", old.Row(), added.Row(), c.inventory.AccountsMemoryMB)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 
 // Account is an application account of the inventory:
 //
-//	ACCOUNT_1="shop disk=3GB memory=32MB streams=20 consumers=50 connections=500"
+//	ACCOUNT_1="shop disk=3GB memory=128MB streams=20 consumers=250 connections=500"
 type Account struct {
 	Name   bus.AppAccount
 	Limits bus.AppAccountLimits
@@ -38,9 +38,18 @@ const (
 	MaxAccounts = 100
 )
 
-// DefaultAccountLimits returns the limits of an account whose row names none.
+// DefaultAccountLimits returns the limits of an account whose row names none. Its disk and memory can never rise: an inventory
+// that has set aside just enough for its accounts would become invalid. Streams times consumers must fit the smallest node,
+// also if each consumer has three replicas: see BenchmarkFullAccount.
 func DefaultAccountLimits() bus.AppAccountLimits {
-	return bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 50, Connections: 500}
+	return bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}
+}
+
+// NewAccountLimits returns the limits for a row that is newly written, together with the space for it.
+func NewAccountLimits() bus.AppAccountLimits {
+	limits := DefaultAccountLimits()
+	limits.Memory = 128 << 20
+	return limits
 }
 
 var (

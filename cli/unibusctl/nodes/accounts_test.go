@@ -28,7 +28,7 @@ ACCOUNT_7=ci-2 ACCOUNTS_DISK_GB=4`)
 		t.Fatal(err)
 	}
 	want := []Account{
-		{"ci-2", bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 50, Connections: 500}, 2},
+		{"ci-2", bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}, 2},
 		{"shop", bus.AppAccountLimits{Disk: 2560 << 20, Memory: 96 << 20, Streams: 3, Consumers: 4, Connections: 5}, 1},
 	}
 	if !slices.Equal(inv.Accounts, want) {
@@ -38,6 +38,13 @@ ACCOUNT_7=ci-2 ACCOUNTS_DISK_GB=4`)
 		if again, err := parseAccount(a.Row()); err != nil || again.Limits != a.Limits {
 			t.Errorf("%s is read as %+v, %v", a.Row(), again, err)
 		}
+	}
+}
+
+// An inventory that has set aside just enough for the defaults of level 9 stays valid.
+func TestInventoryWithoutSpareSpaceStaysValid(t *testing.T) {
+	if _, err := readWithAccounts(t, "ACCOUNT_1=a ACCOUNT_2=b ACCOUNT_3=c ACCOUNT_4=d ACCOUNTS_DISK_GB=4"); err != nil {
+		t.Error(err)
 	}
 }
 
