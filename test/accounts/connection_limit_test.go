@@ -61,11 +61,11 @@ func countDisconnects(clients []*stockClient) (sum int64) {
 func (w shopWorld) crashUnder(clients []*stockClient, node int, then func()) {
 	w.t.Helper()
 	var lost, others []*stockClient
-	reconnects := map[*stockClient]uint64{}
+	reconnects := map[*stockClient]int64{}
 	for _, c := range clients {
 		if c.ConnectedServerName() == w.Node(node) {
 			lost = append(lost, c)
-			reconnects[c] = c.Stats().Reconnects
+			reconnects[c] = c.reconnects.Load()
 		} else {
 			others = append(others, c)
 		}
@@ -84,7 +84,7 @@ func (w shopWorld) crashUnder(clients []*stockClient, node int, then func()) {
 			if refusal := c.refusal.Load(); refusal != nil {
 				w.t.Fatalf("a client is locked out: %v", *refusal)
 			}
-			if !c.IsConnected() || c.Stats().Reconnects == reconnects[c] {
+			if c.reconnects.Load() == reconnects[c] {
 				out++
 			}
 		}

@@ -111,6 +111,7 @@ func removeBackstop(t *testing.T, w *team.World, backstop, declared int) {
 type stockClient struct {
 	*nats.Conn
 	disconnects atomic.Int64
+	reconnects  atomic.Int64          // the methods of Conn would block during each attempt to connect
 	refusal     atomic.Pointer[error] // an error that a server has sent
 }
 
@@ -126,6 +127,7 @@ func (w loginWorld) startStockClient(i int, token string) *stockClient {
 	cluster.WaitFor(w.t, time.Minute, "a stock client to connect", func() (err error) {
 		c.Conn, err = w.Dial(i, nats.Token(token), nats.Timeout(nats.DefaultTimeout), nats.ReconnectErrHandler(noteError),
 			nats.ErrorHandler(func(nc *nats.Conn, _ *nats.Subscription, err error) { noteError(nc, err) }),
+			nats.ReconnectHandler(func(*nats.Conn) { c.reconnects.Add(1) }),
 			nats.DisconnectErrHandler(func(nc *nats.Conn, err error) {
 				c.disconnects.Add(1)
 				noteError(nc, err)
