@@ -106,8 +106,8 @@ func deliverToken(a *app, created bus.LoginTokenCreated, file string, toFile boo
 	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
 	if toFile {
-		// No line feed: it would break a URL that is put together from the file's content, as in a Kubernetes manifest.
-		if err := term.WriteFile(file, []byte(created.Token), 0o600, false); err != nil {
+		// Without the line feed, a shell's read of the file would fail.
+		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false); err != nil {
 			return err
 		}
 		if a.JSON {

@@ -197,9 +197,9 @@ func TestTokenWorksAsStored(t *testing.T) {
 	w.want(w.as(w.program, "token", "create", "--account", "shop", "--out", file), 0, "")
 	content, err := os.ReadFile(file)
 	noError(t, err)
-	token := string(content)
-	if _, isToken := bus.LoginTokenID(token); !isToken {
-		t.Fatalf("the file has %d bytes, which are not just a token", len(token))
+	token, isLine := strings.CutSuffix(string(content), "\n")
+	if _, isToken := bus.LoginTokenID(token); !isToken || !isLine {
+		t.Fatalf("the file has %d bytes, which are not one line with a token", len(content))
 	}
 	wrong := token[:len(token)-32] + strings.Repeat("a", 32)
 	for _, end := range []string{"", "\n", "\r\n"} {
