@@ -395,6 +395,9 @@ func (w loginWorld) wantStormAdmitted(with credential, frozen ...int) {
 	if ends.count(endAdmitted) < len(conns) || ends.count(endClosed)+ends.count(endClosedLate) > undecidable {
 		w.t.Fatalf("valid logins are closed or not admitted: %v", ends.counts)
 	}
+	if tier.IsTimed() && ends.count(endClosed)+ends.count(endClosedLate)+ends.count(endRefused) > 0 {
+		w.t.Fatalf("valid logins are closed or refused on a machine without other work: %v", ends.counts)
+	}
 	cluster.Hold(w.t, 5*time.Second, "the admitted connections to stay", func() error {
 		if closed := team.ClosedIndexes(conns); len(closed) > 0 {
 			return fmt.Errorf("valid logins are closed after their admission: %d", len(closed))
@@ -407,7 +410,7 @@ var unlimitedRate = map[cluster.Service]map[string]string{cluster.Authcallout: {
 
 // While any auth service decides, the others close no valid login.
 func TestValidLoginsAreNotClosed(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	w := startLoginWorld(t, cluster.Options{Env: unlimitedRate, Long: true, Quiet: true})
 	token, _ := w.token(w.granted("program"), "--account", "shop")
