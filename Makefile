@@ -89,8 +89,8 @@ REPORT := $(BIN)/testreport
 # The clusters mostly wait, and that is time for the unit tests. These yield, because a server that gets no
 # processor for a second loses its lease. For the same reason no cluster starts before its test is compiled.
 test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (ALL=1: more, and no cache)
-	@rm -f $(BIN)/test-{units,clusters}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
-		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-{units,clusters}.log; exit 1; }
+	@rm -f $(BIN)/test-{units,clusters,short}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
+		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' -s $(BIN)/test-{units,clusters,short}.log; exit 1; }
 
 report:
 	@cd test && go build -o $(REPORT) ./cmd/testreport
@@ -121,14 +121,21 @@ EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEv
 SKIP_EXHAUSTIVE = -skip "^Test($$(tr ' ' '|' <<<'$(EXHAUSTIVE)'))$$"
 
 test-units: report
-	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
+	$(call units,nice -n 10 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
 
-# ALL=1 adds the packages without a quick cluster, which take long to compile for their few short tests.
-# make check runs the tests of the source, and those of the programs that run tests.
-QUICK = $$(go list $(if $(ALL),./...,$(call declaring,tier\.Quick)) | grep -vE '/test/(style$$|cmd/)')
+QUICK = $(call declaring,tier\.Quick)
 test-clusters: binaries report
 	@cd test && go list -export -test $(QUICK) >/dev/null
-	$(call clusters,UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off,$(QUICK))
+	$(call clusters,$(QUICK_TEST),$(QUICK))
+	$(if $(ALL),@$(MAKE) --no-print-directory -o binaries -o report test-short)
+QUICK_TEST = UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off
+
+# The packages without a quick cluster take long to compile for their few short tests. Those start servers and compilers without
+# asking the scheduler, so they come after the clusters, and few at a time. make check runs the tests of the source, and those of
+# the programs that run tests.
+.PHONY: test-short
+test-short: binaries report
+	$(call clusters,$(QUICK_TEST),-p 2 -parallel 4 $$(go list ./... | grep -vE '/test/(style$$|cmd/)' | grep -vxFf <(go list $(QUICK))))
 
 test-slow: tools report slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
 	$(call clusters,UNIBUS_TIER=slow go test -vet=off,-run "$$(go run ./cmd/verify -pattern slow)" $(call declaring,tier\.Slow))

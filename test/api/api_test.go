@@ -81,7 +81,12 @@ func (a *apiWorld) testConflictingChangesAllApply(t *testing.T) {
 	for n := range many {
 		asking.Go(func() {
 			body, _ := json.Marshal(jsonObject{"room": fmt.Sprintf("crowd-%d", n), "owner": "bob"})
-			r, err := a.API(node, a.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/rooms", Body: body})
+			request := team.Request{Method: "POST", Path: "/v1/rooms", Body: body}
+			r, err := a.API(node, a.Admin).Send(t.Context(), request)
+			for began := time.Now(); err == nil && r.IsRetryable(request.Method) && time.Since(began) < cluster.Patience; {
+				t.Logf("room %d has changed nothing, and is sent again: %s", n, r)
+				r, err = a.API(node, a.Admin).Send(t.Context(), request)
+			}
 			if err != nil || r.Status != http.StatusCreated {
 				t.Errorf("room %d: %v %v", n, r, err)
 			}

@@ -228,7 +228,8 @@ func (r *Response) IsRetryable(method string) bool {
 	if r.Status != http.StatusServiceUnavailable || r.Code() != bus.Unavailable {
 		return false
 	}
-	return method == http.MethodGet || cluster.IsNoLeaseError(string(r.Body)) || bytes.Contains(r.Body, []byte("the nonce was not recorded"))
+	wasNotRecorded := bytes.Contains(r.Body, []byte("the nonce was not recorded")) || bytes.Contains(r.Body, []byte("so nothing was changed"))
+	return method == http.MethodGet || cluster.IsNoLeaseError(string(r.Body)) || wasNotRecorded
 }
 
 // Want sends a request like Do, and fails the test unless the response has this status. It retries while the

@@ -56,12 +56,13 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 	for i := range 30 {
 		id := bus.RoomID(fmt.Sprintf("r%d", i))
 		d, err := json.Marshal(bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id, Blobs: []bus.StoredBlob{{BlobInfo: bus.BlobInfo{Name: bus.BlobName(strings.Repeat("n", 400_000)), Size: 1000}}}})
-		if err == nil {
-			_, err = js.Publish(ctx, "$O.UNIBUS_blobs.D."+string(id), d)
-		}
 		if err != nil {
 			t.Fatal(err)
 		}
+		cluster.WaitFor(t, cluster.Patience, "the directory of "+string(id)+" to be stored", func() error {
+			_, err := js.Publish(ctx, "$O.UNIBUS_blobs.D."+string(id), d) // a repeated one replaces the first
+			return err
+		})
 		rooms = append(rooms, bus.Room{ID: id})
 	}
 	if size, err := files.Open(files.Config{Conn: nc, View: view}).Size(ctx, rooms); err != nil || size != 30_000 {
