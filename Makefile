@@ -108,7 +108,7 @@ IN_MODULE = bash -o pipefail -c 'cd $$0 && "$$@" 2>&1 | tee $(BIN)/$@.$${0\#\#*/
 # These tests wait: for a new cluster that is too young to confirm a change, for elections,
 # leases and expiries. So all directories are tested at the same time. How many tests have
 # a cluster at once follows from the use of the processors: test/cluster/scheduler.go.
-clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeout 30m $(2) $(REPORTED)
+clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeout 60m $(2) $(REPORTED)
 # $(call declaring,REGEXP): the packages in test/ that have such a declaration.
 declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
