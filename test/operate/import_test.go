@@ -326,11 +326,7 @@ func (m *migration) handles(t *testing.T) []string {
 // checkBeforeFirstAdmin checks that a new cluster admits nobody, and that only the ops
 // seed can create the first admin.
 func (m *migration) checkBeforeFirstAdmin(t *testing.T) {
-	for i, v := range m.TryLoginOnAllNodes(m.old.people["boss"]) {
-		if v != team.LoginDenied {
-			t.Errorf("n%d before there is an admin: %s", i+1, v)
-		}
-	}
+	m.WantLoginClosed(m.old.people["boss"])
 	m.write(t, "boss.ndjson",
 		fmt.Sprintf(`{"kind":"user","sign_pub":%q,"handle":"boss","role":"admin","status":"active","expires_at":null}`, m.old.hex("boss")))
 	m.want(t, 1, "no first admin yet", "import", filepath.Join(m.dir, "boss.ndjson"), "--expect", "users=1", "--admins", "boss", "--yes")

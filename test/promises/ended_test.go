@@ -73,12 +73,14 @@ func emptyClusterCloses(try, want, denied, undecided string) []amendment {
 		file   = "test/operate/backup_test.go"
 		reason = "a cluster without users refused the programs that waited for its restore: now it closes their logins"
 	)
+	const beforeAdmin = " {\n\t\t\tt.Errorf(\"n%d before there is an admin"
 	wantDenied := want + "(" + denied + ", b.Admin)\n"
 	wantUndecided := "if v, err := " + try + "(1, b.Admin); v != " + undecided + " { t.Error(v, err) }\n"
 	return []amendment{
 		{file, try + "(1, b.alice); v != " + denied, try + "(1, b.alice); v != " + undecided + " || os.IsTimeout(err)", reason},
 		{file, wantDenied + "\t// A restore", wantUndecided + "\t// A restore", reason},
 		{file, wantDenied + "}", wantUndecided + "}", reason},
+		{"test/operate/import_test.go", denied + beforeAdmin, undecided + beforeAdmin, reason},
 	}
 }
 
