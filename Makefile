@@ -121,7 +121,7 @@ EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEv
 SKIP_EXHAUSTIVE = -skip "^Test($$(tr ' ' '|' <<<'$(EXHAUSTIVE)'))$$"
 
 test-units: report
-	$(call units,nice -n 10 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
+	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
 
 QUICK = $(call declaring,tier\.Quick)
 test-clusters: binaries report
