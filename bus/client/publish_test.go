@@ -497,17 +497,21 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 	t.Parallel()
 	const messages, size = 200, 1 << 20 // more than maxPendingBytes
 
-	const patience = 3 * time.Minute // the race detector watches each of those bytes
+	const patience = 10 * time.Minute // the race detector watches each of those bytes
 	subject := bus.RoomSubject("ops", newIdentity(t).Key(), "x")
 	body := string(bytes.Repeat([]byte("x"), size))
+	// The server sends one message with each PONG. Behind all of them at once, a PONG could be so late that the client reconnects.
+	var sent atomic.Uint64
+	var sid atomic.Pointer[string]
 	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch words := strings.Fields(line); {
 		case line == "PING":
+			if id := sid.Load(); id != nil && sent.Add(1) <= messages {
+				say(fmt.Sprintf("MSG %s %s %d\r\n%s", subject, *id, size, body))
+			}
 			say("PONG")
 		case strings.HasPrefix(line, "SUB room.ops."):
-			for range messages {
-				say(fmt.Sprintf("MSG %s %s %d\r\n%s", subject, words[len(words)-1], size, body))
-			}
+			sid.Store(&words[len(words)-1])
 		}
 		return true
 	})
@@ -526,17 +530,22 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for sent.Load() < messages {
+		if err := c.Flush(ctx); err != nil {
+			t.Fatal(err)
+		}
+	}
 	select {
 	case why := <-told:
 		if bus.CodeOf(why) != bus.Unavailable || !strings.Contains(why.Error(), "were dropped") {
 			t.Errorf("told: %v", why)
 		}
-	case <-time.After(patience):
+	case <-ctx.Done():
 		t.Fatal("nothing is told")
 	}
 	close(goOn)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
 	for heard.Load()+sub.Dropped() < messages && ctx.Err() == nil {
 		<-time.After(10 * time.Millisecond)
 	}
