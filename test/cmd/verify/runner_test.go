@@ -264,7 +264,7 @@ func TestNew(t *testing.T) { tier.Long(t) }`)
 	s.expect(runner{listOnly: true, recorded: recorded}, errNotVerified, "",
 		`longer than 10 min, .*: test/sample/TestLong \(11m0s\)\n`,
 		"about 21 min on 2 processors: 18 min for 2 jobs, up to 1 at a time, and 3 min for 1 that run alone",
-		"2 of 3 jobs are measured", "2 are left to run, in about 10 min")
+		"2 of 3 jobs are measured; each of the others counts as 7m0s", "2 are left to run, in about 10 min")
 }
 
 func TestHalfALineIsDropped(t *testing.T) {

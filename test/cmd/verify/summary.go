@@ -84,10 +84,16 @@ func (r *runner) printResult(j job, last result) {
 
 func (r *runner) printEstimate(jobs []job, commit string) {
 	all := r.estimate(jobs, nil)
-	fmt.Fprintf(r.out, "time: about %s on %d processors: %s for %d jobs, up to %d at a time, and %s for %d that run alone\n",
-		formatMinutes(all.total()), r.processors, formatMinutes(all.shared), len(jobs)-all.aloneJobs, r.parallel,
-		formatMinutes(all.alone), all.aloneJobs)
-	fmt.Fprintf(r.out, "      %d of %d jobs are measured; each of the others counts as their average\n", all.measuredJobs, len(jobs))
+	fmt.Fprintf(r.out, "time: about %s on %d processors: %s for %d jobs, up to %d at a time",
+		formatMinutes(all.total()), r.processors, formatMinutes(all.shared), len(jobs)-all.aloneJobs, r.parallel)
+	if all.aloneJobs > 0 {
+		fmt.Fprintf(r.out, ", and %s for %d that run alone", formatMinutes(all.alone), all.aloneJobs)
+	}
+	fmt.Fprintf(r.out, "\n      %d of %d jobs are measured", all.measuredJobs, len(jobs))
+	if all.measuredJobs < len(jobs) {
+		fmt.Fprintf(r.out, "; each of the others counts as %s, the average over all areas", all.unmeasured.Round(time.Second))
+	}
+	fmt.Fprintln(r.out)
 	if due := r.dueJobs(jobs, commit); len(due) < len(jobs) {
 		fmt.Fprintf(r.out, "      %d are left to run, in about %s\n", len(due), formatMinutes(r.estimate(due, nil).total()))
 	}

@@ -101,6 +101,7 @@ func (r *runner) measurements() measurements {
 // estimate is how long some jobs will take.
 type estimate struct {
 	shared, alone           time.Duration
+	unmeasured              time.Duration // what a job without a measurement counts as
 	aloneJobs, measuredJobs int
 }
 
@@ -114,10 +115,12 @@ func (r *runner) estimate(jobs []job, started map[job]time.Time) estimate {
 	measured := r.measurements()
 	times := measured.complete(jobs)
 	for _, j := range jobs {
+		m := times[j.name]
 		if _, ok := measured[j.name]; ok {
 			e.measuredJobs++
+		} else {
+			e.unmeasured = time.Duration(m.seconds * float64(time.Second))
 		}
-		m := times[j.name]
 		if since, ok := started[j]; ok && m.seconds > 0 {
 			left := max(0, 1-time.Since(since).Seconds()/m.seconds)
 			m = measurement{left * m.seconds, left * m.cpuSeconds}
