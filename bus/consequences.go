@@ -1,0 +1,296 @@
+package bus
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// This file says what a change does to one user. Plans, confirmations, results and the audit log all ask ConsequencesOf, so they
+// cannot disagree. It decides nothing: package change does that.
+
+// UserAccess is what one user has at one moment, as the API describes it. The zero value is a user who does not exist. Entries
+// that have ended or expired may stay in the lists, and count as absent.
+type UserAccess struct {
+	User   UserInfo         `json:"user"`
+	Rooms  []RoomGrant      `json:"rooms,omitempty"`
+	Grants []GrantInfo      `json:"grants,omitempty"`
+	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"the user's own login tokens"`
+	Seen   Credentials      `json:"seen" doc:"the credentials of others that the user has made or seen, with any of their keys"`
+}
+
+// Credentials lists things that have a secret, without the secrets.
+type Credentials struct {
+	Keys    []UserInfo       `json:"keys,omitempty" doc:"the users whose key it is"`
+	Tokens  []LoginTokenInfo `json:"tokens,omitempty"`
+	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"webhooks and read tokens"`
+	Invites []InviteInfo     `json:"invites,omitempty"`
+}
+
+// Consequences is what a change does to one user.
+type Consequences struct {
+	Grants []GrantDiff `json:"grants,omitempty" doc:"the grants that begin, change or end, sorted by account"`
+
+	// One change can both widen and narrow. If in doubt, both are set.
+	Widens  bool `json:"widens,omitempty" doc:"the user may do something new, or for longer"`
+	Narrows bool `json:"narrows,omitempty" doc:"the user may do less, or not for as long"`
+
+	// LosesAccess is set if the user could use the bus, and now cannot, or is a member whose last room or grant has gone.
+	LosesAccess bool `json:"loses_access,omitempty"`
+
+	// Ended has what worked before the change and never works again, even if the change is taken back. Its tokens say why.
+	Ended Credentials `json:"ended,omitzero" doc:"what the change ends permanently"`
+
+	// Left has the part of UserAccess.Seen that still works, and gives more than the user has after the change, or will have after
+	// their expiry. It does not depend on what they had, so a repeated revoke lists it again.
+	Left Credentials `json:"left,omitzero" doc:"what the user has made or seen, and still works"`
+}
+
+// GrantDiff is the change of one user's access to one application account.
+type GrantDiff struct {
+	Account AppAccount `json:"app_account"`
+	Before  *GrantInfo `json:"before,omitempty" doc:"absent if the grant begins"`
+	After   *GrantInfo `json:"after,omitempty" doc:"absent if the grant ends"`
+
+	// Added and Removed have the terms that come and go, one to an entry: "full", "subscribe-only", "allow publish orders.>",
+	// "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group" and "default".
+	Added   []string `json:"added,omitempty"`
+	Removed []string `json:"removed,omitempty"`
+
+	Widens  bool `json:"widens,omitempty"`
+	Narrows bool `json:"narrows,omitempty"`
+}
+
+// ConsequencesOf returns what it does to a user if before becomes after at the time now. To predict a change, copy before and
+// edit what the change names: User (for a rotation its SignPub), Rooms and Grants. Which tokens and credentials then end follows
+// from that. after.Seen is not read, and after.Tokens only for tokens that are marked as ended.
+//
+// With a later time as now, the result says what differs then, such as what an expiry will have ended.
+func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
+	c := Consequences{Grants: diffGrants(before, after, now)}
+	c.Widens = after.exceeds(before, now) || slices.ContainsFunc(c.Grants, func(d GrantDiff) bool { return d.Widens })
+	c.Narrows = before.exceeds(after, now) || slices.ContainsFunc(c.Grants, func(d GrantDiff) bool { return d.Narrows })
+	losesLastUse := before.hasUse(now) && !after.hasUse(now)
+	c.LosesAccess = before.isActive(now) && (!after.isActive(now) || losesLastUse)
+
+	step := userStep{before, after, now}
+	if step.endsKey() {
+		c.Ended.Keys = []UserInfo{before.User}
+	}
+	c.Ended.Tokens = step.endedTokens()
+	c.Ended.Hooks = selectWhere(before.Seen.Hooks, step.endsHook)
+	c.Ended.Invites = selectWhere(before.Seen.Invites, step.endsInvite)
+	c.Left.Hooks = selectWhere(before.Seen.Hooks, step.leavesHook)
+	if !step.staysAdmin() {
+		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // the others can be resumed
+		c.Left.Tokens = selectWhere(before.Seen.Tokens, func(t LoginTokenInfo) bool { return t.Ended == "" && !isOver(t.ExpiresAt, now) })
+		c.Left.Invites = selectWhere(before.Seen.Invites, func(i InviteInfo) bool { return step.isOpen(i) && !step.restsOnUser(i) })
+	}
+	return c
+}
+
+func (a UserAccess) isActive(now time.Time) bool {
+	return a.User.Status == Active && !isOver(a.User.ExpiresAt, now)
+}
+
+// hasUse reports whether the user has anything to do on the bus while they are active.
+func (a UserAccess) hasUse(now time.Time) bool {
+	return a.User.Role.MayInspect() || len(a.Rooms) > 0 || len(a.validGrants(now)) > 0
+}
+
+// fixedExpiry returns the expiry that only an admin can move. Each sign-in moves the other one.
+func (a UserAccess) fixedExpiry() *time.Time {
+	if a.User.Account != nil {
+		return a.User.Account.Until
+	}
+	return a.User.ExpiresAt
+}
+
+func (a UserAccess) room(id RoomID) (RoomGrant, bool) {
+	i := slices.IndexFunc(a.Rooms, func(g RoomGrant) bool { return g.Room == id })
+	if i < 0 {
+		return RoomGrant{}, false
+	}
+	return a.Rooms[i], true
+}
+
+func (a UserAccess) validGrants(now time.Time) []GrantInfo {
+	return selectWhere(a.Grants, func(g GrantInfo) bool { return !g.Ended && !isOver(g.ExpiresAt, now) })
+}
+
+// exceeds reports whether a allows something that other does not, apart from grants.
+func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
+	if a.User.Status == "" || a.User.Status == Revoked {
+		return false
+	}
+	hasMoreInRoom := func(g RoomGrant) bool {
+		old, ok := other.room(g.Room)
+		return !ok || g.Role.Rank() > old.Role.Rank() || !old.Topics.Includes(g.Topics)
+	}
+	isOnlyActive := a.isActive(now) && !other.isActive(now)
+	escapesProvider := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO()
+	return isOnlyActive || other.User.Status == Revoked || escapesProvider || outlasts(a.fixedExpiry(), other.fixedExpiry()) ||
+		!other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
+}
+
+// tokenEnd asks User.TokenEnd, which also decides each login, about a record with what the API shows.
+func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
+	var grants []AccountGrant
+	for _, g := range a.validGrants(now) {
+		grants = append(grants, AccountGrant{AccountAccess: g.AccountAccess})
+	}
+	u := User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine}
+	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
+	return u.WithAccountGrants(grants).TokenEnd(token, now)
+}
+
+// userStep is the input of ConsequencesOf.
+type userStep struct {
+	before, after UserAccess
+	now           time.Time
+}
+
+func (s userStep) replacesKey() bool { return s.before.User.SignPub != s.after.User.SignPub }
+
+func (s userStep) endsKey() bool {
+	hadKey := s.before.User.Status != "" && s.before.User.Status != Revoked
+	return hadKey && (s.replacesKey() || s.after.User.Status == Revoked)
+}
+
+// stays reports whether whoever had the user's key keeps access, with no end in sight. A replaced key may have been stolen.
+func (s userStep) stays() bool {
+	return s.after.isActive(s.now) && s.after.fixedExpiry() == nil && !s.replacesKey()
+}
+
+func (s userStep) staysAdmin() bool { return s.stays() && s.after.User.Role == Admin }
+
+func (s userStep) endedTokens() (ended []LoginTokenInfo) {
+	for _, t := range s.before.Tokens {
+		if s.before.tokenEnd(t, s.now) != "" {
+			continue
+		}
+		if i := slices.IndexFunc(s.after.Tokens, func(next LoginTokenInfo) bool { return next.ID == t.ID }); i >= 0 {
+			t.Ended = s.after.Tokens[i].Ended
+		}
+		if s.replacesKey() {
+			t.Ended = TokenInterrupted
+		}
+		if t.Ended = s.after.tokenEnd(t, s.now); t.Ended != "" {
+			ended = append(ended, t)
+		}
+	}
+	return ended
+}
+
+func (s userStep) isWorking(h HookInfo) bool { return !h.Stopped && !isOver(h.ExpiresAt, s.now) }
+
+// endsHook reports whether h is a read token that stops, because the user can no longer read its whole room.
+func (s userStep) endsHook(h HookInfo) bool {
+	readsAll := func(a UserAccess) bool {
+		g, isMember := a.room(h.Room)
+		return a.isActive(s.now) && isMember && g.Topics == nil
+	}
+	return h.Reads && s.isWorking(h) && readsAll(s.before) && !readsAll(s.after)
+}
+
+// leavesHook reports whether h goes on to give what the user loses. A read token ends with their access, but not with their key.
+func (s userStep) leavesHook(h HookInfo) bool {
+	if h.Reads {
+		return s.isWorking(h) && s.replacesKey() && !s.endsHook(h)
+	}
+	g, _ := s.after.room(h.Room)
+	keepsWriting := s.stays() && g.Role.MayPublish()
+	return s.isWorking(h) && !s.staysAdmin() && !keepsWriting
+}
+
+func (s userStep) isOpen(i InviteInfo) bool {
+	return i.Status == InviteOpen && i.Dead == "" && s.now.Before(i.ExpiresAt)
+}
+
+// restsOnUser is false for a reusable invite that another admin has taken over, with the same token.
+func (s userStep) restsOnUser(i InviteInfo) bool { return i.CreatedBy == s.before.User.SignPub.NKey() }
+
+func (s userStep) endsInvite(i InviteInfo) bool {
+	mayInvite := func(a UserAccess) bool { return a.isActive(s.now) && a.User.Role == Admin }
+	return s.isOpen(i) && s.restsOnUser(i) && mayInvite(s.before) && (!mayInvite(s.after) || s.replacesKey())
+}
+
+func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
+	byAccount := map[AppAccount]GrantDiff{}
+	for _, g := range before.validGrants(now) {
+		byAccount[g.Account] = GrantDiff{Before: &g}
+	}
+	for _, g := range after.validGrants(now) {
+		byAccount[g.Account] = GrantDiff{Before: byAccount[g.Account].Before, After: &g}
+	}
+	for account, d := range byAccount {
+		had, has := grantTerms(d.Before), grantTerms(d.After)
+		d.Account = account
+		d.Added = selectWhere(has, func(term string) bool { return !slices.Contains(had, term) })
+		d.Removed = selectWhere(had, func(term string) bool { return !slices.Contains(has, term) })
+		d.Widens = grantExceeds(d.After, d.Before)
+		d.Narrows = grantExceeds(d.Before, d.After)
+		if d.Widens || d.Narrows || len(d.Added)+len(d.Removed) > 0 {
+			diffs = append(diffs, d)
+		}
+	}
+	slices.SortFunc(diffs, func(a, b GrantDiff) int { return cmp.Compare(a.Account, b.Account) })
+	return diffs
+}
+
+// grantExceeds reports whether g allows something that other does not. nil is no grant.
+func grantExceeds(g, other *GrantInfo) bool {
+	if g == nil || other == nil {
+		return g != nil
+	}
+	outlastsGroup := endsWithGroup(other) && !endsWithGroup(g)
+	return !other.Includes(g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) ||
+		outlasts(g.ExpiresAt, other.ExpiresAt) || outlastsGroup
+}
+
+func endsWithGroup(g *GrantInfo) bool { return g.GrantedBy == SSOActor }
+
+// grantTerms returns all that g says, in the words of GrantDiff.Added. g may be nil.
+func grantTerms(g *GrantInfo) (terms []string) {
+	if g == nil {
+		return nil
+	}
+	add := func(applies bool, term string) {
+		if applies && !slices.Contains(terms, term) {
+			terms = append(terms, term)
+		}
+	}
+	addPatterns := func(words string, patterns []string) {
+		for _, pattern := range patterns {
+			add(true, words+" "+pattern)
+		}
+	}
+	add(g.Mode != AccountPatterns, string(g.Mode))
+	addPatterns("allow publish", g.Publish.Allow)
+	addPatterns("deny publish", g.Publish.Deny)
+	addPatterns("allow subscribe", g.Subscribe.Allow)
+	addPatterns("deny subscribe", g.Subscribe.Deny)
+	add(g.MaxConnections != 0, g.MaxConnections.String())
+	if g.ExpiresAt != nil {
+		add(true, "until "+g.ExpiresAt.UTC().Format(time.RFC3339))
+	}
+	add(endsWithGroup(g), "through a group")
+	add(g.Default, "default")
+	return terms
+}
+
+// isOver reports whether an expiry has passed. nil means never.
+func isOver(expiry *time.Time, now time.Time) bool { return expiry != nil && !now.Before(*expiry) }
+
+// outlasts reports whether the expiry a is later than b. nil means never.
+func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
+
+// selectWhere returns the entries of list that keep accepts, or nil.
+func selectWhere[T any](list []T, keep func(T) bool) (kept []T) {
+	for _, entry := range list {
+		if keep(entry) {
+			kept = append(kept, entry)
+		}
+	}
+	return kept
+}
