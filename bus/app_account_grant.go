@@ -148,10 +148,17 @@ type GrantChange struct {
 
 	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.
 	MaxConnections *ConnectionLimit
+
+	// FollowGroups returns a user of single sign-on to what their groups give, now and later, which may be nothing. It drops their
+	// own grant, their limits and a revoke. It excludes all other fields.
+	FollowGroups bool
 }
 
 // Validate checks the rights and the limit, and that a new expiry is after now.
 func (c GrantChange) Validate(now time.Time) error {
+	if c.FollowGroups && c != (GrantChange{FollowGroups: true}) {
+		return E(Invalid, "a return to the grant of the groups takes no rights, expiry, limit or default")
+	}
 	if c.MaxConnections != nil {
 		if err := c.MaxConnections.Validate(); err != nil {
 			return err

@@ -10,7 +10,8 @@ import (
 // GrantAccount lets a user connect to an application account, or changes their grant. Only admins may call it. The request is
 // retried if its response is lost.
 func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.Change, error) {
-	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections)
+	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections,
+		"follow_groups", change.FollowGroups)
 	if change.Expires {
 		in["expires_at"] = change.ExpiresAt
 	}
