@@ -202,7 +202,9 @@ func (s *Session) SaveCA(ctx context.Context) error {
 	answers := make(chan shown, len(s.Profile.APIURLs))
 	for _, raw := range s.Profile.APIURLs {
 		go func() {
-			ca, err := fetchPinnedCA(ctx, raw, s.CAFingerprint, s.Now())
+			handshake, cancel := context.WithTimeout(ctx, handshakeTimeout)
+			ca, err := fetchPinnedCA(handshake, raw, s.CAFingerprint, s.Now())
+			cancel()
 			answers <- shown{ca, err}
 		}()
 	}
@@ -248,14 +250,14 @@ func (s *Session) makeProfileDir() error {
 	return nil
 }
 
+// handshakeTimeout is how long a node has to show its certificates. It is short, because the next node may answer.
+const handshakeTimeout = 2500 * time.Millisecond
+
 func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.Certificate, error) {
-	const handshakeTimeout = 2500 * time.Millisecond // short, because the next node may answer
 	u, err := url.Parse(raw)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
 	addr := u.Host
 	if u.Port() == "" {
 		addr = net.JoinHostPort(u.Hostname(), "443")
