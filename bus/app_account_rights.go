@@ -30,8 +30,7 @@ type SubjectPatterns struct {
 func (p SubjectPatterns) IsZero() bool { return len(p.Allow)+len(p.Deny) == 0 }
 
 func (p SubjectPatterns) equal(other SubjectPatterns) bool {
-	set := func(patterns []string) []string { return slices.Compact(slices.Sorted(slices.Values(patterns))) }
-	return slices.Equal(set(p.Allow), set(other.Allow)) && slices.Equal(set(p.Deny), set(other.Deny))
+	return areSamePatterns(p.Allow, other.Allow) && areSamePatterns(p.Deny, other.Deny)
 }
 
 // includes reports whether p certainly allows every subject that other allows.
@@ -39,11 +38,7 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 	coversAll := func(patterns, filters []string) bool {
 		return !slices.ContainsFunc(filters, func(f string) bool { return !anyPatternCovers(patterns, f) })
 	}
-	otherAllows := other.Allow
-	if len(otherAllows) == 0 {
-		otherAllows = []string{">"}
-	}
-	allowsAsMuch := len(p.Allow) == 0 || coversAll(p.Allow, otherAllows)
+	allowsAsMuch := len(p.Allow) == 0 || coversAll(p.Allow, other.allowed())
 	return allowsAsMuch && coversAll(other.Deny, p.Deny)
 }
 
@@ -83,7 +78,8 @@ func isSubjectPattern(pattern string) bool {
 	return len(pattern) <= maxAccountPatternLength && wildcard.IsValid(pattern, isLiteral)
 }
 
-// Permissions returns the patterns that a credential with these rights has. An unknown mode allows nothing.
+// Permissions returns the patterns that these rights stand for. An unknown mode allows nothing. A credential has further denies:
+// see [AccountRights.CredentialPermissions].
 func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	nothing := SubjectPatterns{Deny: []string{">"}}
 	switch r.Mode {
@@ -102,12 +98,17 @@ func (r AccountRights) Equal(other AccountRights) bool {
 	return r.Mode == other.Mode && r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 }
 
-// Includes reports whether r allows everything that other allows. If in doubt, it returns false.
+// Includes reports whether a credential with r can send and receive everything that one with other can, on any nats-server. If in
+// doubt, it returns false.
 func (r AccountRights) Includes(other AccountRights) bool {
+	if other.Mode == AccountFull { // no pattern lets a user read the traffic of backups
+		return r.Mode == AccountFull
+	}
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
 	publishesNothing := slices.Contains(otherPublish.Deny, ">")
-	return (publishesNothing || publish.includes(otherPublish)) && subscribe.includes(otherSubscribe)
+	namesAsMuch := (publishesNothing || publish.includes(otherPublish)) && subscribe.includes(otherSubscribe)
+	return namesAsMuch && !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }
 
 // String returns the mode, or the patterns, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>".

@@ -75,12 +75,12 @@ func isTopicPattern(pattern string) bool {
 	return len(pattern) <= maxTopicPatternLength && wildcard.IsTopicPattern(strings.Join(tokens, "."))
 }
 
-// Equal reports whether both have the same patterns in the same order.
+// Equal reports whether both have the same patterns, in any order.
 func (p *TopicPermissions) Equal(other *TopicPermissions) bool {
 	if p == nil || other == nil {
 		return p == other
 	}
-	return slices.Equal(p.Subscribe, other.Subscribe) && slices.Equal(p.Publish, other.Publish)
+	return areSamePatterns(p.Subscribe, other.Subscribe) && areSamePatterns(p.Publish, other.Publish)
 }
 
 // String returns a text such as "subscribe cmd.{handle}.> cmd.all.>, publish status.{handle}.>".
@@ -142,14 +142,9 @@ func (p *TopicPermissions) Readable(filter string) (filters []string) {
 	if p == nil {
 		return []string{filter}
 	}
-	for _, pattern := range p.Subscribe {
-		if both, ok := wildcard.Intersect(pattern, filter); ok && !anyPatternCovers(filters, both) {
-			filters = append(slices.DeleteFunc(filters, func(f string) bool { return wildcard.Covers(both, f) }), both)
-		}
-	}
-	return filters
+	return intersectEach(p.Subscribe, filter)
 }
 
 func anyPatternCovers(patterns []string, filter string) bool {
-	return slices.ContainsFunc(patterns, func(pattern string) bool { return wildcard.Covers(pattern, filter) })
+	return anyPatternMatches(patterns, filter, wildcard.Covers)
 }

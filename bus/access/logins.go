@@ -77,7 +77,8 @@ func (a *Access) endBy(t *time.Time) {
 	}
 }
 
-// rightsDigest stands for the rights in the application account in a session's tags. It is empty for the rooms.
+// rightsDigest stands for the rights in the application account in a session's tags. It is empty for the rooms. Auth services of
+// different releases close each other's sessions unless they compute the same, so it leaves out the denies that minting adds.
 func (a *Access) rightsDigest() string {
 	if a.rights == nil {
 		return ""

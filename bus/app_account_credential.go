@@ -1,0 +1,86 @@
+package bus
+
+import (
+	"slices"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+// This file turns the rights of a grant into the permissions of a credential. It only ever adds denies for subscribing.
+
+// The inbox prefixes that unibus itself uses in application accounts. Only a full grant may subscribe below them.
+const (
+	// BackupInboxPrefix gets the responses and snapshots of backups, restores and repairs.
+	BackupInboxPrefix = "_INBOX.unibus-backup"
+
+	// CheckInboxPrefix gets the stored messages with which replicas are compared. The server checks a deny against the stored subject
+	// of such a message, so under _INBOX no deny could keep it from a subscription to _INBOX.>.
+	CheckInboxPrefix = "_INBOX_unibus.check"
+)
+
+// maxAddedDenyBytes limits the denies that keep patterns to their length, because a credential must fit into one NATS message.
+const maxAddedDenyBytes = 32 << 10
+
+// CredentialPermissions returns the permissions that the auth service gives a connection with these rights. They are those of
+// [AccountRights.Permissions], with two kinds of further denies:
+//
+//   - the subjects below a pattern for subscribing that ends in *, as far as no other pattern allows any of them. For the rest, see
+//     [SubjectPermissions.Leaks];
+//   - the subjects on which unibus itself moves the account's data, unless the grant is full.
+func (r AccountRights) CredentialPermissions() SubjectPermissions {
+	publish, subscribe := r.Permissions()
+	if r.Mode != AccountFull {
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.lengthDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ownTrafficDenies())
+	}
+	return SubjectPermissions{Publish: publish, Subscribe: subscribe}
+}
+
+// lengthDenies returns the denies that keep a subscription to orders.> from receiving more than the pattern orders.* names.
+func (p SubjectPatterns) lengthDenies() (added []string) {
+	size := 0
+	for _, pattern := range p.allowsEndingInStar() {
+		allow := overlapping(p.Allow, pattern+".>")
+		deny := overlapping(p.Deny, pattern+".>")
+		isHarmless := func(subjects string) bool {
+			return !slices.ContainsFunc(allow, func(other string) bool {
+				both, overlaps := wildcard.Intersect(other, subjects)
+				return overlaps && !anyPatternCovers(deny, both)
+			})
+		}
+		for _, subjects := range selectLonger(pattern, slices.Concat(allow, deny), isHarmless) {
+			isNew := !coverTogether(deny, subjects) && !anyPatternCovers(added, subjects)
+			if isNew && size+len(subjects) <= maxAddedDenyBytes {
+				added = append(added, subjects)
+				size += len(subjects)
+			}
+		}
+	}
+	return added
+}
+
+// ownTrafficDenies returns those subjects of unibus that p could read.
+func (p SubjectPatterns) ownTrafficDenies() (added []string) {
+	const restoreUploads = "$JS.SNAPSHOT.RESTORE.>"
+	reaches := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
+	for _, subjects := range []string{BackupInboxPrefix + ".>", CheckInboxPrefix + ".>", restoreUploads} {
+		if anyPatternMatches(p.allowed(), subjects, reaches) && !anyPatternCovers(p.Deny, subjects) {
+			added = append(added, subjects)
+		}
+	}
+	return added
+}
+
+// deniesLeakOf reports whether p denies a subject that one of other's patterns leaks. So to remove an allowed pattern can widen
+// access: with a.b.* goes the deny of a.b.*.>, which has kept a.b.c.d from leaking through a.*.
+func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
+	isDelivered := func(subjects string) bool { return !coverTogether(other.Subscribe.Deny, subjects) }
+	for _, leak := range other.Leaks() {
+		for _, subjects := range leak.Subjects {
+			if slices.ContainsFunc(intersectEach(p.Subscribe.Deny, subjects), isDelivered) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,214 @@
+package bus
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+func subscribing(allow, deny string) AccountRights {
+	return AccountRights{Mode: AccountPatterns, Subscribe: SubjectPatterns{Allow: strings.Fields(allow), Deny: strings.Fields(deny)}}
+}
+
+func leakedSubjects(p SubjectPermissions) (subjects []string) {
+	for _, leak := range p.Leaks() {
+		subjects = append(subjects, leak.Subjects...)
+	}
+	return subjects
+}
+
+// A credential has the denies that keep it to the grant, and no others.
+func TestCredentialPermissions(t *testing.T) {
+	const own = "_INBOX.unibus-backup.> _INBOX_unibus.check.> $JS.SNAPSHOT.RESTORE.>"
+	for _, c := range []struct {
+		rights      AccountRights
+		deny, leaks string
+	}{
+		{AccountRights{Mode: AccountFull}, "", ""},
+		{AccountRights{Mode: AccountSubscribeOnly}, "$JS.> $KV.> $O.> _INBOX.> _INBOX_unibus.check.>", ""},
+		{AccountRights{Mode: "later"}, ">", ""},
+		{publishing("a.*", ""), own, ""},
+		{subscribing("", ">"), ">", ""},
+		{subscribing("a.>", ""), "", ""},
+		{subscribing("a.*.b", ""), "", ""},
+		{subscribing("a.*", ""), "a.*.>", ""},
+		{subscribing("*", ""), "*.>", ""},
+		{subscribing("a.*.*", ""), "a.*.*.>", ""},
+		{subscribing("a.* _INBOX.>", ""), "a.*.> _INBOX.unibus-backup.>", ""},
+		{subscribing("a.* a.>", ""), "", ""},
+		{subscribing("a.* a.*.*", ""), "a.*.*.>", ""},
+		{subscribing("a.* a.*.*.*", ""), "a.*.* a.*.*.*.>", ""},
+		{subscribing("a.*", "a.*.*"), "a.*.* a.*.>", ""},
+		{subscribing("a.* a.b.c", "a.b.>"), "a.b.> a.*.>", ""},
+		{subscribing("a.* a.*.b", ""), "a.*.*.>", "a.*.*"},
+		{subscribing("a.* a.b.>", ""), "", "a.*.>"},
+		{subscribing("a.* a.b.>", "a.*"), "a.*", ""},
+		{subscribing("* _INBOX.>", ""), own, "*.>"},
+	} {
+		p := c.rights.CredentialPermissions()
+		publish, subscribe := c.rights.Permissions()
+		if !reflect.DeepEqual(p.Publish, publish) || !slices.Equal(p.Subscribe.Allow, subscribe.Allow) {
+			t.Errorf("%s is rewritten: %+v", c.rights, p)
+		}
+		if deny, leaks := strings.Join(p.Subscribe.Deny, " "), strings.Join(leakedSubjects(p), " "); deny != c.deny || leaks != c.leaks {
+			t.Errorf("%s denies %q and leaks %q, want %q and %q", c.rights, deny, leaks, c.deny, c.leaks)
+		}
+	}
+}
+
+// The largest grant gives a credential that fits into a message many times, and what its denies leave open is a leak.
+func TestCredentialStaysSmall(t *testing.T) {
+	rights := subscribing("*.*"+strings.Repeat(".*", 58)+".z", "")
+	for n := 0; ValidateAccountAccess([]AccountAccess{{"shop", rights}}) == nil; n += 100 {
+		for i := range 100 {
+			rights.Subscribe.Allow = append(rights.Subscribe.Allow, fmt.Sprintf("p%d.*", n+i))
+		}
+	}
+	p := rights.CredentialPermissions()
+	if encoded, _ := json.Marshal(p); len(encoded) > 64<<10 {
+		t.Fatalf("the permissions take %d bytes", len(encoded))
+	}
+	if d := p.Decide(SubjectUse{Subject: "p999.>"}); !slices.Equal(d.Unnamed, []string{"p999.*.>"}) {
+		t.Errorf("beyond the limit of denies: %+v", d)
+	}
+}
+
+// sampleSubjects has every subject of up to four of the tokens a, b and c. Patterns have up to three, and never c.
+func sampleSubjects() []string {
+	all := []string{"a", "b", "c"}
+	for i := 0; strings.Count(all[i], ".") < 3; i++ {
+		all = append(all, all[i]+".a", all[i]+".b", all[i]+".c")
+	}
+	return all
+}
+
+func randomPatterns(r *rand.Rand, most int) (list []string) {
+	for range r.IntN(most + 1) {
+		pattern := []string{"a", "b", "*", "*", ">"}[r.IntN(5)]
+		for range r.IntN(3) {
+			pattern = []string{"a.", "b.", "*."}[r.IntN(3)] + pattern
+		}
+		list = append(list, pattern)
+	}
+	return list
+}
+
+func randomRights(r *rand.Rand) AccountRights {
+	return AccountRights{Mode: AccountPatterns, Subscribe: SubjectPatterns{Allow: randomPatterns(r, 4), Deny: randomPatterns(r, 1)}}
+}
+
+// canReceive reports whether nats-server 2.15.3 accepts a subscription that receives subject. A * makes no more acceptable than the
+// subject's own token, so it tries only the subject and its beginnings.
+func canReceive(p SubjectPatterns, subject string) bool {
+	matches := func(list []string, text string) bool {
+		return slices.ContainsFunc(list, func(pattern string) bool { return wildcard.Matches(pattern, text) })
+	}
+	isAccepted := func(filter string) bool {
+		return (len(p.Allow) == 0 || matches(p.Allow, filter)) && !matches(p.Deny, filter)
+	}
+	filters := []string{subject}
+	tokens := strings.Split(subject, ".")
+	for n := range tokens {
+		filters = append(filters, strings.Join(append(tokens[:n:n], ">"), "."))
+	}
+	return !matches(p.Deny, subject) && slices.ContainsFunc(filters, isAccepted)
+}
+
+// A credential receives all that its grant names. It receives more only where Leaks says so, and only if a deny would do harm.
+func TestCredentialDeliversWhatIsNamed(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	subjects := sampleSubjects()
+	for range 1000 {
+		rights := randomRights(r)
+		p := rights.CredentialPermissions()
+		leaks := leakedSubjects(p)
+		isNamed := func(subject string) bool { return rights.Subscribe.accept(subject, wildcard.Matches) }
+		for _, subject := range subjects {
+			isLeaked := anyPatternCovers(leaks, subject) && !anyPatternCovers(p.Subscribe.Deny, subject)
+			if got := canReceive(p.Subscribe, subject); got != (isNamed(subject) || isLeaked) {
+				t.Fatalf("%s: the delivery of %s is %t with %+v, and the leaks are %q", rights, subject, got, p.Subscribe, leaks)
+			}
+		}
+		for _, leak := range leaks {
+			if !slices.ContainsFunc(subjects, func(subject string) bool { return wildcard.Matches(leak, subject) && isNamed(subject) }) {
+				t.Fatalf("%s leaks %s, which a deny could prevent", rights, leak)
+			}
+		}
+	}
+}
+
+// Includes says yes only if nothing more is delivered, and always does so for a further deny or another order.
+func TestIncludesFollowsDelivery(t *testing.T) {
+	if before, after := subscribing("a.* a.a.> a.b.*", ""), subscribing("a.* a.a.>", ""); before.Includes(after) {
+		t.Errorf("%s includes %s, which also receives a.b.c.d", before, after)
+	}
+	if subscribing(">", "").Includes(AccountRights{Mode: AccountFull}) {
+		t.Error("patterns include the traffic of backups")
+	}
+	r := rand.New(rand.NewPCG(3, 4))
+	subjects := sampleSubjects()
+	for range 1000 {
+		a := randomRights(r)
+		b := a
+		b.Subscribe.Allow = slices.Clone(a.Subscribe.Allow)
+		slices.Reverse(b.Subscribe.Allow)
+		if !a.Equal(b) || !a.Includes(b) {
+			t.Fatalf("%s is not %s", a, b)
+		}
+		b.Subscribe.Deny = slices.Concat(a.Subscribe.Deny, randomPatterns(r, 1))
+		if !a.Includes(b) {
+			t.Fatalf("a further deny widens %s to %s", a, b)
+		}
+		b.Subscribe.Allow = append(b.Subscribe.Allow[r.IntN(len(b.Subscribe.Allow)+1):], randomPatterns(r, 1)...)
+		if !a.Includes(b) {
+			continue
+		}
+		wide, narrow := a.CredentialPermissions().Subscribe, b.CredentialPermissions().Subscribe
+		for _, subject := range subjects {
+			if canReceive(narrow, subject) && !canReceive(wide, subject) {
+				t.Fatalf("%s includes %s, which also receives %s", a, b, subject)
+			}
+		}
+	}
+}
+
+func TestDecideNamesWhatIsDelivered(t *testing.T) {
+	for _, c := range []struct {
+		rights AccountRights
+		filter string
+		want   SubjectDecision
+	}{
+		{subscribing("a.*", ""), "a.b", SubjectDecision{Allowed: true}},
+		{subscribing("a.*", ""), "a.b.c", SubjectDecision{}},
+		{subscribing("a.*", ""), "a.>", SubjectDecision{Allowed: true, LeftOut: []string{"a.*.>"}, NewerServersDiffer: true}},
+		{subscribing("a.* a.*.b", ""), "a.b.c", SubjectDecision{ReceivedThrough: "a.>"}},
+		{
+			subscribing("a.* a.*.b", ""), "a.>",
+			SubjectDecision{Allowed: true, LeftOut: []string{"a.*.*.>"}, Unnamed: []string{"a.*.*"}, NewerServersDiffer: true},
+		},
+		{subscribing("", "a.*"), "a.>", SubjectDecision{ReceivedThrough: ">", NewerServersDiffer: true}},
+		{subscribing("", "a.* a.*.>"), "a.>", SubjectDecision{NewerServersDiffer: true}},
+		{subscribing("_INBOX.>", ""), "_INBOX.>", SubjectDecision{Allowed: true, LeftOut: []string{"_INBOX.unibus-backup.>"}}},
+	} {
+		if got := c.rights.CredentialPermissions().Decide(SubjectUse{Subject: c.filter}); !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%s: %s: %+v, want %+v", c.rights, c.filter, got, c.want)
+		}
+	}
+}
+
+// The order of patterns has no meaning, so sorting a list is no change.
+func TestPatternsAreSets(t *testing.T) {
+	if a := subscribing("a b", "c d"); !a.Equal(subscribing("b a a", "d c")) || a.Equal(subscribing("a b", "c")) || a.Equal(subscribing("c d", "a b")) {
+		t.Error("the patterns of a grant are not compared as sets")
+	}
+	topics := &TopicPermissions{Subscribe: []string{"a", "b"}}
+	if !topics.Equal(&TopicPermissions{Subscribe: []string{"b", "a"}}) || topics.Equal(&TopicPermissions{Publish: []string{"a", "b"}}) {
+		t.Error("the patterns of a membership are not compared as sets")
+	}
+}

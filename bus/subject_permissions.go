@@ -1,0 +1,229 @@
+package bus
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+// This file says what nats-server 2.15.3 does with the permissions of a credential. Tests compare it with the real server.
+//
+// That server checks a subscription as if its wildcards were text, so the * of the pattern orders.* matches the > of the
+// subscription orders.>. Afterwards it checks each message only against the denies. From 2.15.4 on, a pattern must cover the
+// whole subscription.
+
+// SubjectPermissions are the permissions in the credential of a connection. See [AccountRights.CredentialPermissions].
+type SubjectPermissions struct {
+	Publish   SubjectPatterns `json:"publish"`
+	Subscribe SubjectPatterns `json:"subscribe"`
+}
+
+// SubjectUse is what a client wants to do.
+type SubjectUse struct {
+	Publish bool   // false: subscribe
+	Subject string // valid; only a subscription may have wildcards
+}
+
+// SubjectDecision is what nats-server 2.15.3 does with a [SubjectUse]. All fields but Allowed are about subscriptions.
+type SubjectDecision struct {
+	Allowed bool `json:"allowed"` // the server accepts the message or the subscription
+
+	// LeftOut has the subjects that an accepted subscription matches, and on which it receives nothing.
+	LeftOut []string `json:"left_out,omitempty"`
+	// Unnamed has the subjects, except for LeftOut, on which an accepted subscription receives more than the allow list names.
+	Unnamed []string `json:"unnamed,omitempty"`
+	// ReceivedThrough is set for a refused subscription if the server accepts this wider one, which gets some of the same messages.
+	ReceivedThrough string `json:"received_through,omitempty"`
+	// NewerServersDiffer is set if Allowed is the opposite from nats-server 2.15.4 on.
+	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
+}
+
+// Decide returns what the server does if a connection with these permissions tries use. It is about messages that clients publish.
+// JetStream delivers a stored message under its stored subject, and no permission applies to a reply subject.
+func (p SubjectPermissions) Decide(use SubjectUse) SubjectDecision {
+	if use.Publish {
+		return SubjectDecision{Allowed: p.Publish.accept(use.Subject, wildcard.Matches) && !isReservedByServer(use.Subject)}
+	}
+	d := SubjectDecision{Allowed: p.Subscribe.accept(use.Subject, wildcard.Matches)}
+	isCovered := p.Subscribe.accept(use.Subject, wildcard.Covers)
+	d.NewerServersDiffer = d.Allowed != isCovered
+	if !d.Allowed {
+		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject)
+		return d
+	}
+	d.LeftOut = intersectEach(p.Subscribe.Deny, use.Subject)
+	if !isCovered {
+		d.Unnamed = p.Subscribe.unnamedSubjects(replaceLastToken(use.Subject, "*"))
+	}
+	return d
+}
+
+// Remarks returns a clause for each thing that Allowed alone does not say.
+func (d SubjectDecision) Remarks() (clauses []string) {
+	if len(d.LeftOut) > 0 {
+		clauses = append(clauses, "messages on the denied subjects are left out: "+strings.Join(d.LeftOut, " "))
+	}
+	if len(d.Unnamed) > 0 {
+		clauses = append(clauses, "it also receives subjects that no pattern names: "+strings.Join(d.Unnamed, " "))
+	}
+	if d.ReceivedThrough != "" {
+		clauses = append(clauses, fmt.Sprintf("but a subscription to %s receives such messages", d.ReceivedThrough))
+	}
+	switch {
+	case d.NewerServersDiffer && d.Allowed:
+		clauses = append(clauses, "nats-server 2.15.4 and later refuse this subscription")
+	case d.NewerServersDiffer:
+		clauses = append(clauses, "nats-server 2.15.4 and later accept this subscription")
+	}
+	return clauses
+}
+
+// PatternLeak is a pattern for subscribing that ends in *, and through which nats-server 2.15.3 delivers longer subjects too.
+type PatternLeak struct {
+	Pattern      string   // such as orders.*
+	Subscription string   // the one that receives them, such as orders.>
+	Subjects     []string // such as orders.*.*; denies still apply
+}
+
+// String returns a warning.
+func (l PatternLeak) String() string {
+	return fmt.Sprintf("the pattern %s also lets a subscription to %s receive %s, until the servers have nats-server 2.15.4",
+		l.Pattern, l.Subscription, strings.Join(l.Subjects, " "))
+}
+
+// Leaks returns the patterns that deliver more than the allow list names.
+func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
+	for _, pattern := range p.Subscribe.allowsEndingInStar() {
+		subscription := widestSubscription(pattern)
+		if anyPatternMatches(p.Subscribe.Deny, subscription, wildcard.Matches) {
+			continue
+		}
+		if subjects := p.Subscribe.unnamedSubjects(pattern); len(subjects) > 0 {
+			leaks = append(leaks, PatternLeak{pattern, subscription, subjects})
+		}
+	}
+	return leaks
+}
+
+// isReservedByServer reports whether the server keeps a subject for Raft or for its gateways, and lets no client publish on it.
+func isReservedByServer(subject string) bool {
+	return anyPatternMatches([]string{"$NRG.>", "_GR_.>", "$GR.>"}, subject, wildcard.Matches)
+}
+
+// accept reports whether a server that compares patterns and subjects with match accepts subject.
+func (p SubjectPatterns) accept(subject string, match func(pattern, subject string) bool) bool {
+	isAllowed := len(p.Allow) == 0 || anyPatternMatches(p.Allow, subject, match)
+	return isAllowed && !anyPatternMatches(p.Deny, subject, match)
+}
+
+// widerSubscription returns an accepted subscription that includes filter and receives some of its messages, or "".
+func (p SubjectPatterns) widerSubscription(filter string) string {
+	if coverTogether(p.Deny, filter) {
+		return ""
+	}
+	for _, pattern := range p.allowed() {
+		if wider := widestSubscription(pattern); wildcard.Covers(wider, filter) && p.accept(wider, wildcard.Matches) {
+			return wider
+		}
+	}
+	return ""
+}
+
+// allowed returns the allow list, in which no pattern means every subject.
+func (p SubjectPatterns) allowed() []string {
+	if len(p.Allow) == 0 {
+		return []string{">"}
+	}
+	return p.Allow
+}
+
+// allowsEndingInStar returns them sorted, because the order of a list has no meaning.
+func (p SubjectPatterns) allowsEndingInStar() []string {
+	return slices.DeleteFunc(patternSet(p.Allow), func(pattern string) bool { return widestSubscription(pattern) == pattern })
+}
+
+// unnamedSubjects returns the subjects that are longer than pattern and begin like it, and that p neither allows nor denies wholly.
+func (p SubjectPatterns) unnamedSubjects(pattern string) []string {
+	named := overlapping(slices.Concat(p.Allow, p.Deny), pattern+".>")
+	return selectLonger(pattern, named, func(subjects string) bool { return !anyPatternCovers(named, subjects) })
+}
+
+// selectLonger splits the subjects below pattern by their length, as in a.*.*, a.*.*.* and a.*.*.*.>, and returns the parts for
+// which keep is true, with those at the end joined. keep may tell lengths apart only as far as the patterns in others do.
+func selectLonger(pattern string, others []string, keep func(subjects string) bool) (parts []string) {
+	depth := 0
+	for _, other := range others {
+		depth = max(depth, strings.Count(other, ".")-strings.Count(pattern, "."))
+	}
+	below := func(tokens int) string { return pattern + strings.Repeat(".*", tokens) }
+	if keep(below(depth) + ".>") {
+		for depth > 0 && keep(below(depth)) {
+			depth--
+		}
+		parts = append(parts, below(depth)+".>")
+	}
+	for ; depth > 0; depth-- {
+		if keep(below(depth)) {
+			parts = append(parts, below(depth))
+		}
+	}
+	slices.Reverse(parts)
+	return parts
+}
+
+// widestSubscription returns the widest subscription that the server accepts because of an allowed pattern.
+func widestSubscription(pattern string) string {
+	if pattern == "*" || strings.HasSuffix(pattern, ".*") {
+		return replaceLastToken(pattern, ">")
+	}
+	return pattern
+}
+
+func replaceLastToken(pattern, token string) string {
+	return pattern[:strings.LastIndexByte(pattern, '.')+1] + token
+}
+
+// coverTogether is like anyPatternCovers, but each length of filter's subjects may have its own pattern: a.* and a.*.> cover a.>.
+func coverTogether(patterns []string, filter string) bool {
+	for !anyPatternCovers(patterns, filter) {
+		shortest := replaceLastToken(filter, "*")
+		isOpen := filter == replaceLastToken(filter, ">")
+		if !isOpen || !anyPatternCovers(patterns, shortest) {
+			return false
+		}
+		filter = shortest + ".>"
+	}
+	return true
+}
+
+func anyPatternMatches(patterns []string, subject string, match func(pattern, subject string) bool) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool { return match(pattern, subject) })
+}
+
+func overlapping(patterns []string, filter string) (found []string) {
+	for _, pattern := range patterns {
+		if wildcard.Overlaps(pattern, filter) {
+			found = append(found, pattern)
+		}
+	}
+	return found
+}
+
+// intersectEach returns filters that together match what both filter and one of patterns match.
+func intersectEach(patterns []string, filter string) (parts []string) {
+	for _, pattern := range patterns {
+		if both, ok := wildcard.Intersect(pattern, filter); ok && !anyPatternCovers(parts, both) {
+			parts = append(slices.DeleteFunc(parts, func(part string) bool { return wildcard.Covers(both, part) }), both)
+		}
+	}
+	return parts
+}
+
+// patternSet returns a sorted copy of patterns without repetitions.
+func patternSet(patterns []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(patterns)))
+}
+
+func areSamePatterns(a, b []string) bool { return slices.Equal(patternSet(a), patternSet(b)) }
