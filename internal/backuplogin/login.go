@@ -14,9 +14,6 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// inbox is the only inbox that the auth service allows a backup login.
-const inbox = "_INBOX.unibus-backup"
-
 // Derive computes the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
 // ops or of membership-ctrl.
 //
@@ -54,7 +51,7 @@ func Connect(o sys.ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
 		}
 		return login.Sign(nonce)
 	}
-	o.Inbox = inbox
+	o.Inbox = bus.BackupInboxPrefix
 	o.Once = true
 	o.Options = append([]nats.Option{nats.Nkey(public, sign), nats.Token(account.NATSAccount()), nats.NoReconnect()}, o.Options...)
 	return sys.Connect(o)

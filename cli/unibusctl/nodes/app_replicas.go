@@ -178,8 +178,12 @@ func newAppStream(a bus.AppAccountInfo, name string, listed replicaSet) *appStre
 
 // compareStreams reads the streams that can be read without harm, and compares the counts of the others.
 func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount, streams []*appStream) (out []AppComparison) {
+	var options []nats.Option
+	if c.level >= stream.Level10 { // an older auth service refuses this inbox, and then no stream is read
+		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
+	}
 	var login accountLogin
-	if login.nc, login.err = c.reach.DialForBackup(ctx, c.reach.OpsSeed, account); login.err == nil {
+	if login.nc, login.err = c.reach.DialForBackup(ctx, c.reach.OpsSeed, account, options...); login.err == nil {
 		defer login.nc.Close()
 	}
 	_, _ = MapConcurrently(streams, func(s *appStream) (struct{}, error) {

@@ -16,7 +16,7 @@ import (
 
 // DialForBackup connects to an application account with the backup login of the seed in seedFile. It returns a bus.Forbidden
 // error if the auth service refuses. The connection does not reconnect, so that the caller can move to another node.
-func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.AppAccount) (*nats.Conn, error) {
+func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.AppAccount, options ...nats.Option) (*nats.Conn, error) {
 	public, err := backupLoginKey(seedFile)
 	if err != nil {
 		return nil, err
@@ -24,7 +24,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	var refused, full atomic.Bool
 	nc, err := r.dialFirst(ctx, func(url string, timeout time.Duration) (*nats.Conn, error) {
 		nc, err := backuplogin.Connect(sys.ConnectOptions{
-			URL: url, SeedFile: seedFile, CAFile: r.CA, Name: term.Program + " backup", Timeout: timeout,
+			URL: url, SeedFile: seedFile, CAFile: r.CA, Name: term.Program + " backup", Timeout: timeout, Options: options,
 		}, account)
 		switch {
 		case errors.Is(err, nats.ErrAuthorization):

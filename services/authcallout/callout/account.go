@@ -21,7 +21,7 @@ func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expir
 	if err := granted.Validate(); err != nil { // the name goes into the JWT as it is, and chooses the account
 		return nil, err
 	}
-	perms, err := encodeAppPermissions(a, granted.AccountRights)
+	perms, err := encodeAppPermissions(a, granted.CredentialPermissions())
 	if err != nil {
 		return nil, err
 	}
@@ -31,8 +31,8 @@ func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expir
 // admitSuspendedFromApp is admitSuspended for a client that wants an application account. It may subscribe to any subject but the
 // notices of other users, which are all that WAIT carries.
 func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	perms, err := encodeAppPermissions(a, bus.AccountRights{
-		Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},
+	perms, err := encodeAppPermissions(a, bus.SubjectPermissions{
+		Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},
 	})
 	if err != nil {
 		return nil, err
@@ -41,11 +41,10 @@ func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Ac
 }
 
 // encodeAppPermissions is like minter.encodePermissions. Only the limits of the account and of the server apply.
-func encodeAppPermissions(a *access.Access, rights bus.AccountRights) ([]byte, error) {
-	publish, subscribe := rights.Permissions()
+func encodeAppPermissions(a *access.Access, p bus.SubjectPermissions) ([]byte, error) {
 	raw, err := json.Marshal(jwt.Permissions{
-		Pub: jwt.Permission{Allow: publish.Allow, Deny: publish.Deny},
-		Sub: jwt.Permission{Allow: subscribe.Allow, Deny: subscribe.Deny},
+		Pub: jwt.Permission{Allow: p.Publish.Allow, Deny: p.Publish.Deny},
+		Sub: jwt.Permission{Allow: p.Subscribe.Allow, Deny: p.Subscribe.Deny},
 	})
 	if err != nil {
 		return nil, err

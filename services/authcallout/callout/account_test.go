@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// The credential for an application account names that account, and has exactly the rights of the grant.
+// The credential for an application account names that account, and has the rights of the grant, with the denies that keep it to them.
 func TestAdmitToApp(t *testing.T) {
 	s := newKeyFixture(t)
 	c, req := s.validRequest(t)
@@ -21,9 +21,11 @@ func TestAdmitToApp(t *testing.T) {
 	}
 	m, expires := newTestMinter(t, s.keys), testTime.Add(time.Second)
 	limited := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"a.>"}, Deny: []string{"a.<b"}}}
+	limited.Subscribe.Allow = []string{"a.*", "_INBOX.>"}
 	reply, err := m.admitToApp(c, req, inAccount("shop", limited), expires)
 	must(t, err)
-	if _, user := s.decodeResponse(t, reply); user.Audience != "APP_shop" || user.Name != s.client.pub || !user.Sub.Empty() ||
+	if _, user := s.decodeResponse(t, reply); user.Audience != "APP_shop" || user.Name != s.client.pub ||
+		!slices.Equal(user.Sub.Allow, limited.Subscribe.Allow) || !slices.Equal(user.Sub.Deny, []string{"a.*.>", "_INBOX.unibus-backup.>"}) ||
 		!slices.Equal(user.Pub.Allow, limited.Publish.Allow) || !slices.Equal(user.Pub.Deny, limited.Publish.Deny) || user.Resp != nil {
 		t.Errorf("%+v", user)
 	}

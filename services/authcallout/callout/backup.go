@@ -24,12 +24,8 @@ func (k BackupKeys) has(nkey string) bool {
 	return slices.Contains(k.Snapshot, nkey) || slices.Contains(k.Restore, nkey)
 }
 
-const (
-	// backupInbox lies under _INBOX, which a grant that is only for subscribing cannot read.
-	backupInbox = "_INBOX.unibus-backup.>"
-	// backupTTL is longer than unibusctl lets a backup or a restore run.
-	backupTTL = 5 * time.Hour
-)
+// backupTTL is longer than unibusctl lets a backup or a restore run.
+const backupTTL = 5 * time.Hour
 
 // backupLogin is where a backup is admitted, and with which rights.
 type backupLogin struct {
@@ -49,6 +45,7 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		"$JS.API.STREAM.MSG.GET.*",         // a snapshot lacks the keys of a bucket that are written meanwhile
 		"$JS.API.STREAM.LEADER.STEPDOWN.*", // readers and new replicas get what the leader has, so a damaged one must not lead
 	}
+	subscribe := []string{bus.BackupInboxPrefix + ".>"}
 	reason := "backup"
 	if slices.Contains(keys.Restore, req.User.NKey()) {
 		reason = "restore"
@@ -56,10 +53,11 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		publish = append(publish, "$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*")
 		// Only an ephemeral consumer can read a follower's replica, which a comparison of the replicas needs.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
+		subscribe = append(subscribe, bus.CheckInboxPrefix+".>")
 		// A stream may hold messages that its present settings would refuse, and gets those settings once it has them.
 		publish = append(publish, "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*")
 	}
-	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: []string{backupInbox}}}
+	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: subscribe}}
 	return backupLogin{account.NATSAccount(), permissions}, outcome{allow: true, reason: reason}
 }
 

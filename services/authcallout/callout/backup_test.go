@@ -48,11 +48,11 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	client := []string{newKeyFixture(t).client.pub}
 	other := []string{newTestKeyPair(t, nkeys.PrefixByteUser, 9).pub}
 	for detail, c := range map[string]struct {
-		keys    BackupKeys
-		publish []string
+		keys               BackupKeys
+		publish, subscribe []string
 	}{
-		"backup, account shop":  {BackupKeys{Snapshot: client, Restore: other}, snapshot},
-		"restore, account shop": {BackupKeys{Snapshot: other, Restore: client}, restore},
+		"backup, account shop":  {BackupKeys{Snapshot: client, Restore: other}, snapshot, []string{"_INBOX.unibus-backup.>"}},
+		"restore, account shop": {BackupKeys{Snapshot: other, Restore: client}, restore, []string{"_INBOX.unibus-backup.>", "_INBOX_unibus.check.>"}},
 	} {
 		g := newServiceFixture(t)
 		var audit notedEntries
@@ -61,7 +61,7 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 		if session == nil || session.Audience != "APP_shop" || session.Name != g.client.pub || session.Expires != testTime.Unix()+5*3600 {
 			t.Fatalf("%s: %v", detail, session)
 		}
-		if !slices.Equal(session.Pub.Allow, c.publish) || !slices.Equal(session.Sub.Allow, []string{"_INBOX.unibus-backup.>"}) || session.Resp != nil {
+		if !slices.Equal(session.Pub.Allow, c.publish) || !slices.Equal(session.Sub.Allow, c.subscribe) || session.Resp != nil {
 			t.Errorf("%s may %+v", detail, session.Permissions)
 		}
 		if len(audit) != 1 || audit[0].Actor != g.client.pub || audit[0].Result != "allow" || audit[0].Detail != detail {
