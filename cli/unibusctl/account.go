@@ -110,7 +110,10 @@ func accountGrantCommand(a *app) *cli.Command {
 				return err
 			}
 			o.change.Amend = o.change.Rights != nil && !o.rights.full
-			return runAccountGrant(c.Context, a, o)
+			if err = runAccountGrant(c.Context, a, o); err == nil {
+				warnOfGrantedLeaks(c.Context, a, o.user, o.change.Rights, o.account)
+			}
+			return err
 		},
 	}
 }

@@ -170,7 +170,7 @@ func showAccountLimits(a *app, i bus.AppAccountInfo) error {
 
 func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 	grants = slices.SortedFunc(slices.Values(grants), func(x, y bus.GrantInfo) int { return cmp.Compare(x.Handle, y.Handle) })
-	return showList(a, grants, table.Row{"user", "rights", "expires", "note"}, func(g bus.GrantInfo) table.Row {
+	err := showList(a, grants, table.Row{"user", "rights", "expires", "note"}, func(g bus.GrantInfo) table.Row {
 		var notes []string
 		if g.Status != bus.Active {
 			notes = append(notes, string(g.Status))
@@ -181,8 +181,37 @@ func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 		if g.Default {
 			notes = append(notes, "default")
 		}
+		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width, and gets one line for each user
+			notes = append(notes, g.String())
+		}
 		return table.Row{g.Handle, g.Mode, expiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
 	})
+	if err != nil || !a.IsPretty() {
+		return err
+	}
+	return showAccountPatterns(a, grants)
+}
+
+// showAccountPatterns prints each set of patterns once, because all hosts of a fleet have the same.
+func showAccountPatterns(a *app, grants []bus.GrantInfo) error {
+	var texts []string
+	users := map[string][]string{}
+	for _, g := range grants {
+		if g.Mode != bus.AccountPatterns {
+			continue
+		}
+		text := g.String()
+		if users[text] == nil {
+			texts = append(texts, text)
+		}
+		users[text] = append(users[text], string(g.Handle))
+	}
+	for _, text := range texts {
+		if err := a.PrintWrapped("Patterns of %s: %s", strings.Join(users[text], ", "), text); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func showAccountStreams(a *app, streams []bus.AppStream) error {

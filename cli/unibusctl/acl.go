@@ -40,7 +40,11 @@ func aclExplainCommand(a *app) *cli.Command {
 			if a.IsBrief() {
 				return showAccess(a, x)
 			}
-			return a.Print(map[string]any{"access": x}, func(t table.Writer) {
+			permissions := map[bus.AppAccount]bus.SubjectPermissions{}
+			for _, g := range x.Grants {
+				permissions[g.Account] = g.CredentialPermissions()
+			}
+			return a.Print(map[string]any{"access": x, "account_permissions": permissions}, func(t table.Writer) {
 				t.AppendHeader(table.Row{"may", "subject", "because of"})
 				for _, r := range x.Publish {
 					t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
@@ -68,9 +72,14 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 				rows = append(rows, table.Row{"not " + verb, subject, grantReason(g)})
 			}
 		}
-		publish, subscribe := g.Permissions()
-		add("publish", publish)
-		add("subscribe", subscribe)
+		permissions := g.CredentialPermissions()
+		add("publish", permissions.Publish)
+		add("subscribe", permissions.Subscribe)
+		for _, leak := range permissions.Leaks() {
+			for _, subject := range leak.Subjects {
+				rows = append(rows, table.Row{"receive", subject, fmt.Sprintf("account %s: a subscription to %s", g.Account, leak.Subscription)})
+			}
+		}
 	}
 	return rows
 }
@@ -103,19 +112,24 @@ type aclCanIOptions struct {
 	account             bus.AppAccount
 }
 
+func (o aclCanIOptions) use() bus.SubjectUse {
+	return bus.SubjectUse{Publish: o.verb == "publish", Subject: o.subject}
+}
+
 // canIAnswer is the result of acl can-i.
 type canIAnswer struct {
-	Allowed bool             `json:"allowed"`
-	Reason  string           `json:"reason"`
-	Rule    *bus.SubjectRule `json:"rule"`
+	bus.SubjectDecision
+	Reason string           `json:"reason"`
+	Rule   *bus.SubjectRule `json:"rule"`
 }
 
 func aclCanICommand(a *app) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
 		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
-		Description: "A subject for subscribe may contain wildcards. The answer is yes only if every matching subject is\n" +
-			"allowed. With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
+		Description: "The answer is yes if the server accepts the message or the subscription, which may have wildcards.\n" +
+			"In an account it also names what a subscription does not receive, or receives beyond the patterns.\n" +
+			"With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n   unibusctl acl can-i web-1 publish fleet status.web-1.load",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
@@ -139,15 +153,14 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if err != nil {
 		return err
 	}
-	o.account = cmp.Or(o.account, x.User.DefaultAccount)
-	if o.account != "" {
+	if o.account != "" || x.User.DefaultAccount != "" {
 		return reportCanI(a, decideInAccount(x, o))
 	}
-	rules := x.Publish
-	subject := mapPublishSubject(o.subject)
-	if o.verb == "subscribe" {
-		rules = x.Subscribe
-		subject = o.subject
+	rules := x.Subscribe
+	use := o.use()
+	if use.Publish {
+		rules = x.Publish
+		use.Subject = mapPublishSubject(use.Subject)
 	}
 	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
 	if len(x.Grants) > 0 {
@@ -157,7 +170,8 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
 	for _, r := range rules {
-		if wildcard.Covers(r.Subject, subject) {
+		only := bus.SubjectPatterns{Allow: []string{r.Subject}} // a credential for rooms denies nothing but queue groups
+		if (bus.SubjectPermissions{Publish: only, Subscribe: only}).Decide(use).Allowed {
 			answer.Allowed = true
 			answer.Reason = ruleReason(r)
 			answer.Rule = &r
@@ -227,7 +241,8 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", info.User.Handle, room)}
 	}
 	g := info.Rooms[i]
-	answer := canIAnswer{Allowed: g.Topics.MaySubscribe(topic), Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
+	answer := canIAnswer{Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
+	answer.Allowed = g.Topics.MaySubscribe(topic)
 	if verb == "publish" {
 		answer.Allowed = g.Role.MayPublish() && g.Topics.MayPublish(topic)
 	}
@@ -237,28 +252,21 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 	return answer
 }
 
-// decideInAccount answers acl can-i for an application account.
+// decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
 func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
-	g, hasGrant := findGrant(info.Grants, o.account)
+	account := cmp.Or(o.account, info.User.DefaultAccount)
+	g, hasGrant := findGrant(info.Grants, account)
+	// info.Admitted is about the user's bare nkey. Two of its refusals say nothing about a login that names the account.
+	isAmbiguousKey := info.Reason == "rooms_and_default_account" && o.account != ""
 	switch {
-	case info.User.Status != bus.Active || info.User.Expired:
+	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
 		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
 	case !hasGrant:
-		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, o.account)}
+		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)}
 	}
-	patterns, subscribe := g.Permissions()
-	if o.verb == "subscribe" {
-		patterns = subscribe
-	}
-	covers := func(pattern string) bool { return wildcard.Covers(pattern, o.subject) }
-	overlaps := func(pattern string) bool { return wildcard.Overlaps(pattern, o.subject) }
-	isAllowed := len(patterns.Allow) == 0 || slices.ContainsFunc(patterns.Allow, covers)
-	isAccepted := isAllowed && !slices.ContainsFunc(patterns.Deny, covers)
-	answer := canIAnswer{Allowed: isAccepted, Reason: fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}
-	if isAccepted && slices.ContainsFunc(patterns.Deny, overlaps) { // a server accepts such a subscription, and filters it
-		answer.Reason += "; messages on the denied subjects are left out"
-	}
-	return answer
+	decision := g.CredentialPermissions().Decide(o.use())
+	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)
+	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
 }
 
 func reportCanI(a *app, answer canIAnswer) error {

@@ -70,7 +70,11 @@ func credentialCreateCommand(a *app) *cli.Command {
 			if o.out == "-" {
 				o.out = ""
 			}
-			return runCredentialCreate(c.Context, a, o)
+			err := runCredentialCreate(c.Context, a, o)
+			if err == nil {
+				warnOfGrantedLeaks(c.Context, a, string(o.handle), o.rights, o.accounts...)
+			}
+			return err
 		},
 	}
 }

@@ -102,6 +102,9 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 	if err := i.Validate(); err != nil {
 		return err
 	}
+	for _, given := range i.Accounts {
+		warnOfLeaks(a, given)
+	}
 	pin, err := caPin(ctx, a)
 	if err != nil {
 		return err

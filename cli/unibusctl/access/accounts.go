@@ -168,10 +168,10 @@ func (s *State) ReadGrants(ctx context.Context, from Grants) (err error) {
 	return err
 }
 
-// readDeclaredAccounts reads the accounts that the servers have, if f may grant one. They stay unknown after an error: the cluster
+// readDeclaredAccounts reads the accounts that the servers have, if f may grant or test one. They stay unknown after an error: the cluster
 // checks each grant again, and silent servers must not keep a file from taking access away.
 func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
-	if len(f.Accounts) == 0 && !slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
+	if len(f.Accounts) == 0 && !f.Tests.nameAccounts() && !slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
 		return
 	}
 	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{})
@@ -209,6 +209,9 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 		}
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)
+		}
+		if i := slices.IndexFunc(have, func(old bus.AccountAccess) bool { return old.Account == name && old.Equal(rights) }); i >= 0 {
+			rights = have[i].AccountRights // another order of the patterns is no change
 		}
 		out = append(out, bus.AccountAccess{Account: name, AccountRights: rights})
 	}

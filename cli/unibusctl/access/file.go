@@ -170,85 +170,6 @@ func (m membership) permanentRole() bus.RoomRole {
 	return m.role
 }
 
-// Test is an assertion in an access file that a user can, or cannot, publish or subscribe to a room once the file is applied.
-type Test struct {
-	User    bus.Handle
-	Allowed bool
-	Publish bool // false: subscribe
-	Room    bus.RoomID
-	Topic   string // empty: any topic
-	text    string
-	line    int
-}
-
-// Tests is the tests section of an access file. In YAML it is a list of "USER: can|cannot publish|subscribe ROOM" entries, or
-// a single mapping of such entries.
-type Tests []Test
-
-// Rooms returns the rooms in the tests. MakePlan needs their members, even if the file has
-// no other entry for these rooms.
-func (t Tests) Rooms() (ids []bus.RoomID) {
-	for _, one := range t {
-		ids = append(ids, one.Room)
-	}
-	return ids
-}
-
-// UnmarshalYAML parses the tests of a file.
-func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
-	pairs := []*yaml.Node{n}
-	if n.Kind == yaml.SequenceNode {
-		pairs = n.Content
-	}
-	for _, p := range pairs {
-		if p.Kind != yaml.MappingNode {
-			return fmt.Errorf("line %d: invalid test: expected USER: can|cannot publish|subscribe ROOM", p.Line)
-		}
-		for i := 0; i < len(p.Content); i += 2 {
-			sentences := []*yaml.Node{p.Content[i+1]}
-			if sentences[0].Kind == yaml.SequenceNode {
-				sentences = sentences[0].Content
-			}
-			for _, s := range sentences {
-				one, err := parseTest(p.Content[i].Value, s.Value)
-				if err != nil {
-					return fmt.Errorf("line %d: %w", s.Line, err)
-				}
-				one.line = s.Line
-				*t = append(*t, one)
-			}
-		}
-	}
-	return nil
-}
-
-func parseTest(user, sentence string) (Test, error) {
-	t := Test{text: user + ": " + sentence}
-	w := strings.Fields(sentence)
-	if !isTestSentence(w) {
-		return t, fmt.Errorf("invalid test %.80q: expected USER: can|cannot publish|subscribe ROOM [TOPIC]", t.text)
-	}
-	t.Allowed = w[0] == "can"
-	t.Publish = w[1] == "publish"
-	var userErr, roomErr, topicErr error
-	t.User, userErr = bus.ParseHandle(user)
-	t.Room, roomErr = bus.ParseRoomID(w[2])
-	if len(w) == 4 {
-		t.Topic, topicErr = bus.ParseTopic(w[3])
-	}
-	return t, errors.Join(userErr, roomErr, topicErr)
-}
-
-// isTestSentence reports whether words have the form can|cannot publish|subscribe ROOM [TOPIC].
-func isTestSentence(words []string) bool {
-	if len(words) != 3 && len(words) != 4 {
-		return false
-	}
-	hasVerdict := words[0] == "can" || words[0] == "cannot"
-	hasAction := words[1] == "publish" || words[1] == "subscribe"
-	return hasVerdict && hasAction
-}
-
 // maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
 const maxFileBytes = 16 << 20
 
@@ -292,7 +213,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fullVersion)
 	case f.Version < fullVersion && f.namesAuditors():
 		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", fullVersion)
-	case f.Version < fullVersion && f.namesAccounts():
+	case f.Version < fullVersion && (f.namesAccounts() || f.Tests.nameAccounts()):
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", fullVersion)
 	case f.Version < fullVersion && f.namesQueuesOrInvites():
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)

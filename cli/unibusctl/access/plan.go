@@ -304,6 +304,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.enter()
 	p.checkLimits()
 	p.runFileTests()
+	p.warnOfLeaks()
 	p.checkLockout(people, adminsBefore)
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)

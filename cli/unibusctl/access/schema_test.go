@@ -196,12 +196,12 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)
 
 	file := addEntry[File](g, fields{"version": enumOf(1, 2, fullVersion)})
-	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +(publish|subscribe) +\S+( +\S+)?$`}
+	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +(publish|subscribe) +\S+( +\S+| +in +\S+)?$`}
 	byUser := &jsonschema.Schema{
 		Type: "object", AdditionalProperties: anyOf(sentence, &jsonschema.Schema{Type: "array", Items: sentence.CloneSchemas()}),
 	}
 	file.Properties["tests"] = anyOf(byUser, &jsonschema.Schema{Type: "array", Items: byUser.CloneSchemas()})
-	file.Properties["tests"].Description = "USER: can|cannot publish|subscribe ROOM [TOPIC]. If one fails, apply changes nothing."
+	file.Properties["tests"].Description = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT in ACCOUNT. If one fails, apply changes nothing."
 	file.Schema = "http://json-schema.org/draft-07/schema#" // the draft that most editors know
 	file.Title = "unibus access file"
 	return file
@@ -288,6 +288,7 @@ func TestSchemaFindsMistakes(t *testing.T) {
 		"user: {}", "version: 4", "users: {ann: {role: owner}}", "users: {ann: {expires: }}", "rooms: {ops: {durable: maybe}}",
 		"rooms: {ops: {members: {ann: admin}}}", "rooms: {ops: {members: {ann: {rol: reader}}}}", "rooms: {ops: {queues: {a: {topics: a}}}}",
 		"invites: [{handles: web-*}]", "accounts: {shop: {users: {ann: read-only}}}", "tests: {ann: may publish ops}",
+		"tests: {ann: can publish orders.new on shop}",
 	} {
 		if validateBySchema(t, text) == nil {
 			t.Errorf("the schema accepts %s", text)

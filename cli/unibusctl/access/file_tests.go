@@ -1,0 +1,246 @@
+package access
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/wildcard"
+)
+
+// This file has the section tests of an access file.
+
+// testSyntax is the form of a test, for error messages.
+const testSyntax = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT in ACCOUNT"
+
+// Test is an assertion in an access file that a user can, or cannot, publish or subscribe once the file is applied.
+type Test struct {
+	User    bus.Handle
+	Allowed bool
+	Publish bool // false: subscribe
+
+	Room  bus.RoomID // empty in a test of an account
+	Topic string     // empty: any topic
+
+	Account bus.AppAccount // empty in a test of a room
+	Subject string
+
+	text string
+	line int
+}
+
+// Tests is the tests section of an access file. In YAML it is a list of "USER: SENTENCE" entries, or a single mapping of such
+// entries.
+type Tests []Test
+
+// Rooms returns the rooms in the tests. MakePlan needs their members, even if the file has
+// no other entry for these rooms.
+func (t Tests) Rooms() (ids []bus.RoomID) {
+	for _, one := range t {
+		if one.Room != "" {
+			ids = append(ids, one.Room)
+		}
+	}
+	return ids
+}
+
+func (t Tests) nameAccounts() bool {
+	return slices.ContainsFunc(t, func(one Test) bool { return one.Account != "" })
+}
+
+// UnmarshalYAML parses the tests of a file.
+func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
+	pairs := []*yaml.Node{n}
+	if n.Kind == yaml.SequenceNode {
+		pairs = n.Content
+	}
+	for _, p := range pairs {
+		if p.Kind != yaml.MappingNode {
+			return fmt.Errorf("line %d: invalid test: expected %s", p.Line, testSyntax)
+		}
+		for i := 0; i < len(p.Content); i += 2 {
+			sentences := []*yaml.Node{p.Content[i+1]}
+			if sentences[0].Kind == yaml.SequenceNode {
+				sentences = sentences[0].Content
+			}
+			for _, s := range sentences {
+				one, err := parseTest(p.Content[i].Value, s.Value)
+				if err != nil {
+					return fmt.Errorf("line %d: %w", s.Line, err)
+				}
+				one.line = s.Line
+				*t = append(*t, one)
+			}
+		}
+	}
+	return nil
+}
+
+func parseTest(user, sentence string) (Test, error) {
+	t := Test{text: user + ": " + sentence}
+	w := strings.Fields(sentence)
+	if !isTestSentence(w) {
+		return t, fmt.Errorf("invalid test %.80q: expected %s", t.text, testSyntax)
+	}
+	t.Allowed = w[0] == "can"
+	t.Publish = w[1] == "publish"
+	var userErr, placeErr, topicErr error
+	t.User, userErr = bus.ParseHandle(user)
+	if len(w) == 5 {
+		t.Subject = w[2]
+		t.Account, placeErr = bus.ParseAppAccount(w[4])
+		return t, errors.Join(userErr, placeErr, t.checkSubject())
+	}
+	t.Room, placeErr = bus.ParseRoomID(w[2])
+	if placeErr != nil && strings.ContainsAny(w[2], ".*>") {
+		placeErr = fmt.Errorf("invalid test %.80q: that is no room; for a subject, write SUBJECT in ACCOUNT", t.text)
+	}
+	if len(w) == 4 {
+		t.Topic, topicErr = bus.ParseTopic(w[3])
+	}
+	return t, errors.Join(userErr, placeErr, topicErr)
+}
+
+// isTestSentence reports whether words have the form of testSyntax.
+func isTestSentence(words []string) bool {
+	namesRoom := len(words) == 3 || len(words) == 4
+	namesAccount := len(words) == 5 && words[3] == "in"
+	if !namesRoom && !namesAccount {
+		return false
+	}
+	hasVerdict := words[0] == "can" || words[0] == "cannot"
+	hasAction := words[1] == "publish" || words[1] == "subscribe"
+	return hasVerdict && hasAction
+}
+
+// checkSubject refuses a subject that is probably a mistake, because "cannot" would pass for it and prove nothing.
+func (t Test) checkSubject() error {
+	isLiteral := func(token string) bool { return !strings.ContainsAny(token, `*>,"'{}`) }
+	switch {
+	case !wildcard.IsValid(t.Subject, isLiteral):
+		return fmt.Errorf("invalid test %.80q: it needs one subject, in which a token may be * and the last >", t.text)
+	case t.Publish && strings.ContainsAny(t.Subject, "*>"):
+		return fmt.Errorf("invalid test %.80q: a message has no wildcards, so name one subject", t.text)
+	}
+	return nil
+}
+
+// runFileTests checks the tests of the file against the planned state.
+func (p *planner) runFileTests() {
+	for _, t := range p.file.Tests {
+		if t.Account != "" {
+			p.runAccountTest(t)
+		} else {
+			p.runRoomTest(t)
+		}
+	}
+}
+
+func (p *planner) runRoomTest(t Test) {
+	_, exists := p.rooms[t.Room]
+	_, planned := p.file.Rooms[t.Room]
+	hasRoom := exists || planned
+	if !hasRoom || !p.knowsUser(t.User) {
+		p.addTestProblem(t, "names a user or a room that does not exist"+cmp.Or(p.suggestRoom(t.Room), p.suggestUser(t.User)))
+		return
+	}
+	role := p.roles[t.Room][t.User]
+	roleAllows := role.Rank() > 0 && !p.isLockedOut(t.User)
+	if t.Publish {
+		roleAllows = roleAllows && role.MayPublish()
+	}
+	if isAllowed := roleAllows && p.allowsTopic(t); isAllowed != t.Allowed {
+		p.addTestProblem(t, "fails")
+	}
+}
+
+// runAccountTest decides as acl can-i does. A subscription that the server refuses still fails "cannot" if a wider one gets the
+// same messages, because that test is there to prove that they are private.
+func (p *planner) runAccountTest(t Test) {
+	if !p.knowsAccount(t.Account) || !p.knowsUser(t.User) {
+		p.addTestProblem(t, "names a user or an account that does not exist"+
+			cmp.Or(suggestName(t.Account, p.DeclaredAccounts), p.suggestUser(t.User)))
+		return
+	}
+	rights, hasGrant := p.plannedRights(t.Account, t.User)
+	if !hasGrant || p.isLockedOut(t.User) {
+		if t.Allowed {
+			p.addTestProblem(t, fmt.Sprintf("fails: %s would have no access to account %s", t.User, t.Account))
+		}
+		return
+	}
+	d := rights.CredentialPermissions().Decide(bus.SubjectUse{Publish: t.Publish, Subject: t.Subject})
+	isExposed := !t.Allowed && d.ReceivedThrough != ""
+	if d.Allowed != t.Allowed || isExposed {
+		verdict := map[bool]string{true: "accepts", false: "refuses"}[d.Allowed]
+		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, d.Remarks()...), ", "))
+	}
+}
+
+func (p *planner) addTestProblem(t Test, what string) {
+	p.addProblem("%sthe test %q %s", p.file.source.atLine(t.line), t.text, what)
+}
+
+func (p *planner) knowsUser(h bus.Handle) bool {
+	_, isNamed := p.file.Users[h]
+	_, isInvited := p.invited[h]
+	return isNamed || isInvited || p.users[h].Handle != ""
+}
+
+// knowsAccount gives an account the benefit of the doubt while the servers do not say which they have.
+func (p *planner) knowsAccount(name bus.AppAccount) bool {
+	_, isDeclared := p.DeclaredAccounts[name]
+	return isDeclared || p.DeclaredAccounts == nil
+}
+
+// isLockedOut reports whether a user has no access at all once the file is applied.
+func (p *planner) isLockedOut(h bus.Handle) bool {
+	status := p.file.Users[h].Status
+	return p.noAccess[h] || status == bus.Suspended || status == bus.Revoked
+}
+
+// plannedRights returns the rights that a user's grant for an account has once the file is applied.
+func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
+	var have bus.GrantInfo
+	if i := slices.IndexFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == name && g.Handle == h }); i >= 0 {
+		have = p.Grants[i]
+	}
+	account, isNamed := p.file.Accounts[name]
+	entry, isListed := account.Users[h]
+	end, _ := parseExpiry(entry.Expires) // the entry's own plan reports its mistakes
+	isPruned := p.opts.Prune && isNamed && p.isPrunable(have)
+	switch hasOwn := have.Account != "" && have.GrantedBy != bus.SSOActor; {
+	case isListed && (end == nil || end.After(p.Now)):
+		rights, _ := entry.rights()
+		return rights, true
+	case hasOwn:
+		return have.AccountRights, !isListed && !isPruned
+	}
+	return p.plannedGroupRights(name, h, have)
+}
+
+// plannedGroupRights is plannedRights for a user without a grant of their own. have is that of their groups, or zero.
+func (p *planner) plannedGroupRights(name bus.AppAccount, h bus.Handle, have bus.GrantInfo) (_ bus.AccountRights, hasGrant bool) {
+	signIn := p.users[h].Account
+	if p.file.SSO == nil || signIn == nil {
+		return have.AccountRights, have.Account != ""
+	}
+	givenBy := func(settings bus.SSOSettings) (bus.AccountRights, bool) {
+		for _, given := range settings.AccountsOf(signIn.Groups) {
+			if given.Account == name {
+				return given.AccountRights, true
+			}
+		}
+		return bus.AccountRights{}, false
+	}
+	if _, isGivenNow := givenBy(p.SSO); isGivenNow && have.Account == "" { // a revoke overrules the groups
+		return bus.AccountRights{}, false
+	}
+	want, _ := p.file.SSOSettings(p.SSO)
+	return givenBy(want)
+}

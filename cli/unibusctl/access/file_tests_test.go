@@ -1,0 +1,94 @@
+package access
+
+import (
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+)
+
+// stateWithGroup is stateWithGrants in which eve has shop through the group dev. groupSection is the matching part of a file.
+func stateWithGroup(t *testing.T, rights bus.AccountRights) (s State, groupSection string) {
+	t.Helper()
+	s, _ = stateWithGrants(t)
+	s.SSO = bus.SSOSettings{Issuer: "https://id.example.org", Client: "unibus", Lasts: 60, SignIn: 60, Groups: []bus.SSOGroup{{
+		Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: rights}},
+	}}}
+	s.Users[3].Account = &bus.Account{Issuer: s.SSO.Issuer, Client: s.SSO.Client, Groups: []string{"dev"}}
+	s.Grants[2].AccountRights = rights
+	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{"shop": {}, "billing": {}}
+	return s, "sso: {issuer: 'https://id.example.org', client: unibus, sign_in: 1m, groups: {dev: {}}}\n"
+}
+
+// A test of an account is about the grant that the user has once the file is applied.
+func TestFileTestsOfAccounts(t *testing.T) {
+	s, sso := stateWithGroup(t, bus.AccountRights{Mode: bus.AccountFull})
+	bob := func(entry string) string { return "accounts: {shop: {users: {bob: " + entry + "}}}\n" }
+	star, leaking := bob("{subscribe: {allow: [orders.*]}}"), bob("{subscribe: {allow: [orders.*, orders.*.created]}}")
+	for _, c := range []struct {
+		file, test string
+		prune      bool
+		wrong      string
+	}{
+		{test: "bob: can publish $KV.carts.x in shop"},
+		{test: "bob: cannot publish orders.new in shop", wrong: "the server accepts it"},
+		{test: "bob: can publish orders.new in billing", wrong: "bob would have no access to account billing"},
+		{test: "bob: cannot publish orders.new in billing"},
+		{test: "carl: cannot subscribe $KV.carts.> in shop"},
+		{test: "carl: can publish orders.new in shop", wrong: "the server refuses it"},
+		{file: star, test: "bob: can subscribe orders.new in shop"},
+		{file: star, test: "bob: cannot subscribe orders.eu.card in shop"},
+		{file: star, test: "bob: cannot subscribe orders.> in shop", wrong: "left out: orders.*.>"},
+		{file: leaking, test: "bob: cannot subscribe orders.eu.card in shop", wrong: "a subscription to orders.> receives"},
+		{file: leaking, test: "bob: can subscribe orders.eu.card in shop", wrong: "the server refuses it"},
+		{file: bob("{access: full, expires: 2020-01-01}"), test: "bob: cannot publish a in shop"},
+		{file: "users: {bob: {status: suspended}}\n", test: "bob: cannot publish a in shop"},
+		{file: "accounts: {shop: {}}\n", test: "bob: can publish a in shop"},
+		{file: "users: {root: {role: admin}, bob: {}}\naccounts: {shop: {}}\n", prune: true, test: "bob: cannot publish a in shop"},
+		{test: "eve: can publish a in shop"},
+		{file: sso + "accounts: {shop: {groups: {dev: subscribe-only}}}\n", test: "eve: [cannot publish a in shop, can subscribe a in shop]"},
+		{file: sso + "accounts: {shop: {}}\n", test: "eve: cannot subscribe a in shop"},
+		{test: "bob: cannot publish a in shpo", wrong: "does not exist"},
+		{test: "nobody: cannot publish a in shop", wrong: "does not exist"},
+		{test: "bob: cannot publish orders.* in shop", wrong: "a message has no wildcards"},
+		{test: "bob: cannot subscribe orders* in shop", wrong: "needs one subject"},
+		{test: "bob: can publish $KV.carts.x", wrong: "write SUBJECT in ACCOUNT"},
+		{test: "bob: can publish a on shop", wrong: "invalid test"},
+	} {
+		_, err := planSteps("version: 3\n"+c.file+"tests: {"+c.test+"}", s, Options{Prune: c.prune, MaxLosingAccess: 100})
+		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) {
+			t.Errorf("%s%s: %v, want %q", c.file, c.test, err, c.wrong)
+		}
+	}
+	if _, err := Parse(strings.NewReader("version: 2\ntests: {bob: cannot publish a in shop}")); err == nil {
+		t.Error("a file whose plan reads no grants may test them")
+	}
+}
+
+// The plan warns of each pattern that leaks, wherever the file has it, and of no other.
+func TestPlanWarnsOfLeaks(t *testing.T) {
+	s, sso := stateWithGroup(t, bus.AccountRights{Mode: bus.AccountFull})
+	for allow, want := range map[string]int{"[orders.*, orders.eu.>]": 3, "[orders.*, _INBOX.>]": 0} {
+		grant := "{subscribe: {allow: " + allow + "}}"
+		f, err := Parse(strings.NewReader("version: 3\n" + sso + "accounts: {shop: {users: {bob: " + grant + "}, groups: {dev: " + grant + "}}}\n" +
+			"invites: [{handles: web-*, uses: 2, accounts: {shop: " + grant + "}}]"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		plan, err := MakePlan(f, s, Options{})
+		if got := strings.Count(strings.Join(plan.Notes, "\n"), "orders.> receive orders.*.>"); err != nil || got != want || plan.ManualFixes > 0 {
+			t.Errorf("%s: %q, %v; want %d warnings", allow, plan.Notes, err, want)
+		}
+	}
+}
+
+// Sorting the patterns of a user or of a group is no change.
+func TestOrderOfPatternsIsNoChange(t *testing.T) {
+	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"b", "a"}}}
+	s, sso := stateWithGroup(t, rights)
+	s.Grants[0].AccountRights = rights
+	file := "version: 3\n" + sso + "accounts: {shop: {users: {bob: {publish: {allow: [a, b]}}}, groups: {dev: {publish: {allow: [a, b]}}}}}"
+	if steps, err := planSteps(file, s, Options{}); err != nil || len(steps) > 0 {
+		t.Errorf("%q, %v", steps, err)
+	}
+}

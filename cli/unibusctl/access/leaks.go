@@ -1,0 +1,35 @@
+package access
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// warnOfLeaks notes each pattern of the file that delivers more than it names. It does so also for a grant that the cluster has
+// already, and such a note makes no check fail.
+func (p *planner) warnOfLeaks() {
+	warn := func(g Grant, holder string) {
+		rights, err := g.rights()
+		if err != nil { // the entry's own plan reports it
+			return
+		}
+		for _, leak := range rights.CredentialPermissions().Leaks() {
+			p.addNote("WARNING: %s: %s", holder, leak)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
+		account := p.file.Accounts[name]
+		for _, h := range slices.Sorted(maps.Keys(account.Users)) {
+			warn(account.Users[h], fmt.Sprintf("account %s, user %s", name, h))
+		}
+		for _, group := range slices.Sorted(maps.Keys(account.Groups)) {
+			warn(account.Groups[group], fmt.Sprintf("account %s, group %s", name, group))
+		}
+	}
+	for _, invite := range p.file.Invites {
+		for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
+			warn(invite.Accounts[name], fmt.Sprintf("account %s, invite for %s", name, invite.Handles))
+		}
+	}
+}
