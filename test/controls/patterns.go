@@ -1,0 +1,50 @@
+package controls
+
+const credentialRules = "bus/app_account_credential.go"
+
+// patternControls has the controls for the patterns of grants.
+var patternControls = []Control{
+	{
+		"pattern-length", "orders.* delivers orders.eu.card",
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.lengthDenies())", ""}},
+		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
+	},
+	{
+		"pattern-length-minted", "the same, although acl can-i says that it does not",
+		[]Edit{{
+			"services/authcallout/callout/account.go", "granted.CredentialPermissions()",
+			"bus.SubjectPermissions{Publish: granted.Publish, Subscribe: granted.Subscribe}",
+		}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestAdmitToApp"}},
+	},
+	{
+		"pattern-deny-is-harmless", "a program loses the messages of one allowed pattern because another ends in *",
+		[]Edit{{credentialRules, "return overlaps && !anyPatternCovers(deny, both)", "return overlaps && !anyPatternCovers(deny, both) && false"}},
+		[]Test{{Dir: "bus", Name: "TestCredentialDeliversWhatIsNamed"}},
+	},
+	{
+		"pattern-deny-size", "a grant with many patterns makes a credential that fits into no message",
+		[]Edit{{credentialRules, " && size+len(subjects) <= maxAddedDenyBytes", ""}},
+		[]Test{{Dir: "bus", Name: "TestCredentialStaysSmall"}},
+	},
+	{
+		"pattern-leak-widens", "a change that lets a pattern deliver more does not count as widening",
+		[]Edit{{"bus/app_account_rights.go", " && !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())", ""}},
+		[]Test{{Dir: "bus", Name: "TestIncludesFollowsDelivery"}},
+	},
+	{
+		"own-traffic", "a limited grant reads the account's streams while they are backed up or restored",
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ownTrafficDenies())", ""}},
+		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
+	},
+	{
+		"own-traffic-of-checks", "a subscription to _INBOX.> gets the subjects and headers of all streams while replicas are compared",
+		[]Edit{{ctlDir + "/nodes/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", "nats.CustomInboxPrefix(bus.BackupInboxPrefix)"}},
+		[]Test{{Dir: "test/accounts", Name: "TestPatterns/own_traffic", WantMessage: "reads the traffic of unibus"}},
+	},
+	{
+		"file-test-sees-leaks", "the test that a user cannot subscribe passes, although a wider subscription gets the messages",
+		[]Edit{{ctlDir + "/access/file_tests.go", " || isExposed {", " || (isExposed && false) {"}},
+		[]Test{{Dir: ctlDir + "/access", Name: "TestFileTestsOfAccounts"}},
+	},
+}
