@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -31,6 +32,7 @@ const (
 	maxBlockEntries = 200
 	maxBlockNumber  = 1<<53 - 1 // the largest integer that every JSON reader represents exactly
 	maxTextSize     = 200       // longest text in an entry, in bytes
+	maxLongDetail   = 24 << 10  // longest detail of one of longDetailActions, in bytes of JSON; two fit into a block
 	maxHeadSize     = 140       // longest head in JSON, in bytes, without its name
 )
 
@@ -140,10 +142,14 @@ func hashOf(data []byte) string {
 // show.
 func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	for _, s := range []*string{
-		(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request,
-		&e.Result, (*string)(&e.Code), &e.Detail,
+		(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request, &e.Result, (*string)(&e.Code),
 	} {
 		*s = sanitizeText(*s)
+	}
+	if hasLongDetail(e) {
+		e.Detail = sanitizeLongDetail(e.Detail)
+	} else {
+		e.Detail = sanitizeText(e.Detail)
 	}
 	if y := e.At.Year(); y < 1970 || y > 9999 { // JSON cannot represent a year after 9999
 		e.At = now
@@ -152,10 +158,35 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	return e
 }
 
-func sanitizeText(s string) string {
-	if len(s) > maxTextSize {
-		cut := maxTextSize
-		for cut > maxTextSize-utf8.UTFMax && !utf8.RuneStart(s[cut]) {
+// longDetailActions lists the actions whose outcome records whole grants, or lists of tokens. No reader of any release limits the
+// length of a text. A member can make only user.rotate succeed, three times a day, so these entries let nobody fill a stream.
+var longDetailActions = []string{
+	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
+}
+
+func hasLongDetail(e bus.AuditEntry) bool {
+	tookEffect := e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven")
+	return tookEffect && slices.Contains(longDetailActions, e.Action)
+}
+
+// sanitizeLongDetail limits the size that s has in JSON, where one byte can take six: a block that is too large is never stored,
+// and would stop its chain. It marks a text that it has cut.
+func sanitizeLongDetail(s string) string {
+	text := sanitizeUpTo(s, len(s))
+	for limit := min(len(s), maxLongDetail); ; limit = limit * 7 / 8 {
+		if encoded, _ := json.Marshal(text); len(encoded) <= maxLongDetail { // a string never fails
+			return text
+		}
+		text = sanitizeUpTo(s, limit) + " [cut]"
+	}
+}
+
+func sanitizeText(s string) string { return sanitizeUpTo(s, maxTextSize) }
+
+func sanitizeUpTo(s string, limit int) string {
+	if len(s) > limit {
+		cut := limit
+		for cut > limit-utf8.UTFMax && !utf8.RuneStart(s[cut]) {
 			cut-- // not half a character
 		}
 		s = s[:cut]
