@@ -34,6 +34,10 @@ type Change struct {
 
 	Remains *AccessLossImpact `json:"remains,omitempty"`
 
+	// Consequences is set after a change of a user, of their key or of a grant, and after the revoke of a login token. Nodes of
+	// storage level 9 and before do not set it.
+	Consequences *Consequences `json:"consequences,omitempty"`
+
 	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.
 	UnerasedOn []string `json:"unerased_on,omitempty"`
 

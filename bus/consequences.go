@@ -44,6 +44,13 @@ type Consequences struct {
 	// Left has the part of UserAccess.Seen that still works, and gives more than the user has after the change, or will have after
 	// their expiry. It does not depend on what they had, so a repeated revoke lists it again.
 	Left Credentials `json:"left,omitzero" doc:"what the user has made or seen, and still works"`
+
+	// Expiring has what works now, and will end permanently at an expiry that the change gives the user or brings forward.
+	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the user's new expiry"`
+
+	// LeftIn lists the application accounts in which the user loses rights. What they have set up there goes on, and is not held to
+	// their rights: streams with their schedules and republishing, and push consumers.
+	LeftIn []AppAccount `json:"left_in,omitempty" doc:"accounts in which the user loses rights, and what they have set up goes on"`
 }
 
 // GrantDiff is the change of one user's access to one application account.
@@ -80,6 +87,8 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	c.Ended.Tokens = step.endedTokens()
 	c.Ended.Hooks = selectWhere(before.Seen.Hooks, step.endsHook)
 	c.Ended.Invites = selectWhere(before.Seen.Invites, step.endsInvite)
+	c.Expiring = step.expiring()
+	c.LeftIn = step.leftIn()
 	c.Left.Hooks = selectWhere(before.Seen.Hooks, step.leavesHook)
 	if !step.staysAdmin() {
 		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // the others can be resumed
@@ -180,6 +189,40 @@ func (s userStep) endedTokens() (ended []LoginTokenInfo) {
 		}
 	}
 	return ended
+}
+
+// expiresSooner reports whether the user still has access, and the change has brought its end forward.
+func (s userStep) expiresSooner() bool {
+	return s.after.isActive(s.now) && outlasts(s.before.fixedExpiry(), s.after.fixedExpiry())
+}
+
+func (s userStep) expiring() Credentials {
+	if !s.expiresSooner() {
+		return Credentials{}
+	}
+	end := s.after.fixedExpiry()
+	later := userStep{before: s.after, after: s.after, now: s.now}
+	later.before.Tokens = selectWhere(s.before.Tokens, func(t LoginTokenInfo) bool { return outlasts(t.ExpiresAt, end) })
+	later.after.User.ExpiresAt = &s.now
+	return Credentials{
+		Tokens:  later.endedTokens(),
+		Hooks:   selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool { return later.endsHook(h) && outlasts(h.ExpiresAt, end) }),
+		Invites: selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool { return later.endsInvite(i) && i.ExpiresAt.After(*end) }),
+	}
+}
+
+func (s userStep) leftIn() (accounts []AppAccount) {
+	isRevoked := s.endsKey() && !s.replacesKey()
+	isStopped := s.before.isActive(s.now) && !s.after.isActive(s.now)
+	kept := s.after.validGrants(s.now)
+	for _, g := range s.before.validGrants(s.now) {
+		keepsRights := slices.ContainsFunc(kept, func(k GrantInfo) bool { return k.Account == g.Account && k.Includes(g.AccountRights) })
+		losesRights := isRevoked || isStopped || s.expiresSooner() || !keepsRights
+		if losesRights && g.Mode != AccountSubscribeOnly { // who cannot publish sets nothing up
+			accounts = append(accounts, g.Account)
+		}
+	}
+	return accounts
 }
 
 func (s userStep) isWorking(h HookInfo) bool { return !h.Stopped && !isOver(h.ExpiresAt, s.now) }

@@ -38,6 +38,9 @@ type ReusableInvite struct {
 	HeldSince     time.Time `json:"held_since"`
 	TakenOverFrom string    `json:"taken_over_from,omitempty"`
 
+	// SeenBy lists the admins who may have been shown the present token. A take-over or renewal stores it, from level 10 on.
+	SeenBy []string `json:"seen_by,omitempty"`
+
 	// RevokingSince is set while the users of a withdrawn invite are being revoked. If that is interrupted, a node finishes it.
 	RevokingSince *time.Time `json:"revoking_since,omitempty"`
 }

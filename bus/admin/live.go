@@ -183,7 +183,12 @@ var ErrUnrecorded = errors.New("the change was not begun, because it could not b
 func (l *Live) Record(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (bus.Change, error),
 ) (bus.Change, error) {
-	e := entry
+	return l.record(ctx, action, &entry, do)
+}
+
+// record implements Record. do may replace entry.Detail, so that the outcome says what has become of the request.
+func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry, do func() (bus.Change, error)) (bus.Change, error) {
+	e := *entry
 	e.At = l.timestamp()
 	e.Kind = bus.AuditAttempt
 	e.Action = action
@@ -211,6 +216,7 @@ func (l *Live) Record(
 	}
 	e.At = l.timestamp()
 	e.Kind = bus.AuditOutcome
+	e.Detail = entry.Detail
 	e.Code = bus.CodeOf(err)
 	e.Revision = change.Revision
 	e.Result = auditResult(change, err)
@@ -256,13 +262,13 @@ func auditResult(c bus.Change, err error) string {
 //
 // If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through which
 // that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access or ownership
-// affects, and its Tokens the login tokens that a former admin has created.
+// affects, and its Tokens the login tokens that a leaving or former admin has created.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
 	k, parseErr := bus.ParseUserKey(entry.User)
 	was, _, known := l.View.State().User(k)
-	c, err := l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(do()) })
+	c, err := l.recordChange(ctx, action, entry, "", do)
 	if err != nil || parseErr != nil {
 		return c, err
 	}
@@ -272,9 +278,8 @@ func (l *Live) Change(
 	if known {
 		c.Remains = l.Store.AccessLossImpact(ctx, was, entry.Room)
 	}
-	state := l.View.State()
-	if newUser, _, _ := state.User(k); entry.Room == "" && (newUser.Role != bus.Admin || !newUser.ActiveAt(state.Now)) {
-		c.Tokens = tokensSeenBy(state, k)
+	if c.Consequences != nil {
+		c.Tokens = c.Consequences.Left.Tokens
 	}
 	return c, nil
 }

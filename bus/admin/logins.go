@@ -24,6 +24,9 @@ const (
 // servers do not have.
 func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error) {
 	words := []string{fmt.Sprintf("account %.32s", account)}
+	if c.Amend {
+		words = append(words, "amend")
+	}
 	if c.Rights != nil {
 		words = append(words, fmt.Sprintf("%.400s", c.Rights))
 	}
@@ -36,7 +39,7 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 	if c.Default {
 		words = append(words, "default")
 	}
-	return l.changeLogins(ctx, AccountGrant, user, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
 		if err := l.checkAccountDeclared(ctx, account, k); err != nil {
 			return change.Result{}, err
 		}
@@ -55,14 +58,15 @@ func describeExpiry(t *time.Time) string {
 // whose secret the user has seen.
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
-	c, err := l.changeLogins(ctx, AccountRevoke, user, fmt.Sprintf("account %.32s", account), func(k bus.UserKey) (change.Result, error) {
+	detail := fmt.Sprintf("account %.32s", account)
+	c, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)
 	})
 	if err != nil {
 		return c, err
 	}
-	for _, t := range tokensSeenBy(l.View.State(), key) {
+	for _, t := range access.SeenBy(l.View.State(), key).Tokens {
 		if t.Account == account {
 			c.Tokens = append(c.Tokens, t)
 		}
@@ -82,11 +86,19 @@ func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.A
 func (l *Live) changeLogins(
 	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
+	return l.changeGrant(ctx, action, user, "", detail, do)
+}
+
+// changeGrant is like changeLogins, for a change of the grant for one account.
+func (l *Live) changeGrant(
+	ctx context.Context, action, user string, account bus.AppAccount, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
 	u, _, err := l.View.State().Find(user)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	return l.Record(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Detail: detail}, func() (bus.Change, error) { return l.toChange(do(u.Key)) })
+	entry := bus.AuditEntry{User: u.Key.NKey(), Detail: detail}
+	return l.recordChange(ctx, action, entry, account, func() (change.Result, error) { return do(u.Key) })
 }
 
 // Grants returns the grants for application accounts that q selects, sorted by the user's key and the account.
@@ -166,22 +178,4 @@ func (l *Live) LoginTokens(_ context.Context, user string) ([]bus.LoginTokenInfo
 		}
 	}
 	return tokens, err
-}
-
-// tokensSeenBy returns the valid login tokens of machines that the person with key k has created. They stay when that person
-// leaves, as hooks do, because programs depend on them.
-func tokensSeenBy(state access.State, k bus.UserKey) (seen []bus.LoginTokenInfo) {
-	keys, _ := state.KeysOf(state.NameOf(k))
-	isTheirs := map[string]bool{k.NKey(): true}
-	for _, key := range keys {
-		isTheirs[key.NKey()] = true
-	}
-	for _, u := range state.UsersWithLogins() {
-		for _, t := range u.LoginTokens() {
-			if isTheirs[t.CreatedBy] && !isTheirs[u.Key.NKey()] && u.TokenEnd(t, state.Now) == "" {
-				seen = append(seen, access.TokenInfo(u, t, state.Now))
-			}
-		}
-	}
-	return seen
 }

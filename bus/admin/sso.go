@@ -41,6 +41,11 @@ func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Chang
 	for _, p := range to.Previous {
 		detail += fmt.Sprintf(", previous %s client %s same_provider %t", p.Issuer, p.Client, p.Same)
 	}
+	for _, g := range to.Groups {
+		for _, given := range g.Accounts {
+			detail += fmt.Sprintf(", group %s account %s (%s)", g.Group, given.Account, given.AccountRights)
+		}
+	}
 	if to.Issuer == "" {
 		detail = "nobody signs in any more"
 	}

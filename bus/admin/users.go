@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -126,8 +127,11 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.Role != nil {
 		words = append(words, "role", string(*p.Role))
 	}
-	if p.Expires {
-		words = append(words, "expiry")
+	switch {
+	case p.Expires && p.ExpiresAt == nil:
+		words = append(words, "expiry never")
+	case p.Expires:
+		words = append(words, "expiry", p.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	if p.Machine != nil {
 		words = append(words, "machine", strconv.FormatBool(*p.Machine))
@@ -212,6 +216,9 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 	}
 	for _, a := range i.Accounts {
 		detail += fmt.Sprintf(" account %.32s:%.16s", a.Account, a.Mode)
+		if a.Mode == bus.AccountPatterns {
+			detail += " (" + a.AccountRights.String() + ")"
+		}
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		var err error

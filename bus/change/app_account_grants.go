@@ -91,6 +91,7 @@ func (s *Store) updateLogins(
 		u := withEndedTokens(old, c.user, state.Now)
 		res, err := a.writeAndConfirm(ctx, k.Hex(), u, cond)
 		res.Already = reflect.DeepEqual(old, c.user)
+		res.OldUser, res.NewUser = old, u
 		res.What = c.what
 		if res.Already {
 			res.What = "already_" + res.What

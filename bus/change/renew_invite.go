@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // RenewInvite gives a reusable invite a new token and a new end, and makes the caller its admin. The old token stops working.
@@ -29,6 +30,9 @@ func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal)
 		i.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
 		i.Status = bus.InviteOpen
 		i.Secret = token.hash()
+		if state.Level >= stream.Level10 {
+			i.SeenBy = []string{s.caller.Name}
+		}
 		i.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(r.TTL, bus.DefaultInviteTTL))), i.Until)
 		return true, nil
 	})

@@ -177,6 +177,9 @@ func (s *Store) TakeOverInvite(ctx context.Context, id string) (info bus.InviteI
 		if i.CreatedBy == s.caller.Name {
 			return false, nil
 		}
+		if state.Level >= stream.Level10 {
+			i.SeenBy = whoMayKnowToken(*i)
+		}
 		i.TakenOverFrom = i.CreatedBy
 		i.CreatedBy = s.caller.Name
 		i.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")

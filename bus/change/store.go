@@ -160,6 +160,10 @@ type Result struct {
 	Kept     bus.UserKey       // set by a revoke: the key by which an admin has replaced the revoked one, and which remains valid
 	lease.Proven
 
+	// OldUser and NewUser are the record that a change of one user has replaced, and the one that it has written. Both are zero
+	// for a new user, a rotation, and every other change.
+	OldUser, NewUser bus.User
+
 	started time.Time
 	subject access.Change // whom and which room the record concerns
 }

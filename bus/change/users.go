@@ -250,6 +250,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			return Result{}, err
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		res.OldUser, res.NewUser = oldUser, u
 		unlinksAccount := p.NoAccount && oldUser.Account != nil
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
 			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount
@@ -366,6 +367,7 @@ func (s *Store) updateUser(
 			}
 		}
 		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		res.OldUser, res.NewUser = oldUser, u
 		res.Already = !changed
 		res.What = fmt.Sprintf("%s %s", outcome, u.Handle)
 		if !changed {

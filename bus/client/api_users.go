@@ -119,6 +119,13 @@ func (c *Client) Access(ctx context.Context, user string) (bus.AccessInfo, error
 	return out.Access, err
 }
 
+// UserAccess returns what a user has now, for bus.ConsequencesOf. Admins and auditors also get the credentials that the user has made
+// or seen. A node of storage level 9 or before returns a bus.NotFound error.
+func (c *Client) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
+	out, err := getJSON[struct{ Access bus.UserAccess }](ctx, c, userPath(user).join("/credentials"))
+	return out.Access, err
+}
+
 // FormerNames returns the handles that users had before a rename, which stay reserved. Only admins may
 // call it. Nodes of earlier releases return none.
 func (c *Client) FormerNames(ctx context.Context) ([]bus.FormerName, error) {

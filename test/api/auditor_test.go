@@ -187,7 +187,7 @@ var (
 	// auditorRoutes are the routes that answer an auditor without rooms.
 	auditorRoutes = strings.Fields(`showMe showBudget listUsers showUser listFormerNames explainAccess listGrants listLoginTokens
 		listInvites showSSO listRooms showRoom listMembers listResponders listRequests listHooks listForwards listConnections
-		listUserConnections getCluster listAudit listRoomAudit exportAudit verifyAudit listAppAccounts listQueueSettings`)
+		listUserConnections getCluster listAudit listRoomAudit exportAudit verifyAudit listAppAccounts listQueueSettings listCredentials`)
 	// ownRoutes change only the caller's own settings, rooms and requests, and are open to every user. enroll is for new keys.
 	ownRoutes = strings.Fields("setConsent setEncryptionKey createRoom askForAccess enroll")
 )

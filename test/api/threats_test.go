@@ -373,6 +373,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/users/m-reader", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/users/m-suspended", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 200}},
 		{"GET", "/v1/users/m-guest/access", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"GET", "/v1/users/m-guest/credentials", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"PUT", "/v1/users/m-guest/grants/shop", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/app-accounts", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/app-accounts?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},

@@ -34,7 +34,8 @@ var amendments = map[string][]amendment{
 	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
 	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
 	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8, moreSubscriptions),
-	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory}, emptyClusterCloses8, fullAccount, moreSubscriptions),
+	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory}, emptyClusterCloses8, fullAccount, moreSubscriptions,
+		auditorRoutes),
 }
 
 const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"
@@ -253,5 +254,12 @@ var fullAccount = []amendment{
 		"test/accounts/backup_faults_test.go",
 		`if r.Code != 3 || !strings.Contains(r.Stderr, "the streams of account full") || !strings.Contains(r.Stderr, "no connection left") {`,
 		"if r.Code != 0 {", "a backup lacked the streams of an account whose programs had taken all its connections",
+	},
+}
+
+var auditorRoutes = []amendment{
+	{
+		"test/api/auditor_test.go", "listAppAccounts listQueueSettings", "listAppAccounts listQueueSettings listCredentials",
+		"nobody could list the credentials that a user has made or seen, and the test refuses every route that it does not know",
 	},
 }

@@ -22,6 +22,14 @@ var newServerNames = map[string]string{
 	"bus/sys.RestoreNoticeSubject":  "bus/rescue publishes on it, and the auth service subscribes",
 	"bus/sys.RestoreNoticeInterval": "the same",
 
+	"bus/access.UserAccess":            "only package access reads the records, and bus/admin and a restore describe a user with them",
+	"bus/access.SeenBy":                "the same",
+	"bus/access.ReusableInvite.SeenBy": "a stored field, which package change writes",
+	"bus/admin.Live.UserAccess":        "unibusctl --direct needs what the API returns",
+	"bus/change.Store.InvitesSeenBy":   "only package change reads invites, and bus/admin lists them when somebody leaves",
+	"bus/change.Result.OldUser":        "bus/admin must audit the record that was written, and not a later one",
+	"bus/change.Result.NewUser":        "the same",
+
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 }
 

@@ -296,6 +296,20 @@ func (a *api) explainAccess(ctx context.Context, c *caller, in *userPath) (acces
 	return accessAnswer{x}, err
 }
 
+type credentialsAnswer struct {
+	Access bus.UserAccess `json:"access"`
+}
+
+func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (credentialsAnswer, error) {
+	x, err := c.admin.UserAccess(ctx, string(in.User))
+	x.User = c.visibleUser(x.User)
+	x.Rooms = c.visibleGrants(x.Rooms)
+	if !c.mayInspect() { // it describes other users
+		x.Seen = bus.Credentials{}
+	}
+	return credentialsAnswer{x}, err
+}
+
 // userOperations returns the routes for users.
 func userOperations() []operation {
 	notFound := []int{http.StatusForbidden, http.StatusNotFound}
@@ -383,5 +397,11 @@ func userOperations() []operation {
 			detail:   "Admins, auditors, and users for themselves. The subjects are exactly those that a new credential would contain now.",
 			response: accessAnswer{exampleAccess}, errors: notFound,
 		}, userAccess, (*api).explainAccess),
+		queryOperation(operationSpec{
+			id: "listCredentials", method: http.MethodGet, path: "/v1/users/{user}/credentials", tag: "users",
+			summary:  "List what a user has, and the credentials that they have made or seen",
+			detail:   "Admins, auditors, and users for themselves. Only admins and auditors get the entries of seen. The response has no secret.",
+			response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, errors: notFound,
+		}, userAccess, (*api).listCredentials),
 	}
 }

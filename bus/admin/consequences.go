@@ -1,0 +1,155 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+)
+
+// This file asks bus.ConsequencesOf about the changes that Live makes, for their results and for the audit log.
+
+// UserAccess returns what a user has now, and the credentials of others that they have made or seen.
+func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
+	state := l.View.State()
+	u, _, err := state.Find(user)
+	if err != nil {
+		return bus.UserAccess{}, err
+	}
+	a := access.UserAccess(state, u)
+	a.Seen = access.SeenBy(state, u.Key)
+	a.Seen.Invites, err = l.Store.InvitesSeenBy(ctx, state, u.Key)
+	return a, err
+}
+
+// explainedActions lists the actions whose result has bus.Change.Consequences.
+var explainedActions = []string{UserSet, UserSuspend, UserRevoke, UserRotate, AccountGrant, AccountRevoke, TokenRevoke}
+
+// recordChange makes and audits a change like Record. For one of explainedActions it adds the consequences to the result and to the
+// outcome. account is empty unless the change concerns one application account.
+func (l *Live) recordChange(
+	ctx context.Context, action string, entry bus.AuditEntry, account bus.AppAccount, do func() (change.Result, error),
+) (bus.Change, error) {
+	return l.record(ctx, action, &entry, func() (bus.Change, error) {
+		was := l.View.State()
+		res, err := do()
+		c, err := l.toChange(res, err)
+		if err != nil || !slices.Contains(explainedActions, action) {
+			return c, err
+		}
+		is := l.View.State()
+		is.Now = was.Now // the wait for a dead node is no part of the change
+		oldUser, newUser, ok := changedRecords(was, is, entry, res)
+		if !ok {
+			return c, nil
+		}
+		before, after := access.UserAccess(was, oldUser), access.UserAccess(is, newUser)
+		if l.listsSeen(action, oldUser, newUser, c.Already) {
+			before.Seen = l.seenBy(ctx, was, oldUser.Key, account)
+		}
+		if c.Already { // the old key of a repeated rotation is revoked, so the new one would seem to gain everything
+			before.User.Status = after.User.Status
+		}
+		c.Consequences = new(bus.ConsequencesOf(before, after, was.Now))
+		if action == AccountGrant {
+			entry.Detail = describeGrant(after, account, *c.Consequences, was.Now)
+		}
+		entry.Detail = withEndedTokens(entry.Detail, c.Consequences.Ended.Tokens)
+		return c, nil
+	})
+}
+
+// changedRecords returns the user's record before and after a change. It prefers those that the write was based on, because the
+// two states may also show another admin's change.
+func changedRecords(was, is access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
+	if res.NewUser.Handle != "" {
+		return res.OldUser, res.NewUser, true
+	}
+	k, _ := bus.ParseUserKey(entry.User) // no user has the zero key
+	replaced, _, _ := is.User(k)
+	if replaced.RotatedTo == nil {
+		return oldUser, newUser, false
+	}
+	oldUser, _, _ = was.User(k)
+	newUser, _, ok = is.User(*replaced.RotatedTo)
+	return oldUser, newUser, ok
+}
+
+// listsSeen reports whether the result of a change names what the user has made or seen. That describes other users, so members do
+// not get it about themselves.
+func (l *Live) listsSeen(action string, oldUser, newUser bus.User, already bool) bool {
+	switch action {
+	case UserSet:
+		oldEnd, newEnd := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
+		return already || oldUser.Role != newUser.Role || describeExpiry(oldEnd) != describeExpiry(newEnd)
+	case UserRotate:
+		return oldUser.Key != l.caller.Key || oldUser.Role.MayInspect()
+	}
+	return action != AccountGrant && action != TokenRevoke
+}
+
+// seenBy returns what user k has made or seen in state. If account is not empty, it returns only what leads there.
+func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, account bus.AppAccount) bus.Credentials {
+	seen := access.SeenBy(state, k)
+	// The change is made, so a failure must not become its error. Only invites that work once can be missing, which end with
+	// their creator's rights and so are never left behind.
+	seen.Invites, _ = l.Store.InvitesSeenBy(ctx, state, k)
+	if account == "" {
+		return seen
+	}
+	return bus.Credentials{
+		Keys: slices.DeleteFunc(seen.Keys, func(info bus.UserInfo) bool {
+			machine, _, _ := state.User(info.SignPub)
+			_, isGranted := machine.GrantFor(account, state.Now)
+			return !isGranted && machine.Role != bus.Admin
+		}),
+		Tokens: slices.DeleteFunc(seen.Tokens, func(t bus.LoginTokenInfo) bool { return t.Account != account }),
+		Invites: slices.DeleteFunc(seen.Invites, func(i bus.InviteInfo) bool {
+			return !slices.ContainsFunc(i.Accounts, func(a bus.AccountAccess) bool { return a.Account == account })
+		}),
+	}
+}
+
+// describeGrant returns what the user's grant for an account has become, as in "account shop, full, until TIME; wider".
+func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequences, now time.Time) string {
+	words := []string{"account " + string(account), "no access"}
+	for _, g := range after.Grants {
+		if g.Account != account {
+			continue
+		}
+		words[1] = g.AccountRights.String()
+		// The terms repeat two words for each pattern, so only those about other things are used.
+		g.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
+		for _, d := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{g}}, now).Grants {
+			words = append(words, d.Added...)
+		}
+	}
+	text := strings.Join(words, ", ")
+	for _, d := range c.Grants {
+		if d.Before != nil && d.Widens {
+			text += "; wider"
+		}
+		if d.Narrows {
+			text += "; narrower"
+		}
+	}
+	return text
+}
+
+// withEndedTokens adds the IDs of the tokens that a change has ended to the detail of its outcome, unless that names them.
+func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
+	var ids []string
+	for _, t := range tokens {
+		if !strings.Contains(detail, t.ID) {
+			ids = append(ids, t.ID)
+		}
+	}
+	if len(ids) == 0 {
+		return detail
+	}
+	return strings.TrimPrefix(detail+"; ended tokens "+strings.Join(ids, " "), "; ")
+}

@@ -1,0 +1,45 @@
+package change
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// InvitesSeenBy returns the invites that are valid in state, and that rest on user k or whose token they may know. If those that
+// work once cannot be read, it returns the reusable ones and an error.
+func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.UserKey) (seen []bus.InviteInfo, err error) {
+	if u, _, _ := state.User(k); cannotInviteReason(u, state.Now) == "" {
+		seen, err = s.core.listInvites(ctx)
+		seen = withValidity(state, slices.DeleteFunc(seen, func(i bus.InviteInfo) bool { return i.CreatedBy != k.NKey() }))
+	}
+	person := state.Person(k)
+	isTheirs := func(actor string) bool {
+		key, err := bus.ParseUserKey(actor)
+		return err == nil && person.HasKey(key)
+	}
+	for i, revision := range access.ReusableInvites(state) {
+		if i.CreatedBy == k.NKey() || slices.ContainsFunc(whoMayKnowToken(i), isTheirs) {
+			seen = append(seen, reusableInviteInfo(state, i, revision))
+		}
+	}
+	seen = slices.DeleteFunc(seen, func(i bus.InviteInfo) bool {
+		return i.Status != bus.InviteOpen || i.Dead != "" || !state.Now.Before(i.ExpiresAt)
+	})
+	slices.SortFunc(seen, compareNewestFirst)
+	return seen, err
+}
+
+// whoMayKnowToken returns the admins who may have been shown the present token of i. A record from before level 10 does not tell a
+// take-over from a renewal, so both admins that it names count.
+func whoMayKnowToken(i access.ReusableInvite) []string {
+	switch {
+	case len(i.SeenBy) > 0:
+		return i.SeenBy
+	case i.TakenOverFrom != "":
+		return []string{i.TakenOverFrom, i.CreatedBy}
+	}
+	return []string{i.CreatedBy}
+}

@@ -1,0 +1,120 @@
+package bus
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// summarizeConsequences returns all that c says, apart from the grants themselves.
+func summarizeConsequences(c Consequences) string {
+	var words []string
+	add := func(applies bool, format string, args ...any) {
+		if applies {
+			words = append(words, fmt.Sprintf(format, args...))
+		}
+	}
+	add(c.Widens, "widens")
+	add(c.Narrows, "narrows")
+	add(c.LosesAccess, "loses access")
+	for _, d := range c.Grants {
+		add(true, "%s +%s -%s", d.Account, d.Added, d.Removed)
+	}
+	for i, list := range []Credentials{c.Ended, c.Expiring, c.Left} {
+		var names []string
+		for _, u := range list.Keys {
+			names = append(names, string(u.Handle))
+		}
+		for _, t := range list.Tokens {
+			names = append(names, t.ID)
+		}
+		for _, h := range list.Hooks {
+			names = append(names, string(h.Name))
+		}
+		for _, i := range list.Invites {
+			names = append(names, i.ID)
+		}
+		add(len(names) > 0, "%s %s", []string{"ended", "expiring", "left"}[i], names)
+	}
+	add(len(c.LeftIn) > 0, "left in %s", c.LeftIn)
+	return strings.Join(words, "; ")
+}
+
+func TestConsequencesOfGrants(t *testing.T) {
+	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	key := RandomPublicKey()
+	program := func() UserAccess {
+		rights := AccountRights{Mode: AccountPatterns, Publish: SubjectPatterns{Allow: []string{"a.>", "b.>"}}}
+		return UserAccess{
+			User:   UserInfo{SignPub: key, Handle: "m", Role: Member, Status: Active, Machine: true},
+			Grants: []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: rights}}},
+			Tokens: []LoginTokenInfo{
+				{ID: "own", Account: "shop", CreatedBy: key.NKey()},
+				{ID: "given", Account: "shop", CreatedBy: "direct"},
+				{ID: "revoked", Account: "shop", Ended: TokenRevoked},
+				{ID: "expired", Account: "shop", ExpiresAt: &now},
+			},
+		}
+	}
+	const lost = "shop +[] -[allow publish a.> allow publish b.>]; ended [own given]; left in [shop]"
+	for _, c := range []struct {
+		want string
+		edit func(*UserAccess)
+	}{
+		{"", func(a *UserAccess) { a.Grants[0].Publish.Allow = []string{"b.>", "a.>"} }},
+		{"widens; narrows; shop +[allow publish c.>] -[allow publish b.>]; left in [shop]", func(a *UserAccess) { a.Grants[0].Publish.Allow[1] = "c.>" }},
+		{"narrows; shop +[deny subscribe x] -[]; left in [shop]", func(a *UserAccess) { a.Grants[0].Subscribe.Deny = []string{"x"} }},
+		{"widens; shop +[full] -[allow publish a.> allow publish b.>]", func(a *UserAccess) { a.Grants[0].AccountRights = AccountRights{Mode: AccountFull} }},
+		{"narrows; shop +[at most 2 connections] -[]", func(a *UserAccess) { a.Grants[0].MaxConnections = 2 }},
+		{"narrows; shop +[until 2027-01-01T01:00:00Z] -[]", func(a *UserAccess) { a.Grants[0].ExpiresAt = new(now.Add(time.Hour)) }},
+		{"narrows; shop +[through a group] -[]", func(a *UserAccess) { a.Grants[0].GrantedBy = SSOActor }},
+		{"shop +[default] -[]", func(a *UserAccess) { a.Grants[0].Default = true }},
+		{"narrows; loses access; " + lost, func(a *UserAccess) { a.Grants = nil }},
+		{"narrows; loses access; " + lost, func(a *UserAccess) { a.Grants[0].ExpiresAt = &now }},
+		{"widens; narrows; " + lost, func(a *UserAccess) { a.Grants, a.Rooms = nil, []RoomGrant{{Room: "ops", Role: Reader}} }},
+		{"ended [given]", func(a *UserAccess) { a.User.Machine = false }},
+		{"ended [own]", func(a *UserAccess) { a.Tokens[0].Ended = TokenRevoked }},
+		{"ended [m own given]", func(a *UserAccess) { a.User.SignPub = RandomPublicKey() }},
+		{"narrows; loses access; ended [own given]; left in [shop]", func(a *UserAccess) { a.User.Status = Suspended }},
+	} {
+		after := program()
+		c.edit(&after)
+		if got := summarizeConsequences(ConsequencesOf(program(), after, now)); got != c.want {
+			t.Errorf("got  %s\nwant %s", got, c.want)
+		}
+	}
+}
+
+func TestConsequencesOfOffBoarding(t *testing.T) {
+	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	key := RandomPublicKey()
+	invite := func(id, by string, days int) InviteInfo {
+		return InviteInfo{ID: id, Status: InviteOpen, CreatedBy: by, ExpiresAt: now.AddDate(0, 0, days)}
+	}
+	before := UserAccess{
+		User:  UserInfo{SignPub: key, Handle: "ann", Role: Admin, Status: Active},
+		Rooms: []RoomGrant{{Room: "ops", Role: Owner}},
+		Seen: Credentials{
+			Keys:    []UserInfo{{Handle: "ci", Status: Suspended}, {Handle: "gone", Status: Revoked}},
+			Tokens:  []LoginTokenInfo{{ID: "token"}, {ID: "old", ExpiresAt: &now}},
+			Hooks:   []HookInfo{{Name: "posts", Room: "ops"}, {Name: "elsewhere", Room: "lab"}, {Name: "reads", Room: "ops", Reads: true}},
+			Invites: []InviteInfo{invite("short", key.NKey(), 1), invite("long", key.NKey(), 90), invite("taken", "direct", 90)},
+		},
+	}
+	const left = "left [ci token posts elsewhere taken]"
+	for want, edit := range map[string]func(*UserInfo){
+		"": func(u *UserInfo) { u.Handle = "anne" },
+		"narrows; loses access; ended [ann reads short long]; " + left:        func(u *UserInfo) { u.Status = Revoked },
+		"narrows; loses access; ended [reads short long]; " + left:            func(u *UserInfo) { u.Status = Suspended },
+		"narrows; expiring [reads long]; " + left:                             func(u *UserInfo) { u.ExpiresAt = new(now.AddDate(0, 0, 30)) },
+		"narrows; ended [short long]; left [ci token elsewhere taken]":        func(u *UserInfo) { u.Role = Auditor },
+		"ended [ann short long]; left [ci token posts elsewhere reads taken]": func(u *UserInfo) { u.SignPub = RandomPublicKey() },
+	} {
+		after := before
+		edit(&after.User)
+		if got := summarizeConsequences(ConsequencesOf(before, after, now)); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	}
+}
