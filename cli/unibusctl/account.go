@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/join"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -148,12 +149,9 @@ func accountRevokeCommand(a *app) *cli.Command {
 			"   unibusctl account revoke shop bob --yes",
 		Before: parseArgs(parseInto(&account, bus.ParseAppAccount), parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
-			err := a.promptAndMakeChange(c.Context, fmt.Sprintf("end the access of %s to account %s?", user, account),
+			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), withoutLeft)
+			return a.promptAndMakeChange(c.Context, fmt.Sprintf("end the access of %s to account %s?", user, account),
 				func(ctx context.Context, b backend) (bus.Change, error) { return b.RevokeAccount(ctx, account, user) })
-			if err == nil && !a.JSON {
-				a.Infof("The streams and consumers that %s created belong to the account, and stay.", user)
-			}
-			return err
 		},
 	}
 }

@@ -60,7 +60,10 @@ func applyCommand(a *app) *cli.Command {
 			o.HostRetry = fleetRetry
 			o.PrintExposedHooks = func(c bus.Change) {
 				printExposedHooks(a, c)
-				printExposedTokens(a, c)
+				if all := c.Consequences; all != nil { // the plan has named the rest
+					c.Consequences = &bus.Consequences{Left: all.Left, LeftIn: all.LeftIn}
+				}
+				printConsequences(a, c)
 			}
 			o.Join = func(ctx context.Context) (func(string) string, error) {
 				pin, err := caPin(ctx, a)

@@ -22,6 +22,8 @@ type backend interface {
 	loginBackend
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
+	// UserAccess returns what a user has and has seen, for the preview of a change.
+	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
 	// FormerNames returns the previous handles of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()

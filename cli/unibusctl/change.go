@@ -50,8 +50,8 @@ func (a *app) applyChange(
 			_ = printChange(a, change) // the change has succeeded even if this write fails
 		}
 		printExposedHooks(a, change)
-		printExposedTokens(a, change)
 		printAccessLossImpact(a, change)
+		printConsequences(a, change)
 		then(ctx, b)
 		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
 		switch strings.TrimPrefix(a.Command, term.Program+" ") {

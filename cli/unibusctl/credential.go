@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -96,6 +97,7 @@ func runCredentialCreate(ctx context.Context, a *app, o credentialOptions) error
 	}
 	defer out.close()
 	if o.replace {
+		previewBeforePrompt(ctx, a, string(o.handle), consequence.Rotate(key), withoutLeft)
 		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.handle)); err != nil {
 			return err
 		}
@@ -109,7 +111,7 @@ func runCredentialCreate(ctx context.Context, a *app, o credentialOptions) error
 		if err := out.deliver(o.handle, key, text); err != nil {
 			return setup.unfinishedError(err)
 		}
-		reportCredential(a, o, former)
+		reportCredential(a, o, former, setup.rotation)
 		return setup.unconfirmed
 	})
 }
@@ -138,7 +140,7 @@ func newCredential(a *app) (key bus.UserKey, text string, err error) {
 	return key, text, err
 }
 
-func reportCredential(a *app, o credentialOptions, former *bus.UserDetail) {
+func reportCredential(a *app, o credentialOptions, former *bus.UserDetail, rotation bus.Change) {
 	where := "It is shown only once. Programs read it from " + client.CredentialVariable + "."
 	if o.out != "" {
 		where = "It is in " + o.out + "."
@@ -151,7 +153,9 @@ func reportCredential(a *app, o credentialOptions, former *bus.UserDetail) {
 	if former.Status == bus.Suspended {
 		a.Infof("WARNING: %s is still suspended: %s", o.handle, bus.Command("unibusctl user resume %s", o.handle))
 	}
-	if len(former.Grants) > 0 {
+	if rotation.Consequences != nil {
+		printNotes(a, *rotation.Consequences)
+	} else if len(former.Grants) > 0 { // an older node
 		a.Infof("Its login tokens have ended with the old key.")
 	}
 }

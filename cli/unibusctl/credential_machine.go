@@ -142,6 +142,8 @@ type machineSetup struct {
 	backend backend
 	key     bus.UserKey
 
+	rotation bus.Change // the result of replacing the key
+
 	isMarked    bool  // the user is a machine, so that --replace accepts it
 	unconfirmed error // the first change that not all nodes have confirmed
 }
@@ -163,6 +165,7 @@ func (s *machineSetup) register(ctx context.Context, a *app, former *bus.UserDet
 		s.isMarked = true
 		change, err := rotateKey(ctx, a, s.backend, former.NKey, s.key)
 		if err == nil {
+			s.rotation = change
 			s.unconfirmed = checkConfirmed(change, bus.Command("keep the credential; unibusctl user revoke %s --only-this-key proves it", former.NKey))
 		}
 		return err

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -364,6 +365,11 @@ func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Chang
 		c.What += fmt.Sprintf(", and hook %s of room %s", h.Name, h.Room)
 		c.Verified = c.Verified && ended.Verified
 		c.Hooks = c.Hooks[1:]
+		if c.Consequences != nil {
+			isRevoked := func(other bus.HookInfo) bool { return other.SignPub == h.SignPub }
+			c.Consequences.Left.Hooks = slices.DeleteFunc(c.Consequences.Left.Hooks, isRevoked)
+			c.Consequences.Ended.Hooks = slices.DeleteFunc(c.Consequences.Ended.Hooks, isRevoked) // there is nothing to renew
+		}
 	}
 	return c, nil
 }

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/lint"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -32,9 +33,9 @@ func restoreCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster",
 		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
-			"with its present owner. Changes after the backup are lost: name the users who were revoked since\n" +
-			"with --revoked. Login tokens are listed, and work again only with --revive-tokens. After an\n" +
-			"interruption, repeat the command to continue.\n\n" +
+			"with its present owner. Changes after the backup are lost: name with --revoked the users who were\n" +
+			"revoked since, or got a new key. Login tokens are listed, and work again only with --revive-tokens.\n" +
+			"After an interruption, repeat the command to continue.\n\n" +
 			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
 			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
 			"With --account it brings back only the streams that one application account has lost. If the\n" +
@@ -46,7 +47,7 @@ func restoreCommand(a *app) *cli.Command {
 			&cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: &o.Merge},
 			&cli.StringSliceFlag{
 				Name:   "revoked",
-				Usage:  "`USER` (handle or key) who was revoked after the backup was made (repeat)",
+				Usage:  "`USER` (handle or key) who was revoked or got a new key after the backup (repeat)",
 				Action: parseIntoList(&o.Revoked, parseString),
 			},
 			reviveTokensFlag(&o.ReviveTokens),
@@ -113,7 +114,7 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			membershipBusSeedFile)
 	}
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them",
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Keys that were revoked or replaced since work again unless --revoked names them",
 			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
@@ -299,6 +300,7 @@ func dialMembership(a *app, seed string) func(context.Context) (*nats.Conn, erro
 
 func printRestore(a *app, report backup.Report) error {
 	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
+	defer warnOfKnownMachines(a, report.Machines)
 	if a.JSON {
 		return a.Print(report, nil)
 	}
@@ -346,6 +348,13 @@ func printRestore(a *app, report backup.Report) error {
 		a.Infof("changes after %s are lost; check the users: unibusctl user list", until.UTC().Format(time.RFC3339))
 	}
 	return err
+}
+
+func warnOfKnownMachines(a *app, machines []backup.KnownMachine) {
+	for _, m := range machines {
+		a.WarnAlways("%s has created the key of the machine %s (%s), which the restore leaves valid. Replace it: %s",
+			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
+	}
 }
 
 // warnOfWiderAccess warns about the grants that `restore --merge` has kept although the backup revokes them. It prints even

@@ -245,14 +245,3 @@ func parseTokenID(s string) (string, error) {
 	}
 	return bus.ParseLoginTokenID(s)
 }
-
-// printExposedTokens warns of the login tokens whose secret somebody has seen who has just lost access.
-func printExposedTokens(a *app, c bus.Change) {
-	if a.JSON {
-		return
-	}
-	for _, t := range c.Tokens {
-		a.Infof("WARNING: they have seen the token of %s for %s, which stays valid. Replace it, and then: %s", t.Handle, tokenTarget(t),
-			bus.Command("unibusctl token revoke %s", t.ID))
-	}
-}

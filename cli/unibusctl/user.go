@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -35,7 +36,7 @@ func userCommand(a *app) *cli.Command {
 			userChangeCommand(a, backend.SuspendUser, cli.Command{
 				Name: "suspend", Usage: "block a user until they are resumed",
 				Description: "After two refusals many client libraries stop reconnecting, so the user may have to restart their\n" +
-					"program after resume.\n\n" +
+					"program after resume. Their login tokens end permanently.\n\n" +
 					"   unibusctl user suspend alice",
 			}),
 			userChangeCommand(a, resume, cli.Command{
@@ -370,16 +371,27 @@ func userRevokeCommand(a *app) *cli.Command {
 			if o.dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRevoke(ctx, a, b, o) })
 			}
-			return a.promptAndMakeChange(c.Context, fmt.Sprintf("revoke %s permanently?", o.user),
-				func(ctx context.Context, b backend) (bus.Change, error) {
-					done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
-					if err == nil && o.revokeHooks {
-						done, err = revokeExposedHooks(ctx, b, done)
-					}
-					return done, err
-				})
+			return runUserRevoke(c.Context, a, o)
 		},
 	}
+}
+
+func runUserRevoke(ctx context.Context, a *app, o userRevokeOptions) error {
+	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
+		if o.revokeHooks {
+			withRevokedHooks(c)
+		}
+	})
+	return a.promptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b backend) (bus.Change, error) {
+		done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
+		if done.Verified && done.Consequences == nil {
+			a.Infof("WARNING: this node is too old to list the machines whose key they have created. Repeat the command after the upgrade.")
+		}
+		if err == nil && o.revokeHooks {
+			done, err = revokeExposedHooks(ctx, b, done)
+		}
+		return done, err
+	})
 }
 
 func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) error {
@@ -391,6 +403,7 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 	if err != nil {
 		return err
 	}
+	previewChange(ctx, a, b, u.NKey, consequence.Revoke, withoutHooks)
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
@@ -485,6 +498,7 @@ func userRotateCommand(a *app) *cli.Command {
 			if dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRotate(ctx, a, b, user, to) })
 			}
+			previewBeforePrompt(c.Context, a, user, consequence.Rotate(to), withoutLeft)
 			return a.promptAndMakeChange(c.Context,
 				fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user),
 				func(ctx context.Context, b backend) (bus.Change, error) {
@@ -505,6 +519,7 @@ func planRotate(ctx context.Context, a *app, b backend, user string, to bus.User
 	} else if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
+	previewChange(ctx, a, b, u.NKey, consequence.Rotate(to), nil)
 	return a.PrintPlan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle,
 		u.Role, to, u.NKey), describeMemberships(u)...)
 }
@@ -588,6 +603,11 @@ func runUserSet(ctx context.Context, a *app, o userSetOptions) error {
 			if err != nil {
 				return err
 			}
+			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
+				if o.patch.Role == nil && !o.patch.Expires {
+					withoutLeft(c)
+				}
+			})
 			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
 		})
 	}

@@ -160,3 +160,29 @@ func TestUIAuditor(t *testing.T) {
 		}
 	}
 }
+
+// Before and after a revoke, the page names the credentials that the user has made or seen, and the tokens that end.
+func TestUIOffBoarding(t *testing.T) {
+	tier.Long(t, tier.Area("ui"))
+	f := newUISuite(t, cluster.Options{Accounts: []string{"shop"}})
+	f.inBothBrowsers(t, func(t *testing.T, c console, name string) {
+		leaver := f.RegisterViaAPI(t, name, bus.Admin)
+		machine := name + "-ci"
+		f.runAs(t, leaver, "credential", "create", machine, "--account", "shop")
+		seen, _ := bus.LoginTokenID(strings.TrimSpace(f.runAs(t, leaver, "token", "create", "--account", "shop", "--user", machine)))
+		f.runAs(t, leaver, "account", "grant", "shop", name)
+		own, _ := bus.LoginTokenID(strings.TrimSpace(f.runAs(t, leaver, "token", "create", "--account", "shop")))
+		seeAll := func() {
+			c.see("unibusctl credential create " + machine + " --replace")
+			c.see("unibusctl token revoke " + seen)
+			c.see("Ends permanently: login token " + own)
+			c.see("What they have set up in account shop goes on")
+		}
+		c.visit("people/"+name, "Suspend")
+		c.click("#revoke")
+		seeAll()
+		c.confirm()
+		c.see(name + " is revoked.")
+		seeAll()
+	})
+}

@@ -86,6 +86,8 @@ type Report struct {
 	Unknown   []PartCount   `json:"unknown"` // parts that this version does not know; a restore skips them
 	ElapsedMS int64         `json:"elapsed_ms"`
 
+	Machines []KnownMachine `json:"machines,omitempty"`
+
 	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
 
 	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
@@ -129,6 +131,9 @@ func (r *Restorable) Restore(
 	}
 	if out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records); err != nil {
 		return out, err
+	}
+	if len(records.Revoked) > 0 {
+		out.Machines = findKnownMachines(r.snap.Users(), records.Revoked)
 	}
 	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: o.Merge}
 	if rooms != nil {

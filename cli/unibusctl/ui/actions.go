@@ -190,13 +190,13 @@ var actionHandlers = map[string]actionFunc{
 	"unhook": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.RevokeHook(ctx, in.Room, in.Name)
 	}),
-	"suspend": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	"suspend": explained(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.SuspendUser(ctx, in.User)
 	}),
 	"resume": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.ResumeUser(ctx, in.User)
 	}),
-	"revoke": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	"revoke": explained(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		return s.API.RevokeUser(ctx, in.User, false)
 	}),
 	"left": func(ctx context.Context, s *server, in actionRequest) (any, error) { // progress of a pending revocation on one node
@@ -236,8 +236,9 @@ var actionHandlers = map[string]actionFunc{
 	"repair":   repairQueue,
 	"fleet":    createFleetInvite,
 	"close":    accessChange(closeConnection),
-	"grant":    accessChange(grantAccount),
-	"ungrant":  accessChange(revokeAccount),
+	"grant":    explained(grantAccount),
+	"ungrant":  explained(revokeAccount),
+	"preview":  previewRevoke,
 	"token":    accessChange(createToken),
 	"untoken":  accessChange(revokeToken),
 }

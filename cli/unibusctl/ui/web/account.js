@@ -3,8 +3,10 @@ import { choice, cmd, doubt, field, past, put, suggest, when } from "./dom.js";
 import { act } from "./call.js";
 import { ask, button, count, el, foreign, forgetPlaces, gauge, headline, layOut, plural, reveal, showList, silentNodes, sizeOf, soft, tiles, unavailable, valueOf } from "./parts.js";
 import { showConnections } from "./connections.js";
+import { consequences, previewRevoke } from "./consequences.js";
 
 /** @import {Column, Finding, Top, Update} from "./parts.js" */
+/** @import {Note} from "./consequences.js" */
 /** @import {Connections} from "./connections.js" */
 /**
  * @typedef {{disk: number, memory: number, streams: number, consumers: number, connections: number}} Limits
@@ -117,11 +119,14 @@ function showTokens({ tokens, grants }, top) {
 /** @param {string} [value] */
 const userInput = value => suggest(el("input", { name: "user", value, required: true, autocomplete: "off" }), act("people").catch(() => []));
 
-/** Makes a change, and keeps the dialog open if a node has not confirmed it. @param {HTMLElement} out @param {string} action @param {object} about */
+/** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */
 async function change(out, action, about) {
-  const warning = doubt(await act(action, about));
-  if (warning) out.replaceChildren(warning);
-  return Boolean(warning);
+  const done = await act(action, about);
+  // The dialog of a revoke has shown all but the warnings.
+  const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning) : done.notes;
+  const left = [consequences(notes), doubt(done)].filter(Boolean);
+  out.replaceChildren(...left);
+  return left.length > 0;
 }
 
 /** @param {string} hours "0": never; empty: unchanged */
@@ -147,6 +152,7 @@ function endAccess(grant) {
   ask({
     title: `End the access of ${grant.handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true,
     text: "This closes their connections to the account, and ends their login tokens for it. Its streams stay.",
+    fields: [previewRevoke({ user: grant.nkey, account })],
     act: (_, out) => change(out, "ungrant", { account, user: grant.nkey }),
   });
 }

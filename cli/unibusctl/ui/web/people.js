@@ -2,6 +2,7 @@
 // access.
 import { $, el, put, cmd, lock, ask, field, choice, trouble, hooks, when, size } from "./dom.js";
 import { act } from "./call.js";
+import { consequences, previewRevoke } from "./consequences.js";
 import { userTabs } from "./parts.js";
 import { describeTopics } from "./topics.js";
 
@@ -117,6 +118,7 @@ function revoke() {
   const on = all?.users.find(u => u.handle === one)?.on?.length ?? 0, who = one, key = detail.nkey, plural = (n, what) => `${n} ${what}${n === 1 ? "" : "s"}`;
   ask({
     title: `Revoke ${who} permanently?`, text: `This closes ${plural(on, "connection")} and takes ${plural(detail.rooms.length, "room")} away. Only suspending can be undone.`,
+    fields: [previewRevoke({ user: key })],
     yes: "Revoke " + who, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
   });
 }
@@ -167,7 +169,7 @@ function proven() {
   const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
-    hooks(c),
+    hooks(c), consequences(c?.notes),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
     c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; what === "revoke" ? location.hash = "#/people" : person(); } }, "Done")));
   $(".proof", out).style.setProperty("--stations", top.names.length || 1);

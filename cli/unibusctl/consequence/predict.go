@@ -1,0 +1,58 @@
+package consequence
+
+import (
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Edit makes a change to what a user has, without making it on the cluster. It must not modify the entries of a list.
+type Edit func(a *bus.UserAccess)
+
+// Predict returns what a change would do to a user at now.
+func Predict(before bus.UserAccess, edit Edit, now time.Time) bus.Consequences {
+	after := before
+	edit(&after)
+	return bus.ConsequencesOf(before, after, now)
+}
+
+// Revoke is the Edit of user revoke.
+func Revoke(a *bus.UserAccess) { a.User.Status = bus.Revoked }
+
+// Rotate returns the Edit that gives the user a new key, which also undoes a revoke.
+func Rotate(to bus.UserKey) Edit {
+	return func(a *bus.UserAccess) {
+		a.User.SignPub = to
+		if a.User.Status == bus.Revoked {
+			a.User.Status = bus.Active
+		}
+	}
+}
+
+// Patch returns the Edit of user set, as far as it can end something.
+func Patch(p bus.UserPatch) Edit {
+	return func(a *bus.UserAccess) {
+		if p.Role != nil {
+			a.User.Role = *p.Role
+		}
+		if p.Machine != nil {
+			a.User.Machine = *p.Machine
+		}
+		switch {
+		case !p.Expires:
+		case a.User.Account == nil:
+			a.User.ExpiresAt = p.ExpiresAt
+		default:
+			a.User.Account = new(*a.User.Account)
+			a.User.Account.Until = p.ExpiresAt
+		}
+	}
+}
+
+// RevokeAccount returns the Edit of account revoke.
+func RevokeAccount(account bus.AppAccount) Edit {
+	return func(a *bus.UserAccess) {
+		a.Grants = slices.DeleteFunc(slices.Clone(a.Grants), func(g bus.GrantInfo) bool { return g.Account == account })
+	}
+}

@@ -1,0 +1,86 @@
+package main
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/consequence"
+)
+
+// This file prints what a change does to a user. All of it goes to stderr, because stdout is frozen for scripts.
+
+func printNotes(a *app, c bus.Consequences) {
+	for _, note := range consequence.Describe(c) {
+		a.Infof("%s", note)
+	}
+}
+
+// printConsequences prints what a change has done. With --json it prints nothing, because the JSON of the change has it.
+func printConsequences(a *app, change bus.Change) {
+	if a.JSON {
+		return
+	}
+	var c bus.Consequences
+	if change.Consequences != nil {
+		c = *change.Consequences
+	}
+	c.Left.Tokens = change.Tokens // older nodes send only these
+	// printExposedHooks and printAccessLossImpact put the rest on stdout.
+	isPrinted := func(h bus.HookInfo) bool {
+		return slices.ContainsFunc(change.Hooks, func(other bus.HookInfo) bool { return other.SignPub == h.SignPub })
+	}
+	for _, hooks := range []*[]bus.HookInfo{&c.Ended.Hooks, &c.Expiring.Hooks, &c.Left.Hooks} {
+		*hooks = slices.DeleteFunc(slices.Clone(*hooks), isPrinted)
+	}
+	if change.Remains != nil && len(change.Remains.Invites) > 0 {
+		c.Ended.Invites = nil
+	}
+	printNotes(a, c)
+}
+
+// previewChange prints what edit would do to user. It only informs, so a failure is no error: the change must stay possible.
+func previewChange(ctx context.Context, a *app, b backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
+	before, err := b.UserAccess(ctx, user)
+	switch code := bus.CodeOf(err); {
+	case code == bus.NotFound || code == bus.Forbidden: // the change itself says so, or the node is older
+		return
+	case err != nil:
+		a.Infof("WARNING: what this ends or leaves behind is unknown: %v", err)
+		return
+	}
+	c := consequence.Predict(before, edit, clusterNow(a))
+	if adjust != nil {
+		adjust(&c)
+	}
+	printNotes(a, c)
+}
+
+// previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it needs nothing to work.
+func previewBeforePrompt(ctx context.Context, a *app, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
+	if a.Yes || !a.CanConfirm() {
+		return
+	}
+	_ = a.readBackend(ctx, func(ctx context.Context, b backend) error { // the change reports a backend that does not open
+		previewChange(ctx, a, b, user, edit, adjust)
+		return nil
+	})
+}
+
+// withoutLeft is for a preview of a change that is no off-boarding, or whose result lists only a part of what the user has seen.
+func withoutLeft(c *bus.Consequences) { c.Left = bus.Credentials{} }
+
+// withoutHooks is for a preview of a command that prints the hooks by itself.
+func withoutHooks(c *bus.Consequences) {
+	c.Left.Hooks = nil
+	c.Ended.Hooks = nil
+}
+
+// withRevokedHooks is for the preview of user revoke --hooks, after which there is no read token to renew either.
+func withRevokedHooks(c *bus.Consequences) {
+	c.Ended.Hooks = slices.Concat(c.Ended.Hooks, c.Left.Hooks)
+	c.Left.Hooks = nil
+	for i := range c.Ended.Hooks {
+		c.Ended.Hooks[i].Reads = false
+	}
+}
