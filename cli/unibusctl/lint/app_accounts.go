@@ -25,14 +25,15 @@ const (
 	memoryLimitNames = "max_memory|max_mem|mem|memory"
 )
 
-// CheckAppAccounts returns only the findings about the application accounts in a node's directory. It returns none if the
-// configuration cannot be read, which the server reports itself.
+// CheckAppAccounts returns only the findings about the application accounts in a node's directory, and about what accounts share.
+// It returns none if the configuration cannot be read, which the server reports itself.
 func CheckAppAccounts(dir string) term.Findings {
 	l := &linter{dir: filepath.Clean(dir)}
 	if !l.loadConfig() {
 		return nil
 	}
 	l.checkAppAccounts()
+	l.checkSharing()
 	return l.findings
 }
 
@@ -66,15 +67,12 @@ func (l *linter) checkAppAccounts() {
 	}
 }
 
-// checkAppIsolation checks that only the auth callout lets clients into an account, and that no message leaves or enters it.
+// checkAppIsolation checks that only the auth callout lets clients into an account. checkSharing checks what leaves and enters it.
 func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
-	for _, s := range []struct{ key, reason string }{
-		{"users", "they would bypass the auth callout, and could not be revoked"},
-		{"imports", "messages of another account would reach users who have no grant for it"},
-		{"exports", "its messages would reach users who have no grant for it"},
-	} {
-		if v := block.lookup(s.key); len(v.list()) > 0 {
-			l.addCritical(v.pos, fmt.Sprintf("account %s has %s: %s", name.NATSAccount(), s.key, s.reason), "remove them")
+	for _, users := range block.every("users") {
+		if len(users.list()) > 0 {
+			l.addCritical(users.pos,
+				fmt.Sprintf("account %s has users: they would bypass the auth callout, and could not be revoked", name.NATSAccount()), "remove them")
 		}
 	}
 	if v := block.lookup("jetstream.max_bytes_required|max_stream_bytes|max_bytes"); v.isTrue() {

@@ -75,6 +75,40 @@ func (v *confValue) lookup(path string) *confValue {
 	return nil
 }
 
+// every returns the values of all keys that nats-server takes for one of names, which are in lower case and separated by "|". Of
+// some settings, such as exports, the server adds up all spellings.
+func (v *confValue) every(names string) (values []*confValue) {
+	if v == nil {
+		return nil
+	}
+	for _, f := range v.fields {
+		if slices.Contains(strings.Split(names, "|"), strings.ToLower(f.key)) { // as the server does; EqualFold differs for İ
+			values = append(values, f.value)
+		}
+	}
+	return values
+}
+
+// canonical returns a text that is the same for two values that differ only in layout, and in the order and case of their keys.
+func (v *confValue) canonical() string {
+	var parts []string
+	switch v.kind {
+	case confMap:
+		for _, f := range v.fields {
+			parts = append(parts, strconv.Quote(strings.ToLower(f.key))+":"+f.value.canonical())
+		}
+		slices.Sort(parts)
+		return "{" + strings.Join(parts, ",") + "}"
+	case confArray:
+		for _, item := range v.items {
+			parts = append(parts, item.canonical())
+		}
+		return "[" + strings.Join(parts, ",") + "]"
+	default:
+		return strconv.Quote(v.text)
+	}
+}
+
 func (v *confValue) string() string {
 	if v == nil {
 		return ""

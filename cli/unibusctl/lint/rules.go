@@ -122,6 +122,7 @@ func CheckForbidden(dir string) term.Findings {
 		return nil
 	}
 	l.checkForbidden()
+	l.checkSharing()
 	return l.findings
 }
 
@@ -159,6 +160,7 @@ func (l *linter) checkAccounts() {
 	l.checkAppAccounts()
 	l.checkStorageLimits()
 	l.checkMappings()
+	l.checkSharing()
 }
 
 const calloutPath = "authorization.auth_callout|auth_hook"
@@ -213,7 +215,7 @@ func (l *linter) staticUsers() []staticUser {
 	names := l.seedNames()
 	var out []staticUser
 	for _, account := range l.accountFields() {
-		for _, u := range account.value.lookup("users").list() {
+		for _, u := range usersIn(account.value) {
 			rights := u.lookup("permissions|permission|authorization")
 			if rights == nil {
 				rights = account.value.lookup("default_permissions|default_permission")
@@ -225,11 +227,20 @@ func (l *linter) staticUsers() []staticUser {
 	return out
 }
 
-func (l *linter) accountFields() []confField {
-	if accounts := l.setting("accounts"); accounts != nil {
-		return accounts.fields
+func usersIn(account *confValue) (users []*confValue) {
+	for _, list := range account.every("users") {
+		users = append(users, list.list()...)
 	}
-	return nil
+	return users
+}
+
+func (l *linter) accountFields() []confField { return accountsIn(l.conf.root) }
+
+func accountsIn(root *confValue) (accounts []confField) {
+	for _, block := range root.every("accounts") {
+		accounts = append(accounts, block.fields...)
+	}
+	return accounts
 }
 
 // checkAuthUsers compares the auth_users of auth_callout with the users of the accounts. A service that is missing from

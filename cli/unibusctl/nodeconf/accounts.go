@@ -4,6 +4,7 @@ import (
 	"regexp"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
 )
 
 // AccountsConf is the file with the accounts of nats-server.
@@ -19,4 +20,18 @@ func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
 		}
 	}
 	return names
+}
+
+// RenderAccounts returns the text of AccountsConf for a node with these application accounts, without keys and limits. It tells
+// which exports, imports and mappings are those of unibus.
+func RenderAccounts(node string, accounts []bus.AppAccount) string {
+	c := nodeConfig{Mappings: Mappings(node), Key: map[string]string{}, Both: map[string][]string{}}
+	for _, k := range Keys() { // the template demands an entry for each
+		c.Key[k.Name] = ""
+		c.Both[k.Name] = nil
+	}
+	for _, name := range accounts {
+		c.Accounts = append(c.Accounts, nodes.Account{Name: name})
+	}
+	return string(renderTemplate(AccountsConf, c))
 }
