@@ -109,3 +109,18 @@ func TestCIWorkflow(t *testing.T) {
 		t.Errorf("the jobs have written %v: %v", left, err)
 	}
 }
+
+// The job with the admin's credential shares no runner with those that a pull request starts.
+func TestCIKeepsPullRequestsFromTheAdminsRunner(t *testing.T) {
+	jobs := regexp.MustCompile(`(?s)\n  (\w+):\n    if: [^\n]*\n    runs-on: ([^#\n]*).*?secrets\.(\w+)`).
+		FindAllStringSubmatch(cluster.ReadRepositoryFile(t, ciPage), -1)
+	if len(jobs) != 3 {
+		t.Fatalf("the workflow has %d jobs", len(jobs))
+	}
+	for _, job := range jobs {
+		name, runner, secret := job[1], job[2], job[3]
+		if isInGroup := strings.Contains(runner, "group:"); isInGroup != (secret == "UNIBUS_APPLY") { // a label keeps nobody out
+			t.Errorf("%s has the secret %s, and runs on %s", name, secret, runner)
+		}
+	}
+}
