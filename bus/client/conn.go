@@ -97,8 +97,8 @@ type DialConfig struct {
 	// OnMissed is called when a subscription misses messages of a room. why is a
 	// *bus.Error with one of these codes:
 	//
-	//   - Forbidden: the user is no longer a member. Messages arrive again after the user
-	//     has been let in again.
+	//   - Forbidden: the user is no longer a member, or may read none of the subscription's
+	//     topics any more. Messages arrive again after the user has been let in again.
 	//   - Unavailable: messages were dropped, because they arrived faster than the
 	//     handler took them, or they wait for a key that no node has returned yet. Or a live
 	//     request has expired before it was handled.

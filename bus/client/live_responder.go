@@ -65,8 +65,8 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 		handler(m)
 	}
 	sub, err := r.conn.subscribe(&Subscription{
-		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), requestTopic: topic, queue: opts.Queue, room: r.id,
-		isResponder: true, wasMember: true, handler: handleUnlessExpired,
+		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), topic: topic, queue: opts.Queue, room: r.id,
+		isResponder: true, hadAccess: true, handler: handleUnlessExpired,
 	})
 	if err != nil {
 		return nil, err

@@ -241,10 +241,16 @@ func (r *Room) DeleteQueue(ctx context.Context, name string) error {
 	return err
 }
 
-// Queues returns the work queues of the room, sorted by name. Every member may call it.
+// Queues returns the work queues of the room, sorted by name. Every member may call it, but one who is limited to some topics gets a
+// bus.Forbidden error.
 func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	if err := r.checkHasQueues(ctx); err != nil {
 		return nil, err
+	}
+	// The nodes hide the queues from such a member, which would look like a room without any.
+	if !r.conn.isTopicAllowed(ctx, r.id, func(p *bus.TopicPermissions) bool { return p == nil }) {
+		return nil, bus.E(bus.Forbidden, "the queues of room %s are only for members who have all its topics", r.id).
+			WithHint("unibusctl room members %s", r.id)
 	}
 	names, err := r.consumerNames(ctx)
 	if err != nil {

@@ -141,7 +141,8 @@ type RoomSubscription struct {
 // missed: see Conn.Subscribe.
 //
 // A member who is limited to some topics receives only those, and gets a bus.Forbidden error if opts.Topic selects none of
-// them. In a durable room they arrive in the order in which they were stored, and OnHidden is not called.
+// them. If that happens later, DialConfig.OnMissed gets the error. In a durable room they arrive in the order in which
+// they were stored, and OnHidden is not called.
 func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler func(Message)) (*RoomSubscription, error) {
 	if err := validateTopicFilter(opts.Topic); err != nil {
 		return nil, err
@@ -169,7 +170,7 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		sub.startWorker(func() { r.keys.pollEpochs(run) })
 	}
 	sub.sub = &Subscription{
-		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, wasMember: true,
+		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, topic: opts.Topic, hadAccess: true,
 		handler: func(m Message) { sub.dispatch(run, m) },
 	}
 	if r.durable {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -34,8 +35,8 @@ type Subscription struct {
 	queue       string // the queue group; may be empty
 	isResponder bool   // the messages are live requests, whose reply subjects the gateway has chosen
 
-	requestTopic string   // the topic filter of a responder
-	filters      []string // the result of currentFilters at the last subscribeOn; guarded by Conn.mu
+	topic   string   // the topic filter that the program has asked for; empty: all
+	filters []string // the result of currentFilters at the last subscribeOn; guarded by Conn.mu
 
 	// filtersChanged is signaled once the Subscription has moved to other filters. Only durable rooms set it.
 	filtersChanged chan struct{}
@@ -59,7 +60,7 @@ type Subscription struct {
 	flushingHeld bool // completeHandover is enqueuing the held messages
 
 	subscribedAt    time.Time // when the subscription began
-	wasMember       bool      // the user was known to be in the room; guarded by Conn.mu
+	hadAccess       bool      // the user was known to be allowed some of its messages; guarded by Conn.mu
 	dropped         atomic.Uint64
 	undecryptable   uint64
 	reportedCounts  [2]uint64 // the numbers of dropped and undecryptable messages that were last reported to OnMissed
@@ -291,27 +292,37 @@ func (c *Conn) reportMissed(room bus.RoomID, why error) {
 	}
 }
 
-// reportRemovals reports a bus.Forbidden error on each subscription whose room the user is no longer in. asked is when
+// reportRemovals reports a bus.Forbidden error on each subscription that can no longer get any message. asked is when
 // c.rooms was requested from the API; subscriptions created since then are skipped. The caller holds mu.
 func (c *Conn) reportRemovals(asked time.Time) {
 	for s := range c.subs {
 		if !asked.After(s.subscribedAt) {
 			continue
 		}
-		was := s.wasMember
-		s.wasMember = slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool {
-			return g.Room == s.room && (!s.isResponder || g.Role.MayPublish())
-		})
-		if was && !s.wasMember {
-			lost := "member"
-			if s.isResponder {
-				lost = "writer"
-			}
+		lost := s.checkAccess(c.rooms)
+		if lost != nil && s.hadAccess {
 			s.mu.Lock()
-			s.reportMissed(bus.E(bus.Forbidden, "you are no longer a %s of room %s", lost, s.room).WithHint("unibusctl room list"))
+			s.reportMissed(lost)
 			s.mu.Unlock()
 		}
+		s.hadAccess = lost == nil
 	}
+}
+
+// checkAccess returns a bus.Forbidden error if a user with these rooms gets none of the subscription's messages.
+func (s *Subscription) checkAccess(rooms []bus.RoomGrant) error {
+	i := slices.IndexFunc(rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
+	topic := cmp.Or(s.topic, ">")
+	switch {
+	case s.isResponder && (i < 0 || !rooms[i].Role.MayPublish()):
+		return bus.E(bus.Forbidden, "you are no longer a writer of room %s", s.room).WithHint("unibusctl room list")
+	case i < 0:
+		return bus.E(bus.Forbidden, "you are no longer a member of room %s", s.room).WithHint("unibusctl room list")
+	case len(rooms[i].Topics.Readable(topic)) == 0:
+		return bus.E(bus.Forbidden, "you may no longer subscribe to %s in room %s, where your membership allows: %s",
+			topic, s.room, rooms[i].Topics).WithHint("unibusctl room members %s", s.room)
+	}
+	return nil
 }
 
 // receive queues a message from NATS for the handler. generation identifies the connection that delivered it. While the

@@ -110,7 +110,7 @@ func (s *Subscription) currentFilters() []string {
 	}
 	filter := ">" // a durable room's subscription has to see each readable message, or it would fetch them later
 	if s.isResponder {
-		filter = s.requestTopic
+		filter = s.topic
 	}
 	filters := topics.Readable(filter)
 	if len(filters) == 0 {

@@ -375,9 +375,8 @@ func (f *fleet) testSDK(t *testing.T, w *world) {
 	wantCode(t, "the last value of another topic", err, bus.Forbidden)
 	_, err = room.Queue(ctx, secret)
 	wantCode(t, "a queue", err, bus.Forbidden)
-	if queues, err := room.Queues(ctx); err != nil || len(queues) > 0 {
-		t.Errorf("the queues: %+v, %v", queues, err)
-	}
+	_, err = room.Queues(ctx)
+	wantCode(t, "the queues", err, bus.Forbidden)
 	_, err = w.SDK(t, f.host).GetBlob(ctx, "fleet", secret, io.Discard, sdk.BlobOptions{})
 	wantCode(t, "a file", err, bus.Forbidden)
 	f.testPublishStream(t, w)

@@ -58,10 +58,15 @@ func (s *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.R
 	defer end(nil)
 	o := &outageReporter{Console: s.Console, cancel: end}
 	rooms := make(chan []bus.RoomGrant, 1)
+	topics := newTopicWatcher(s.Console)
+	for _, r := range named {
+		topics.rooms = append(topics.rooms, r.Room)
+	}
 	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.OnStatus = o.handleStatus
 		cfg.OnMissed = func(_ bus.RoomID, why error) { warnMissed(s.Console, why) }
 		cfg.OnRooms = func(grants []bus.RoomGrant) {
+			topics.handleRooms(grants)
 			select {
 			case <-rooms: // only the newest list counts
 			default:

@@ -8,6 +8,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
+// maxNamedRooms is how many rooms a note names.
+const maxNamedRooms = 5
+
 // InRoom connects to the cluster, opens room id and calls do with it.
 func (s *Session) InRoom(ctx context.Context, id bus.RoomID, do func(context.Context, *client.Room) error) error {
 	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error { return do(ctx, r) })
@@ -56,15 +59,24 @@ func (s *Session) readQueues(ctx context.Context, conn *client.Conn, id bus.Room
 	return all, nil
 }
 
-// roomsWithStreams returns the user's durable rooms that are not encrypted.
+// roomsWithStreams returns the user's durable rooms that are not encrypted. It names and leaves out those in which the user is
+// limited to some topics, and so sees no queue.
 func (s *Session) roomsWithStreams(ctx context.Context) (rooms []bus.RoomID, err error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	me, err := s.API.Me(ctx)
+	var limited []string
 	for _, g := range me.Rooms {
-		if g.Durable && !g.Encrypted {
+		switch {
+		case !g.Durable || g.Encrypted:
+		case g.Topics != nil:
+			limited = append(limited, string(g.Room))
+		default:
 			rooms = append(rooms, g.Room)
 		}
+	}
+	if len(limited) > 0 {
+		s.Infof("Left out, because you have only some of their topics: the rooms %s.", term.JoinFirst(limited, maxNamedRooms, len(limited)))
 	}
 	return rooms, err
 }

@@ -38,6 +38,7 @@ func (s *Session) withRoom(
 	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.OnStatus = o.handleStatus
 		cfg.OnMissed = o.handleMissed
+		cfg.OnRooms = newTopicWatcher(s.Console, id).handleRooms
 	})
 	if err != nil {
 		return err
