@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// MaxForwards is the maximum number of forwarders in a cluster, and ForwardsPerUser is the maximum for one user. Each
+	// MaxForwards is the maximum number of forwarders in a cluster, and ForwardsPerUser is the maximum for one person. Each
 	// forwarder uses up to 60 KB of a 32 MiB store that is shared with invites. A removed forwarder counts toward the
 	// limits until its record expires a month later.
 	MaxForwards, ForwardsPerUser = 200, 20

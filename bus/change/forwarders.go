@@ -27,14 +27,14 @@ func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64
 	if err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	if revision == 0 {
-		if err := checkForwarderLimits(ctx, s, f.User); err != nil {
-			return bus.ForwardInfo{}, err
-		}
-	}
 	former, err := inheritedForwarder(ctx, s, f, revision)
 	if err != nil {
 		return bus.ForwardInfo{}, err
+	}
+	if revision == 0 || former != nil {
+		if err := checkForwarderLimits(ctx, s, f); err != nil {
+			return bus.ForwardInfo{}, err
+		}
 	}
 	a := s.newAttempt()
 	defer a.End()
@@ -72,26 +72,6 @@ func ownKeys(state access.State, k bus.UserKey) []bus.UserKey {
 		keys = append(keys, *u.Rotates)
 	}
 	return keys
-}
-
-// checkForwarderLimits enforces the limits on the number of forwarders. Two concurrent creations may exceed them by one.
-func checkForwarderLimits(ctx context.Context, s *Store, k bus.UserKey) error {
-	all, err := listAllForwarders(ctx, s)
-	if err != nil {
-		return err
-	}
-	mine := 0
-	for _, f := range all {
-		if f.User == k {
-			mine++
-		}
-	}
-	if len(all) >= bus.MaxForwards || mine >= bus.ForwardsPerUser {
-		return bus.E(bus.Forbidden, "a cluster may have at most %d forwards, and a user %d; removed ones count for a month",
-			bus.MaxForwards, bus.ForwardsPerUser).
-			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
-	}
-	return nil
 }
 
 // LoadForwarder reads the state of a forwarder from the stream leader. Revision is 0 if there is none. The result may be

@@ -232,7 +232,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	rateKey := a.User.Key
 	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
 		// unverified senders must not use the creator's slots
-		rateKey = by
+		rateKey = auth.cfg.View.State().Person(by).Key // the hooks of a former key go on, and share them too
 	}
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
 		release, err := wh.largeBodies.acquire(rateKey)

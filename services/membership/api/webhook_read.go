@@ -172,7 +172,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 	}
 	creator, _ := bus.ParseUserKey(a.User.CreatedBy) // an owner
-	release, err := wh.shortPolls.acquire(creator)
+	release, err := wh.shortPolls.acquire(wh.auth.cfg.View.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
 	}

@@ -158,19 +158,26 @@ func (s *senderUsage) refund(size int64, taken time.Time) {
 	*period = max(0, *period-size) // it is 0 if the reservation was two periods ago
 }
 
-// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. The
-// caller must hold Recorder.mu.
-func (r *room) shareFor(sender bus.UserKey) *senderUsage {
+// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys of a
+// person have the same one, which firstKey finds. The caller must hold Recorder.mu.
+func (r *room) shareFor(sender bus.UserKey, firstKey func(bus.UserKey) bus.UserKey) *senderUsage {
 	s := r.senderUsage[sender]
-	if s == nil {
-		if r.senderUsage == nil || len(r.senderUsage) >= maxTrackedSenders {
-			r.senderUsage = map[bus.UserKey]*senderUsage{}
-		}
-		s = &senderUsage{}
-		r.senderUsage[sender] = s
+	if s != nil {
+		return s
 	}
-	return s
+	if r.senderUsage == nil || len(r.senderUsage) >= maxTrackedSenders {
+		r.senderUsage = map[bus.UserKey]*senderUsage{}
+	}
+	first := firstKey(sender)
+	if r.senderUsage[first] == nil {
+		r.senderUsage[first] = &senderUsage{}
+	}
+	r.senderUsage[sender] = r.senderUsage[first]
+	return r.senderUsage[first]
 }
+
+// firstKeyOf returns the first key of the person who has or had the key k.
+func (r *Recorder) firstKeyOf(k bus.UserKey) bus.UserKey { return r.cfg.View.State().Person(k).First }
 
 // uncontendedAfter is how long a room or sender must be the only one on this node before its publish
 // streams may exceed the rate limits.

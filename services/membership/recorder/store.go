@@ -242,7 +242,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	if !r.hasCapacity(n, p.size) || (!idle && !n.limiter.AllowN(p.sentAt, m.rateTokens())) {
 		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
 	}
-	p.share = n.shareFor(m.RateKey)
+	p.share = n.shareFor(m.RateKey, r.firstKeyOf)
 	// An update of a state room frees the space that it takes, and so does a finished job.
 	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
