@@ -87,6 +87,10 @@ func (s State) currentKey(k bus.UserKey) bus.User {
 	return keys[len(keys)-1]
 }
 
+// SuccessorOf returns the record that answers for what the key k has done: that of the person's newest key, or of a key that was
+// revoked before it was replaced, as after a theft.
+func SuccessorOf(s State, k bus.UserKey) bus.User { return s.currentKey(k) }
+
 // isCopiedFrom reports whether a key rotation copied the membership m from former, the user's previous key. A rotation copies
 // memberships before it revokes that key, and removes the originals afterwards. Nobody else can add the new key to a room
 // until then.

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
 	"unibus.internal/internal/wildcard"
 	"unibus.internal/services/membership/recorder"
@@ -103,7 +104,7 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 }
 
 // judgeRetry decides whether a dead letter may run again. It returns why not, or why that needs a confirmation. sender is the
-// newest record of the job's sender, or zero if there is none. It is a pure function.
+// access.SuccessorOf the job's key, or zero if there is none. It is a pure function.
 func judgeRetry(room bus.Room, l deadLetter, sender bus.User) (refusal, doubt string) {
 	omitted := l.Header.Get(bus.DeadLetterOmittedHeader)
 	switch {
@@ -114,6 +115,8 @@ func judgeRetry(room bus.Room, l deadLetter, sender bus.User) (refusal, doubt st
 	case l.sender == bus.SystemKey():
 	case sender.Status == "":
 		return "", "its sender is unknown"
+	case sender.RotatedTo != nil:
+		return "", fmt.Sprintf("it comes from a key of %s that was revoked, and may have been stolen", sender.Handle)
 	case sender.Status == bus.Revoked:
 		return "", fmt.Sprintf("its sender %s is revoked", sender.Handle)
 	}
@@ -244,7 +247,7 @@ func (r *repair) handle(ctx context.Context, l deadLetter) error {
 	state := r.cfg.View.State()
 	room, _, _ := state.Room(r.id.room)
 	if r.kind == kindRetry {
-		switch refusal, doubt := judgeRetry(room, l, state.Person(l.sender).User); {
+		switch refusal, doubt := judgeRetry(room, l, access.SuccessorOf(state, l.sender)); {
 		case refusal != "":
 			r.result.Refused = append(r.result.Refused, bus.SkippedJob{Job: l.seq, Why: refusal})
 			return nil
