@@ -184,6 +184,10 @@ type LoginTokenInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty"` // absent while the token works
 
+	// EndsAt is set if the token works, but an expiry of what EndsWith names comes before its own: see End.
+	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"only if the grant or the user expires before the token"`
+	EndsWith TokenBound `json:"ends_with,omitempty" doc:"with ends_at: grant or user"`
+
 	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
 	LastUsed *time.Time `json:"last_used"`
 }

@@ -160,8 +160,12 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 
 // TokenInfo returns the public data of t, a login token of u.
 func TokenInfo(u bus.User, t bus.LoginToken, now time.Time) bus.LoginTokenInfo {
-	return bus.LoginTokenInfo{
+	info := bus.LoginTokenInfo{
 		ID: t.ID, Name: t.Name, NKey: u.Key.NKey(), Handle: u.Handle, Account: t.Account,
 		CreatedAt: t.CreatedAt, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: u.TokenEnd(t, now),
 	}
+	if info.Ended == "" {
+		info.EndsAt, info.EndsWith = u.EarlyTokenEnd(t, now)
+	}
+	return info
 }

@@ -138,7 +138,10 @@ func tokenTarget(t bus.LoginTokenInfo) string {
 }
 
 func describeTokenExpiry(t bus.LoginTokenInfo) string {
-	if t.ExpiresAt == nil {
+	switch {
+	case t.EndsAt != nil:
+		return fmt.Sprintf("until %s, when its %s expires", term.FormatTime(t.EndsAt), t.EndsWith)
+	case t.ExpiresAt == nil:
 		return "without an expiry"
 	}
 	return "until " + term.FormatTime(t.ExpiresAt)
@@ -154,7 +157,8 @@ func tokenListCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list login tokens, and when they were last used",
 		Description: "Admins see those of all users. A token that has ended stays listed, with the reason, until newer\n" +
-			"ones need its place, or its user gets a new key. With --direct the last use is unknown.\n\n   unibusctl token list --account shop",
+			"ones need its place, or its user gets a new key. With --direct the last use is unknown. EXPIRES is the\n" +
+			"earliest expiry of the token, its grant and its user.\n\n   unibusctl token list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&o.user, parseUserName))},
 			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: skipIfEmpty(parseInto(&o.account, bus.ParseAppAccount))},
@@ -180,7 +184,7 @@ func runTokenList(ctx context.Context, a *app, o tokenListOptions) error {
 	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
 		return table.Row{
 			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
-			term.FormatTime(t.ExpiresAt), term.FormatTime(t.LastUsed),
+			term.FormatTime(t.End()), term.FormatTime(t.LastUsed),
 		}
 	})
 }
@@ -190,7 +194,10 @@ const roomsLabel = "(rooms)"
 
 func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
 	return showList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
-		expires := cmp.Or(describeTokenEnd(t.Ended), expiresIn(a, t.ExpiresAt))
+		expires := cmp.Or(describeTokenEnd(t.Ended), expiresIn(a, t.End()))
+		if t.EndsWith != "" {
+			expires += " (" + string(t.EndsWith) + ")"
+		}
 		used := "never"
 		switch {
 		case t.LastUsed != nil:

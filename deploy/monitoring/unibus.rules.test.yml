@@ -477,7 +477,24 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "login tokens of machines in c1 expire within a week: unibusctl token list shows them"
+              summary: "machines in c1, or their grants or login tokens, expire within a week"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
+      - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # A machine or its grant is in its last week, and is then extended.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_login_tokens_expiring{cluster="c1",node="n1"}'
+        values: '0x86'
+      - series: 'unibus_machines_expiring{cluster="c1",node="n1"}'
+        values: '0x4 1x40 0x40'
+    alert_rule_test:
+      - {eval_time: 45s, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+      - eval_time: 5m
+        alertname: UnibusLoginTokenExpiring
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "machines in c1, or their grants or login tokens, expire within a week"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # Clients that push each other out; not a program that was started again beside itself.

@@ -337,11 +337,11 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusLoginTokenExpiring
-        expr: max by (cluster) (unibus_login_tokens_expiring) > 0
+        expr: max by (cluster) (unibus_login_tokens_expiring) > 0 or max by (cluster) (unibus_machines_expiring) > 0
         labels:
           severity: warning
         annotations:
-          summary: "login tokens of machines in {{ $labels.cluster }} expire within a week: unibusctl token list shows them"
+          summary: "machines in {{ $labels.cluster }}, or their grants or login tokens, expire within a week"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Clients prolong access after a third of its time. At three thirds people are out.

@@ -207,7 +207,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
-	registry.MustRegister(self.Collector(), expiringTokensGauge(view))
+	registry.MustRegister(self.Collector(), expiringTokensGauge(view), expiringMachinesGauge(view, tracker.LastSeen))
 	workQueues = queues.New(queues.Config{
 		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },
 		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {

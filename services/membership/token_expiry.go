@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// tokenExpiryNotice is how long before its expiry a login token counts as expiring.
-	tokenExpiryNotice = 7 * 24 * time.Hour
-	// minWatchedTokenLifetime leaves out the tokens that were made for a short task.
-	minWatchedTokenLifetime = 2 * tokenExpiryNotice
+	// expiryNotice is how long before its expiry a login token, a grant or a machine counts as expiring.
+	expiryNotice = 7 * 24 * time.Hour
+	// minWatchedLifetime leaves out those that were made for a short task.
+	minWatchedLifetime = 2 * expiryNotice
 )
 
 // expiringTokensGauge warns operators before a program loses its login.
@@ -36,8 +36,8 @@ func countExpiringTokens(users []bus.User, now time.Time) (n int) {
 			if t.ExpiresAt == nil || u.TokenEnd(t, now) != "" {
 				continue
 			}
-			isLongLived := t.ExpiresAt.Sub(t.CreatedAt) >= minWatchedTokenLifetime
-			if isLongLived && t.ExpiresAt.Sub(now) <= tokenExpiryNotice {
+			isLongLived := t.ExpiresAt.Sub(t.CreatedAt) >= minWatchedLifetime
+			if isLongLived && t.ExpiresAt.Sub(now) <= expiryNotice {
 				n++
 			}
 		}

@@ -15,7 +15,8 @@ import { consequences, previewRevoke } from "./consequences.js";
  *   consumers: number}} Stream
  * @typedef {{nkey: string, handle: string, rights: string, user_status: string, expires_at: string | null, default: boolean,
  *   granted_by: string}} Access
- * @typedef {{id: string, name?: string, nkey: string, handle: string, expires_at: string | null, last_used: string | null, ended?: string}} Token
+ * @typedef {{id: string, name?: string, nkey: string, handle: string, expires_at: string | null, last_used: string | null, ended?: string,
+ *   ends_at?: string}} Token
  * @typedef {Account & {streams: Stream[], grants: Access[], tokens: Token[], connections: Connections | null, missing: string[]}} Page
  */
 
@@ -105,7 +106,7 @@ function showTokens({ tokens, grants }, top) {
     { title: "User", cell: t => t.handle },
     { title: "Name", class: "text", cell: t => [t.name ?? soft("–"), " ", t.ended && el("span", { class: "plate" }, t.ended)] },
     { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
-    { title: "Expires", class: "wide", cell: t => t.ended ? soft("–") : expiry(t.expires_at) },
+    { title: "Expires", class: "wide", cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
     { title: "Last used", class: "wide", cell: t => t.last_used ? [past(t.last_used), soft(" ago")] : soft("never") },
   ];
   if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && button("revoke-" + t.id, "Revoke", () => revokeToken(t), "add") });

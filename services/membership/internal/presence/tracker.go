@@ -183,6 +183,9 @@ func optionalTime(t time.Time) *time.Time {
 	return &t
 }
 
+// LastSeen returns roughly when this node last knew of a connection or a request of the user, or zero. It does no I/O.
+func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.ledger.lastSeen(user.NKey()) }
+
 // IsAbsent reports whether a user is proven to have been absent for at least d: they have no connection now, and have had
 // neither a connection nor a signed API request for d of observed time. The absence begins no earlier than the last write
 // of the user's record, because a user who was just created, resumed, renewed or restored could not connect before.

@@ -1,0 +1,60 @@
+package bus
+
+import "time"
+
+// TokenBound says what ends a login token before its own expiry. A reader must accept values that it does not know.
+type TokenBound string
+
+// The expiries on which a login token depends.
+const (
+	TokenBoundByGrant TokenBound = "grant"
+	TokenBoundByUser  TokenBound = "user"
+)
+
+// FixedExpiry returns the user's expiry, apart from the one that each sign-in at an identity provider moves. It is nil if there
+// is none.
+func (u User) FixedExpiry() *time.Time {
+	if u.Account != nil {
+		return u.Account.Until
+	}
+	return u.ExpiresAt
+}
+
+// GrantEnd returns when the user loses an account if nothing changes, or nil if they keep it. That is later than the expiry of
+// their present grant if another one follows it, and now if they have none.
+func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {
+	for at := now; ; {
+		g, ok := u.GrantFor(account, at)
+		if !ok {
+			return &at
+		}
+		if g.ExpiresAt == nil || !g.ExpiresAt.After(at) {
+			return g.ExpiresAt
+		}
+		at = *g.ExpiresAt
+	}
+}
+
+// EarlyTokenEnd returns when and why t, a token of u that works at now, ends before its own expiry. It returns nil if it does not.
+func (u User) EarlyTokenEnd(t LoginToken, now time.Time) (at *time.Time, bound TokenBound) {
+	earliest := t.ExpiresAt
+	consider := func(end *time.Time, b TokenBound) {
+		if end != nil && (earliest == nil || end.Before(*earliest)) {
+			earliest = end
+			at, bound = end, b
+		}
+	}
+	consider(u.FixedExpiry(), TokenBoundByUser)
+	if t.Account != "" {
+		consider(u.GrantEnd(t.Account, now), TokenBoundByGrant)
+	}
+	return at, bound
+}
+
+// End returns when the token stops working if nothing changes, or nil if it never does.
+func (t LoginTokenInfo) End() *time.Time {
+	if t.EndsAt != nil {
+		return t.EndsAt
+	}
+	return t.ExpiresAt
+}

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// What was meant to last raises the alert in its last week. What was made for a short task does not, and neither does a person.
+func TestExpiringMachines(t *testing.T) {
+	const day = 24 * time.Hour
+	now := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
+	in := func(d time.Duration) *time.Time { return new(now.Add(d)) }
+	machine := func(age time.Duration, expiry *time.Time) bus.User {
+		return bus.User{Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: now.Add(-age), ExpiresAt: expiry}
+	}
+	grant := func(by string, age time.Duration, expiry *time.Time) bus.AccountGrant {
+		return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop"}, GrantedBy: by, GrantedAt: now.Add(-age), ExpiresAt: expiry}
+	}
+	granted := func(grants ...bus.AccountGrant) bus.User { return machine(400*day, nil).WithAccountGrants(grants) }
+	edit := func(u bus.User, change func(*bus.User)) bus.User { change(&u); return u }
+	asHost := func(u *bus.User) { u.Enrollment = &bus.Enrollment{Invite: "i"} }
+	lastWeek := machine(360*day, in(5*day))
+	lastingGrant := grant("direct", 85*day, in(5*day))
+	shortGrant := grant("direct", day, in(2*day))
+
+	for _, c := range []struct {
+		name     string
+		user     bus.User
+		seenAgo  time.Duration
+		isWanted bool
+	}{
+		{"in its last week", lastWeek, 30 * day, true},
+		{"eight days left", machine(360*day, in(8*day)), 0, false},
+		{"made for two days", machine(day, in(day)), 0, false},
+		{"permanent", machine(360*day, nil), 0, false},
+		{"expired", machine(360*day, in(0)), 0, false},
+		{"suspended", edit(lastWeek, func(u *bus.User) { u.Status = bus.Suspended }), 0, false},
+		{"a person", edit(lastWeek, func(u *bus.User) { u.Machine = false }), 0, false},
+		{"renewed by single sign-on", edit(lastWeek, func(u *bus.User) { u.Account = &bus.Account{} }), 0, false},
+		{"a host at work", edit(lastWeek, asHost), time.Hour, true},
+		{"a host that is gone", edit(lastWeek, asHost), 8 * day, false},
+		{"a grant in its last week", granted(lastingGrant), 0, true},
+		{"a grant with eight days left", granted(grant("direct", 85*day, in(8*day))), 0, false},
+		{"a short grant", granted(shortGrant), 0, false},
+		{"a short grant with a token for 90 days", granted(shortGrant).WithLoginTokens(
+			[]bus.LoginToken{{Account: "shop", CreatedAt: now.Add(-day), ExpiresAt: in(89 * day)}}), 0, false},
+		{"an old grant that was changed yesterday", granted(shortGrant).WithLoginTokens(
+			[]bus.LoginToken{{Account: "shop", CreatedAt: now.Add(-60 * day)}}), 0, true},
+		{"a grant that a group's follows", granted(lastingGrant, grant(bus.SSOActor, 90*day, nil)), 0, false},
+		{"the grant of a person", edit(granted(lastingGrant), func(u *bus.User) { u.Machine = false }), 0, false},
+	} {
+		watch := machineWatch{
+			now:       now,
+			createdAt: func(bus.UserKey) time.Time { return c.user.CreatedAt },
+			lastSeen:  func(bus.UserKey) time.Time { return now.Add(-c.seenAgo) },
+		}
+		if got := watch.isExpiring(c.user); got != c.isWanted {
+			t.Errorf("%s: expiring is %t", c.name, got)
+		}
+	}
+}
