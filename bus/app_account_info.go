@@ -6,6 +6,8 @@ type AppAccountList struct {
 	// Missing names the nodes that have not answered. Their connections are not counted, and streams that only they have are not
 	// listed.
 	Missing []string `json:"missing"`
+	// Leftovers has what is left of the accounts that no server has. It is absent if the query names a user.
+	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"what is left of the accounts that no server has; only for admins and auditors"`
 }
 
 // AppAccountQuery selects application accounts. Anybody but an admin gets only those that they may use.

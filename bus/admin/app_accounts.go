@@ -42,6 +42,9 @@ func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppA
 		list.Accounts = append(list.Accounts, bus.AppAccountInfo{Name: name, Users: count, MissingOn: []string{}, Streams: []bus.AppStream{}})
 	}
 	slices.SortFunc(list.Accounts, func(a, b bus.AppAccountInfo) int { return cmp.Compare(a.Name, b.Name) })
+	if q.User == "" {
+		list.Leftovers = l.undeclaredLeftovers(list, q.Account)
+	}
 	return list, nil
 }
 

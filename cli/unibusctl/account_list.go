@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/rollout"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -39,15 +40,11 @@ func accountListCommand(a *app) *cli.Command {
 }
 
 func printAccounts(a *app, list bus.AppAccountList) error {
+	defer warnAboutAccounts(a, list)
 	if len(list.Accounts) == 0 && !a.JSON {
 		a.Infof("There is no account that you may see. To declare one: %s", declareAccountsHint)
 		return nil
 	}
-	defer func() {
-		for _, account := range list.Accounts {
-			warnAboutAccount(a, account)
-		}
-	}()
 	header := table.Row{"account", "users", "connections", "streams", "disk"}
 	return term.PrintRows(&a.Console, list, list.Accounts, header, func(i bus.AppAccountInfo) table.Row {
 		if !i.Declared {
@@ -63,6 +60,30 @@ func printAccounts(a *app, list bus.AppAccountList) error {
 // formatFraction returns the part of a limit that is in use, such as "12% of 1.0 GiB".
 func formatFraction(used, limit int64) string {
 	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), term.FormatSize(limit))
+}
+
+func warnAboutAccounts(a *app, list bus.AppAccountList) {
+	for _, account := range list.Accounts {
+		if !slices.ContainsFunc(list.Leftovers, func(left bus.AppAccountLeftovers) bool { return left.Account == account.Name }) {
+			warnAboutAccount(a, account)
+		}
+	}
+	var ended []string // no command removes these, so they get one line and no warning
+	for _, left := range list.Leftovers {
+		if left.HasOnlyEnded() {
+			ended = append(ended, string(left.Account))
+		} else {
+			warnAboutLeftovers(a, left)
+		}
+	}
+	if len(ended) > 0 {
+		a.Infof("Removed, with ended grants or invites that a new account of that name would inherit: %s.", strings.Join(ended, ", "))
+	}
+}
+
+func warnAboutLeftovers(a *app, left bus.AppAccountLeftovers) {
+	a.Infof("WARNING: no server has the account %s. A new account with this name would inherit:", left.Account)
+	rollout.PrintLeftovers(&a.Console, left)
 }
 
 func warnAboutAccount(a *app, i bus.AppAccountInfo) {
@@ -123,6 +144,9 @@ func runAccountShow(ctx context.Context, a *app, b backend, name bus.AppAccount)
 	if err != nil {
 		return err
 	}
+	for _, left := range list.Leftovers {
+		warnAboutLeftovers(a, left)
+	}
 	if len(list.Accounts) == 0 {
 		return bus.E(bus.NotFound, "there is no account %s that you may see", name).WithHint("unibusctl account list")
 	}
@@ -150,7 +174,9 @@ func showAccount(a *app, d accountDetail) (err error) {
 	if len(d.Streams) > 0 {
 		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
 	}
-	warnAboutAccount(a, d.AppAccountInfo)
+	if d.Declared { // runAccountShow has said what is left of another
+		warnAboutAccount(a, d.AppAccountInfo)
+	}
 	if len(d.Grants) == 0 {
 		a.Infof("Nobody may use it yet: %s", bus.Command("unibusctl account grant %s USER", d.Name))
 	}

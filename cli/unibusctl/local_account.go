@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/urfave/cli/v2"
@@ -9,7 +8,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/local"
 	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
 )
 
 func localAccountCommand(a *app) *cli.Command {
@@ -56,7 +54,6 @@ func localAccountAddCommand(a *app) *cli.Command {
 		if !isNew {
 			return a.PrintResult(result, "account %s", account.Row())
 		}
-		warnAboutGrants(c.Context, a, cluster, name, "from an earlier account with this name, which work again")
 		defer a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
 		return a.PrintResult(result, "added %s", account.Row())
 	})
@@ -66,34 +63,14 @@ func localAccountRemoveCommand(a *app) *cli.Command {
 	var name bus.AppAccount
 	return withLocalCluster(a, cli.Command{
 		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account that has no streams",
-		Description: "Its connections are closed. Its grants and tokens stay, and work again for a new account\nwith this name.\n\n" +
+		Description: "Its connections are closed. Its grants, tokens, invites and groups stay, and work again for a new\n" +
+			"account with this name. The command lists them.\n\n" +
 			"   unibusctl local account remove shop --yes",
 		Before: parseArgs(parseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		if err := cluster.RemoveAccount(c.Context, name); err != nil {
 			return err
 		}
-		warnAboutGrants(c.Context, a, cluster, name, "that stay, and would work again for a new account with this name")
 		return a.PrintResult(map[string]any{"name": name, "removed": true}, "removed account %s", name)
 	})
-}
-
-// maxNamedGrantees is how many users a warning names.
-const maxNamedGrantees = 5
-
-// warnAboutGrants names the users whose grants for an account outlast its declaration.
-func warnAboutGrants(ctx context.Context, a *app, cluster *local.Cluster, name bus.AppAccount, which string) {
-	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
-	defer cancel()
-	users, err := cluster.Grantees(ctx, name)
-	if err != nil {
-		a.Infof("WARNING: cannot read the grants for account %s: %v", name, err)
-		return
-	}
-	if len(users) == 0 {
-		return
-	}
-	named := term.JoinFirst(users, maxNamedGrantees, len(users))
-	a.Infof("WARNING: there are grants and their tokens %s: %s. To end one: %s", which, named,
-		bus.Command("unibusctl account revoke %s %s", name, users[0]))
 }

@@ -30,6 +30,9 @@ var newServerNames = map[string]string{
 	"bus/change.Result.OldUser":        "bus/admin must audit the record that was written, and not a later one",
 	"bus/change.Result.NewUser":        "the same",
 
+	"bus/access.SuccessorOf":             "only package access knows where a revoke breaks a person's chain of keys, and a retry of a job asks",
+	"bus/admin.Live.AppAccountLeftovers": "the API and the commands that add or remove an account need the same list",
+
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 }
 

@@ -63,24 +63,6 @@ func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error 
 	})
 }
 
-// Grantees returns the users who have a grant for an account, whether or not the servers have the account.
-func (c *Cluster) Grantees(ctx context.Context, name bus.AppAccount) ([]string, error) {
-	if len(c.state.Processes) == 0 {
-		return nil, nil
-	}
-	live, err := c.Live(ctx, c.opsReach())
-	if err != nil {
-		return nil, err
-	}
-	defer live.Close()
-	grants, err := live.Grants(ctx, bus.GrantQuery{Account: name})
-	var handles []string
-	for _, g := range grants {
-		handles = append(handles, string(g.Handle))
-	}
-	return handles, err
-}
-
 func withoutAccount(accounts []nodes.Account, name bus.AppAccount) []nodes.Account {
 	return slices.DeleteFunc(accounts, func(a nodes.Account) bool { return a.Name == name })
 }
@@ -112,7 +94,10 @@ func (c *Cluster) changeAccounts(ctx context.Context, change func([]nodes.Accoun
 		if err := c.loadAccounts(ctx); err != nil {
 			return err
 		}
-		return c.keepCurrent(before)
+		if err := c.keepCurrent(before); err != nil {
+			return err
+		}
+		return c.warnOfLeftovers(ctx)
 	})
 }
 
@@ -128,13 +113,14 @@ func (c *Cluster) writeAccounts(ctx context.Context, accounts []nodes.Account) e
 	if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil { // somebody may have deleted a row
 		return errors.Join(err, c.replaceInventory(earlier))
 	}
+	rendered := c.renderedAccounts()
 	if err = c.configure(); err == nil {
 		err = c.checkAccountRules()
 	}
 	if err != nil {
 		return errors.Join(err, c.replaceInventory(earlier), c.configure())
 	}
-	return nil
+	return c.noteChangedAccounts(rendered)
 }
 
 // accountSettingPattern matches what withAccounts writes anew.

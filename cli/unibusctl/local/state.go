@@ -35,6 +35,8 @@ type state struct {
 	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1
 	Supervisor process            `json:"supervisor,omitzero"`
 	Pending    pendingStart       `json:"pending,omitzero"`
+
+	ChangedAccounts []bus.AppAccount `json:"changed_accounts,omitempty"` // see noteChangedAccounts
 }
 
 // pendingStart describes a process that may already run, although its pid is not saved yet.

@@ -151,7 +151,11 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 	}
-	return c.configure()
+	rendered := c.renderedAccounts()
+	if err := c.configure(); err != nil {
+		return err
+	}
+	return c.noteChangedAccounts(rendered)
 }
 
 // checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.
@@ -283,7 +287,7 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	if n := c.localNodes()[0]; n.Public != loopback {
 		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
 	}
-	return started, nil
+	return started, c.warnOfLeftovers(ctx)
 }
 
 func (c *Cluster) allMovedError() error {

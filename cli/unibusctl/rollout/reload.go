@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/doctor"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -36,7 +37,7 @@ type reloadResult struct {
 
 // Reload makes servers reload their configuration, one at a time: the nodes in only, in that order, or all. It stops at
 // the first node after which the cluster does not recover within a minute.
-func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []string, dryRun bool) error {
+func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, only []string, dryRun bool) error {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
 		return err
@@ -61,7 +62,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 	}
 	done := []reloadResult{}
 	for i, node := range want {
-		r, err := reloadWithAccounts(ctx, c, reach, node, serverNames(running))
+		r, err := reloadWithAccounts(ctx, c, reach, open, node, serverNames(running))
 		if err != nil {
 			if left := want[i+1:]; len(left) > 0 {
 				c.Infof("not reloaded: %s", strings.Join(left, ", "))
@@ -86,19 +87,24 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 
 // reloadWithAccounts reloads one server, and checks what that has done to its application accounts. This command cannot read
 // the node's files, so it notices a removed account only afterwards, and keeps it from the other nodes.
-func reloadWithAccounts(ctx context.Context, c *term.Console, reach nodes.Reach, node string, all []string) (reloadResult, error) {
+func reloadWithAccounts(
+	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, all []string,
+) (reloadResult, error) {
 	before, err := surveyAccounts(ctx, reach, all)
 	if err != nil {
 		return reloadResult{}, err
 	}
 	r, err := reloadServer(ctx, reach, node, c.Now)
-	if err != nil || len(before.Accounts) == 0 {
+	if err != nil {
 		return r, err
 	}
 	after, err := surveyAccounts(ctx, reach, all)
 	if err != nil {
 		return r, err
 	}
+	var changes AccountChanges
+	changes.note(accountNames(before), accountNames(after))
+	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
 	return r, checkNoAccountLost(node, before, after)
 }

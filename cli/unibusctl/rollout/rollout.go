@@ -115,7 +115,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 }
 
 // checkPlan refuses a rollout that would remove an application account with streams, before it changes any node. It also names
-// the streams that the restarts affect.
+// the streams that the restarts affect, and what added and removed accounts inherit and leave.
 func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) error {
 	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
 		return nil
@@ -124,6 +124,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 	if err != nil {
 		return nil //nolint:nilerr // the gate says what is wrong, and rollNode checks again
 	}
+	var changes AccountChanges
 	for i, h := range hosts {
 		if !slices.Contains(rolled[i].Units, natsUnit) {
 			continue
@@ -134,7 +135,11 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 		if verb != "reload" {
 			warnOfRestart(g.Console, running, h.Name)
 		}
+		if err := changes.noteChangesOn(ctx, h, running); err != nil {
+			g.Infof("WARNING: cannot tell whether %s gets an account that inherits from an earlier one: %v", h.Name, err)
+		}
 	}
+	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
 	return nil
 }
 
