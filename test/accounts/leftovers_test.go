@@ -1,0 +1,235 @@
+package accounts
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// Nothing ends, and nothing outlasts its account, without a word.
+func TestNothingOutlivesItsReason(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startLoginWorld(t, cluster.Options{Long: true})
+	t.Run("end of a token", func(t *testing.T) { w.in(t).checkTokenEnds() })
+	t.Run("expiring machines", func(t *testing.T) { w.in(t).checkExpiringMachines() })
+	t.Run("hand-made export", func(t *testing.T) { w.in(t).checkHandMadeExport() })
+	t.Run("removed account", func(t *testing.T) { w.in(t).checkLeftovers() })
+}
+
+func (w loginWorld) addMachine(name string) {
+	w.t.Helper()
+	w.admin("user", "add", name, team.NewPerson(w.t, name).Key().NKey(), "--machine")
+}
+
+func (w loginWorld) checkTokenEnds() {
+	w.addMachine("brief")
+	w.admin("account", "grant", "billing", "brief", "--expires", "2d")
+	w.waitForOutput(0, "token create --account billing --user brief", "when its grant expires")
+	wantEnd := func(left time.Duration, with bus.TokenBound) {
+		w.t.Helper()
+		token := w.tokens("brief")[0]
+		if token.EndsWith != with || (time.Until(*token.End())-left).Abs() > time.Hour || time.Until(*token.ExpiresAt) < 89*24*time.Hour {
+			w.t.Errorf("want an end in %s with %q: %+v", left, with, token)
+		}
+		if listed := w.admin("token", "list", "--user", "brief"); !strings.Contains(listed, token.End().UTC().Format(time.DateOnly)) {
+			w.t.Errorf("the list lacks the end %s:\n%s", token.End(), listed)
+		}
+	}
+	wantEnd(48*time.Hour, bus.TokenBoundByGrant)
+	w.admin("user", "set", "brief", "--expires", "1d", "--yes")
+	wantEnd(24*time.Hour, bus.TokenBoundByUser)
+	w.admin("user", "set", "brief", "--expires", "never", "--yes")
+	w.admin("account", "grant", "billing", "brief", "--expires", "never")
+	wantEnd(90*24*time.Hour, "")
+}
+
+// Only a record can be old, so the test writes these itself.
+func (w loginWorld) checkExpiringMachines() {
+	const day = 24 * time.Hour
+	now := time.Now().UTC().Truncate(time.Millisecond)
+	old := func(name string, isMachine bool, expiry *time.Time) bus.User {
+		return bus.User{
+			V: bus.UserVersion, Key: team.NewPerson(w.t, name).Key(), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active,
+			Machine: isMachine, CreatedAt: now.Add(-360 * day), ExpiresAt: expiry,
+		}
+	}
+	soon := new(now.Add(3 * day))
+	grant := bus.AccountGrant{GrantedAt: now.Add(-87 * day), GrantedBy: "direct", ExpiresAt: soon}
+	grant.Account = "billing"
+	grant.Mode = bus.AccountFull
+	users := []bus.User{
+		old("ci", true, soon), old("intern", false, soon), old("invoices", true, nil).WithAccountGrants([]bus.AccountGrant{grant}),
+	}
+	w.BulkLoad(func(put team.Put) {
+		for _, u := range users {
+			put(stream.Handles, string(u.Handle), map[string]any{"v": 1, "user": u.Key.Hex(), "handle": u.Handle})
+			put(stream.Users, u.Key.Hex(), u)
+		}
+	})
+	w.addMachine("task")
+	w.admin("user", "set", "task", "--expires", "3d", "--yes")
+	w.admin("account", "grant", "billing", "task", "--expires", "2d")
+	wantExpiring := func(machines int) {
+		w.t.Helper()
+		cluster.WaitFor(w.t, patience, fmt.Sprintf("%d expiring machines", machines), func() error {
+			if sum := w.Metric(cluster.Membership, "unibus_machines_expiring"); sum != float64(machines*len(w.Nodes())) {
+				return fmt.Errorf("the nodes count %v together", sum)
+			}
+			return nil
+		})
+	}
+	wantExpiring(2)
+	w.admin("user", "rotate", "ci", "--sign-pub", team.NewPerson(w.t, "ci").Key().NKey(), "--yes") // the new key is young, the machine is not
+	w.admin("account", "grant", "billing", "invoices", "--expires", "90d")
+	wantExpiring(1)
+	w.admin("user", "set", "ci", "--expires", "365d", "--yes")
+	wantExpiring(0)
+}
+
+// The server accepts each of these, so only config check stands in the way.
+func (w loginWorld) checkHandMadeExport() {
+	path := filepath.Join(w.Etc(1), "nats", "conf.d", "accounts.conf")
+	rendered, err := os.ReadFile(path)
+	noError(w.t, err)
+	defer func() { noError(w.t, os.WriteFile(path, rendered, 0o644)) }()
+	w.waitForOutput(0, "config check --dir "+w.Etc(1))
+	for _, c := range []struct{ account, text, want string }{
+		{"BUS", `Exports: [{ stream: "room.>" }]`, "BUS has exports"},
+		{"CTRL", `maps: { "sys.connz": "nowhere" }`, "CTRL has mappings"},
+		{"APP_shop", `mappİngs: { "a.>": "b.>" }`, "APP_shop has mappings"},
+	} {
+		block := "\n  " + c.account + " {\n"
+		noError(w.t, os.WriteFile(path, []byte(strings.Replace(string(rendered), block, block+c.text+"\n", 1)), 0o644))
+		r := w.CLI("config", "check", "--dir", w.Etc(1))
+		if !hasOutput(r, 2, []string{c.want}) || strings.Contains(r.Stdout+r.Stderr, "nats-server refuses") {
+			w.t.Errorf("%s in %s: %+v", c.text, c.account, r)
+		}
+	}
+}
+
+// createInvite returns the ID of a new reusable invite for an account.
+func createInvite(t *testing.T, run func(args ...string) string, account, handles string) string {
+	t.Helper()
+	var out struct{ Invite bus.InviteInfo }
+	decode(t, run("invite", "create", "--uses", "2", "--handles", handles, "--account", account, "--json"), &out)
+	return out.Invite.ID
+}
+
+func (w loginWorld) checkLeftovers() {
+	t := w.t
+	env, writeInventory := sshNodes(t, w.World)
+	rollout := func(args string, words ...string) string {
+		t.Helper()
+		writeInventory()
+		r := w.CLIEnvironment(env, nil, strings.Fields("cluster rollout "+args)...)
+		if !hasOutput(r, 0, words) {
+			t.Fatalf("rollout %s does not name the leftovers %q: %+v", args, words, r)
+		}
+		return r.Stderr
+	}
+	_, token := w.token(w.granted("ann"), "--account", "shop")
+	w.granted("web", "--default")
+	w.granted("former", "--subscribe-only")
+	w.admin("account", "revoke", "shop", "former", "--yes")
+	w.granted("robbed")
+	w.admin("user", "revoke", "robbed", "--yes") // a new key would have the grant
+	invite, withdrawn := createInvite(t, w.admin, "shop", "web-*"), createInvite(t, w.admin, "shop", "old-*")
+	w.admin("invite", "withdraw", withdrawn, "--yes")
+	provider := httptest.NewTLSServer(http.NotFoundHandler()) // nobody signs in
+	defer provider.Close()
+	setGroups := func(accounts ...bus.AccountAccess) {
+		w.MustAdminRequest(t, "PUT", "/v1/sso", bus.SSOSettings{
+			Issuer: provider.URL, Client: "unibus", Lasts: 3600, SignIn: 3600,
+			Groups: []bus.SSOGroup{{Group: "sales", Rooms: []bus.InvitedRoom{}, Accounts: append([]bus.AccountAccess{}, accounts...)}},
+		})
+	}
+	setGroups(bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}})
+	all := []string{
+		"stay valid: ann, robbed, web", "login tokens: " + token, "default account it is: web", "reusable invites: " + invite,
+		"single sign-on: sales", "ended grants: former", "ended invites: " + withdrawn,
+	}
+	if r := w.CLI("account", "list"); strings.Contains(r.Stderr, "inherit") {
+		t.Errorf("a declared account has leftovers: %s", r.Stderr)
+	}
+
+	w.RenderAccounts("billing")
+	rollout("reload", append(all, "a new account with the name shop would inherit")...)
+	rollout("reload --yes", all...)
+	w.waitForOutput(0, "account list", append(all, "no server has the account shop")...)
+	w.waitForOutput(0, "--direct account show shop", all...)
+	var list bus.AppAccountList
+	decode(t, w.admin("account", "list", "--json"), &list)
+	want := []bus.AppAccountLeftovers{{
+		Account: "shop", Grants: []bus.Handle{"ann", "robbed", "web"}, Tokens: []string{token}, Defaults: []bus.Handle{"web"},
+		Invites: []string{invite}, Groups: []string{"sales"}, EndedGrants: []bus.Handle{"former"}, EndedInvites: []string{withdrawn},
+	}}
+	if !reflect.DeepEqual(list.Leftovers, want) {
+		t.Errorf("the leftovers are %+v", list.Leftovers)
+	}
+	if r := w.as(w.AddUser("nosy"), "account", "list", "--json"); r.Code != 0 || strings.Contains(r.Stdout, "leftovers") {
+		t.Errorf("a member sees the leftovers of others: %+v", r)
+	}
+
+	w.RenderAccounts("billing", "shop", "fresh")
+	if said := rollout("reload", append(all, "account shop inherits from an earlier account")...); strings.Contains(said, "fresh") {
+		t.Errorf("an account with a new name inherits: %s", said)
+	}
+	if r := w.CLI("cluster", "reload", "--yes"); !hasOutput(r, 0, all) || strings.Count(r.Stderr, "inherits from") != 1 {
+		t.Errorf("cluster reload does not name the leftovers once: %+v", r)
+	}
+
+	// The manual's steps leave nothing that gives access.
+	setGroups()
+	w.admin("invite", "withdraw", invite, "--yes")
+	for _, user := range []string{"ann", "robbed", "web"} {
+		w.admin("account", "revoke", "shop", user, "--yes")
+	}
+	w.admin("user", "set", "web", "--no-default-account", "--yes")
+	w.RenderAccounts("billing")
+	rollout("reload --yes", "ended grants: ann, former, robbed, web")
+	if r := w.CLI("account", "list"); !hasOutput(r, 0, []string{"would inherit: shop"}) || strings.Contains(r.Stderr, "WARNING") {
+		t.Errorf("after the manual's steps: %+v", r)
+	}
+}
+
+// On one machine the leftovers are named too: by the two commands, after an edit of the inventory, and at the next start.
+func TestLeftoversOnOneMachine(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	l := startLocal(t)
+	ctl := l.run
+	ctl(0, "local account add shop")
+	invite := "reusable invites: " + createInvite(t, func(args ...string) string { return ctl(0, strings.Join(args, " ")) }, "shop", "web-*")
+	ctl(0, "local account remove shop --yes", "a new account with the name shop would inherit", invite)
+	ctl(0, "account list", "no server has the account shop", invite)
+	ctl(1, "account show shop", invite)
+	ctl(0, "local account add shop", "from an earlier account with this name", invite)
+
+	ctl(0, "local down")
+	inventory := filepath.Join(l.dir, "nodes.env")
+	declared, err := os.ReadFile(inventory)
+	noError(t, err)
+	noError(t, os.WriteFile(inventory, regexp.MustCompile(`(?m)^ACCOUNT_.*\n`).ReplaceAll(declared, nil), 0o600))
+	ctl(0, "local up", "a new account with the name shop would inherit", invite)
+
+	ctl(0, "local down")
+	ctl(0, "local account add shop")
+	noError(t, os.WriteFile(filepath.Join(l.dir, "nats.conf"), []byte(`maps { "a.>": "b.>" }`+"\n"), 0o600))
+	ctl(1, "local up", "has mappings that unibus has not rendered", "nats.conf")
+	noError(t, os.Remove(filepath.Join(l.dir, "nats.conf")))
+	ctl(0, "local up", "from an earlier account with this name", invite)
+}

@@ -1,0 +1,35 @@
+package controls
+
+// leftoverControls has the controls for what must not outlive its reason unnoticed, and for hand-made ways between accounts.
+var leftoverControls = []Control{
+	{
+		"hand-made-sharing", "an export by hand carries the messages of all rooms to another account, and config check only warns",
+		[]Edit{{ctlDir + "/lint/sharing.go", "if slices.ContainsFunc(rendered, s.sameAs) ||", "if len(rendered) > 0 ||"}},
+		[]Test{{Dir: ctlDir + "/lint", Name: "TestHandMadeSharing"}},
+	},
+	{
+		"retry-of-stolen-key", "the job of a thief runs again without a question once their victim has a new key",
+		[]Edit{{"bus/access/continuity.go", "bus.User { return s.currentKey(k) }", "bus.User { return s.Person(k).User }"}},
+		[]Test{{Dir: "test/queues", Name: "TestNewKeysAndLostTopics/job_of_a_stolen_key", WantMessage: "runs without a question"}},
+	},
+	{
+		"forwarders-of-a-person", "one member takes all forwarders of the cluster by replacing their key",
+		[]Edit{{"bus/change/forwarder_quota.go", "if otherID.person == id.person {", "if other.User == f.User {"}},
+		[]Test{{Dir: "bus/change", Name: "TestForwarderQuotaFollowsThePerson"}},
+	},
+	{
+		"share-of-a-person", "one member fills a room by replacing their key",
+		[]Edit{{"services/membership/recorder/space.go", "first := firstKey(sender)", "first := sender"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestShareFollowsThePerson"}},
+	},
+	{
+		"leftover-invites", "the invite of a removed account enrols hosts into a new one, and nobody was warned",
+		[]Edit{{"bus/admin/app_account_leftovers.go", "found.addInvite(state, invite)", "_ = invite"}},
+		[]Test{{Dir: accountsDir, Name: "TestNothingOutlivesItsReason/removed_account", WantMessage: "does not name the leftovers"}},
+	},
+	{
+		"expiring-grant", "a machine loses its account without an alert",
+		[]Edit{{"services/membership/machine_expiry.go", "if w.isNear(end) &&", "if false && w.isNear(end) &&"}},
+		[]Test{{Dir: "services/membership", Name: "TestExpiringMachines"}},
+	},
+}
