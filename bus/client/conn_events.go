@@ -46,6 +46,7 @@ func (c *Conn) handleNotice(m *nats.Msg) {
 		if !readable || n.Key == nil {
 			return
 		}
+		c.revokeNoticed.Store(true) // the connection may be closed before the notice of the revocation, which follows this one
 		c.log.Warn("another key has taken over from this one", "to", *n.Key)
 		queueCallbackWith(c, c.cfg.OnRotated, *n.Key)
 	case bus.NoticeConnectionLimit:

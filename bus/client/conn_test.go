@@ -214,13 +214,14 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 // readmitted after the notice, and refused later.
 func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 	for name, tt := range map[string]struct {
-		told bool
+		told bus.NoticeKind
 		from int64 // number of the first connect that is refused
 		want Status
 	}{
-		"told and refused":        {true, 2, Revoked},
-		"refused":                 {false, 2, Refused},
-		"told, and refused later": {true, 3, Refused},
+		"told and refused":        {bus.NoticeRevoked, 2, Revoked},
+		"replaced and refused":    {bus.NoticeRotated, 2, Revoked},
+		"refused":                 {"", 2, Refused},
+		"told, and refused later": {bus.NoticeRevoked, 3, Refused},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -236,9 +237,10 @@ func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 						refusals <- struct{}{}
 						return false
 					}
-				case strings.HasPrefix(line, "SUB notice.") && connects.Load() == 1 && tt.told:
-					say("MSG " + bus.NoticeSubject(id.Key(),
-						bus.NoticeRevoked) + " " + line[strings.LastIndexByte(line, ' ')+1:] + " 7\r\n{\"v\":1}")
+				case strings.HasPrefix(line, "SUB notice.") && connects.Load() == 1 && tt.told != "":
+					body, _ := json.Marshal(bus.Notice{V: 1, Key: new(id.Key())})
+					sid := line[strings.LastIndexByte(line, ' ')+1:]
+					say(fmt.Sprintf("MSG %s %s %d\r\n%s", bus.NoticeSubject(id.Key(), tt.told), sid, len(body), body))
 				case line == "PING":
 					say("PONG")
 					return pings.Add(1) <= 2 // close the connection after the pings that a connect needs
