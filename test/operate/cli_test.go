@@ -184,7 +184,7 @@ var (
 	varyingText       = regexp.MustCompile(`revision +\d+|in \d+ ms|\d+ of \d+ lease holders|\d{4}-\d\d-\d\d(T[0-9:.]+Z)?|ubi_[0-9a-f]{16}_[a-z2-7]{32}|\b[0-9a-f]{16}\b|given by (direct|admin)`)
 	varyingJSON       = regexp.MustCompile(`"(revision|holders|elapsed_ms)": \d+|"callouts": "\d/\d"`)
 	bucketSummaryLine = regexp.MustCompile(`(?m)^KV_UNIBUS_users: leader=n[123] followers_current=\d/2 msgs=\d+\n`)
-	waitingLine       = regexp.MustCompile(`(?m)^waiting for the lease of .*\n`)
+	waitingLine       = regexp.MustCompile(`(?m)^(waiting for the lease of .*|loading: \d+ of \d+ records)\n`)
 	repeatedSpaces    = regexp.MustCompile(` {2,}`)
 	waitedSuffix      = regexp.MustCompile(`; waited out the lease of [^\n]*`)
 )
