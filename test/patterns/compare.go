@@ -49,7 +49,7 @@ func (c *Comparison) Compare(t testing.TB, u User, uses []bus.SubjectUse) {
 // WantEveryKind fails the test unless the random cases had each kind of answer.
 func (c *Comparison) WantEveryKind(t testing.TB) {
 	t.Helper()
-	t.Logf("compared: %v", c.Counts)
+	t.Logf("compared with nats-server %s: %v", c.Full.ConnectedServerVersion(), c.Counts)
 	for _, kind := range []string{"published", "not published", "accepted", "refused", "left out", "unnamed", "through", "newer differ"} {
 		if c.Counts[kind] == 0 {
 			t.Errorf("no answer was of the kind %q", kind)
