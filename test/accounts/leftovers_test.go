@@ -152,10 +152,10 @@ func (w loginWorld) checkLeftovers() {
 	provider := httptest.NewTLSServer(http.NotFoundHandler()) // nobody signs in
 	defer provider.Close()
 	setGroups := func(accounts ...bus.AccountAccess) {
-		w.MustAdminRequest(t, "PUT", "/v1/sso", bus.SSOSettings{
+		w.MustAdminRequest(t, "PUT", "/v1/sso", map[string]any{"sso": bus.SSOSettings{
 			Issuer: provider.URL, Client: "unibus", Lasts: 3600, SignIn: 3600,
 			Groups: []bus.SSOGroup{{Group: "sales", Rooms: []bus.InvitedRoom{}, Accounts: append([]bus.AccountAccess{}, accounts...)}},
-		})
+		}})
 	}
 	setGroups(bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}})
 	all := []string{

@@ -64,7 +64,7 @@ func (w *world) checkRetryAfterRotation(t *testing.T) {
 	w.rotate(careful, careful)
 
 	r := w.run(w.owner, 1, "Retried 1 dead letter", "queue", "retry", "stolen", "work", "--all")
-	for _, words := range []string{"job 1: it comes from a key of robbed that was revoked", "job 2: it comes from a key of followed"} {
+	for _, words := range []string{"it comes from a key of robbed that was revoked", "it comes from a key of followed"} {
 		if !strings.Contains(r.Stderr, words) {
 			t.Fatalf("the job of a stolen key runs without a question:\n%s%s", r.Stdout, r.Stderr)
 		}
