@@ -150,10 +150,15 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 		WithHint("unibusctl cluster status")
 }
 
-// isSuspended reports whether the user is suspended, by subscribing to the bus.NoticeAdmitted subject. A suspended user
-// may still connect, and may subscribe to every notice subject except that one.
+// isSuspended reports whether the user is suspended. A suspended user may still connect, and may subscribe to every notice subject
+// except bus.NoticeAdmitted. A user whose default account has limits may be denied all of them, and is not suspended.
 func (c *Conn) isSuspended(nc *nats.Conn) bool {
-	probe, err := nc.SubscribeSync(bus.NoticeSubject(c.key, bus.NoticeAdmitted))
+	return c.isNoticeDenied(nc, bus.NoticeAdmitted) && !c.isNoticeDenied(nc, bus.NoticeAdded)
+}
+
+// isNoticeDenied reports whether the server refuses a subscription to one kind of notice.
+func (c *Conn) isNoticeDenied(nc *nats.Conn, kind bus.NoticeKind) bool {
+	probe, err := nc.SubscribeSync(bus.NoticeSubject(c.key, kind))
 	if err != nil {
 		return false
 	}

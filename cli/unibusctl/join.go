@@ -364,7 +364,7 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 		}
 		label = string(u.Handle)
 		n.NKey = a.settings.identity
-		n.SetUser(u.SignPub)
+		n.SetUserUnlessInAccount(u.UserInfo)
 	}
 	if n.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}

@@ -32,6 +32,14 @@ func (n *NATSContext) SetUser(key bus.UserKey) {
 	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
+// SetUserUnlessInAccount is like SetUser, but leaves the prefixes of NATS for a user whose key leads to an application account.
+// That has no gateway, and its grants allow replies on _INBOX.
+func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo) {
+	if u.DefaultAccount == "" {
+		n.SetUser(u.SignPub)
+	}
+}
+
 // RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it
 // changed. In each context for the key from, it sets the inbox and JetStream prefixes of the key to, and keeps all other
 // fields. The old key is revoked, so the contexts work again as soon as their key file holds the new one.

@@ -355,10 +355,15 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
 	server, urls, connectErr := s.connectOnce(ctx, id)
 	c := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
-	c.SetUser(r.User.SignPub)
+	c.SetUserUnlessInAccount(r.User.UserInfo)
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(s.Console, string(r.User.Handle), s.Context, s.SelectContext); err != nil {
 		s.Infof("WARNING: the stock nats CLI gets no context: %v", err)
+	}
+	isDefault := func(g bus.GrantInfo) bool { return g.Default }
+	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
+		return bus.E(bus.Forbidden, "%s is registered, but its grant for the default account %s has ended", r.User.Handle, account).
+			WithHint("an admin runs: unibusctl account grant %s %s", account, r.User.Handle)
 	}
 	if err := connectErr; err != nil {
 		return bus.E(bus.Unavailable, "%s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
