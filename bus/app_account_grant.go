@@ -48,7 +48,7 @@ func ValidateAccountAccess(list []AccountAccess) error {
 }
 
 // AccountGrant is the part of a user's record that lets them connect to one application account. For each account a user has
-// at most two: the one of their single sign-on groups, and one from an admin or an invite, which overrules it.
+// at most two: the one of their single sign-on groups, and their own, from an admin or an invite, which overrules or limits it.
 type AccountGrant struct {
 	AccountAccess
 	ExpiresAt *time.Time `json:"expires_at,omitempty"`
@@ -59,9 +59,43 @@ type AccountGrant struct {
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
 
 	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so that a later
-	// one keeps its limits. If RevokedBy is set, no group and no invite gives the account again.
+	// one keeps its limits. If RevokedBy is set, no group and no invite gives the account again. From storage level 10 on, a grant
+	// that expires keeps the RevokedBy of the one that it replaces, which applies again at the expiry.
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	RevokedBy string     `json:"revoked_by,omitempty"`
+
+	// LimitsGroup marks a user's own grant that gives nothing by itself: they have what both it and their groups allow. It stays
+	// while no group gives the account, so nobody sheds their limits by leaving one. It is stored from level 10 on.
+	LimitsGroup bool `json:"limits_group,omitempty"`
+
+	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. It is stored from level 10 on.
+	Afterwards *AccountGrant `json:"afterwards,omitempty"`
+}
+
+// At returns g, or the grant that has taken its place by now.
+func (g AccountGrant) At(now time.Time) AccountGrant {
+	for g.Afterwards != nil && g.EndedAt == nil && !g.IsValidAt(now) {
+		g = *g.Afterwards
+	}
+	return g
+}
+
+// IsRevokedAt reports whether a revoke keeps the user out of the account at now, whatever their groups give.
+func (g AccountGrant) IsRevokedAt(now time.Time) bool {
+	isSetAside := g.ExpiresAt != nil && g.IsValidAt(now)
+	return g.RevokedBy != "" && !isSetAside
+}
+
+func (g AccountGrant) validate() error {
+	err := cmp.Or(g.Validate(), g.MaxConnections.Validate())
+	switch next := g.Afterwards; {
+	case err != nil || next == nil:
+		return err
+	case next.Account != g.Account || next.IsByGroup():
+		return E(Invalid, "the grant for account %s is followed by that of a group, or of another account", g.Account)
+	default:
+		return next.validate()
+	}
 }
 
 // IsByGroup reports whether the grant comes from single sign-on groups.
@@ -89,18 +123,46 @@ func (u User) WithAccountGrants(grants []AccountGrant) User {
 	return u
 }
 
-// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry.
-func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
+// OwnGrant returns u's grant for an account that is not from a group, as it is at now. It may have ended.
+func (u User) OwnGrant(account AppAccount, now time.Time) (AccountGrant, bool) {
 	for _, g := range u.AccountGrants() {
-		switch {
-		case g.Account != account:
-		case g.RevokedBy != "":
-			return AccountGrant{}, false
-		case g.IsValidAt(now) && (!ok || !g.IsByGroup()):
-			grant, ok = g, true
+		if g.Account == account && !g.IsByGroup() {
+			return g.At(now), true
 		}
 	}
-	return grant, ok
+	return AccountGrant{}, false
+}
+
+// GroupGrant returns what u's groups give in an account, whether or not OwnGrant overrules it.
+func (u User) GroupGrant(account AppAccount) (AccountGrant, bool) {
+	for _, g := range u.AccountGrants() {
+		if g.Account == account && g.IsByGroup() {
+			return g, true
+		}
+	}
+	return AccountGrant{}, false
+}
+
+// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry. For a
+// limited member of a group it is the group's grant with those limits, their expiry and LimitsGroup.
+func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
+	own, hasOwn := u.OwnGrant(account, now)
+	isOwnValid := hasOwn && own.IsValidAt(now)
+	grant, ok = u.GroupGrant(account)
+	switch {
+	case own.IsRevokedAt(now):
+		return AccountGrant{}, false
+	case isOwnValid && !own.LimitsGroup:
+		return own, true
+	case !ok || !grant.IsValidAt(now) || grant.RevokedBy != "":
+		return AccountGrant{}, false
+	case isOwnValid:
+		grant.AccountRights = grant.Intersect(own.AccountRights)
+		grant.MaxConnections = own.MaxConnections
+		grant.ExpiresAt = own.ExpiresAt
+		grant.LimitsGroup = true
+	}
+	return grant, true
 }
 
 // ValidGrants returns what GrantFor returns for each account, sorted by account.
@@ -117,7 +179,7 @@ func (u User) ValidGrants(now time.Time) (grants []AccountGrant) {
 // validateLogins checks the user's grants, default account and login tokens.
 func (u User) validateLogins() error {
 	for _, g := range u.AccountGrants() {
-		if err := cmp.Or(g.Validate(), g.MaxConnections.Validate()); err != nil {
+		if err := g.validate(); err != nil {
 			return err
 		}
 	}
@@ -136,6 +198,9 @@ func (u User) validateLogins() error {
 
 // GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
 // is. For a user without a grant that means: permanently, and with the rights that they had last, or else in full.
+//
+// From storage level 10 on, a member of a group is only limited, and still loses the account with the group, unless the request
+// gives more than the group does, or names an expiry without Temporary. No expiry lifts a revoke or a limit.
 type GrantChange struct {
 	Rights    *AccountRights
 	Expires   bool       // set the expiry to ExpiresAt
@@ -149,9 +214,19 @@ type GrantChange struct {
 	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.
 	MaxConnections *ConnectionLimit
 
+	// Temporary makes the named rights and limit an exception until ExpiresAt. A grant that they exceed then applies again, where
+	// it would otherwise be replaced. It has no effect without ExpiresAt, or below storage level 10.
+	Temporary bool
+
 	// FollowGroups returns a user of single sign-on to what their groups give, now and later, which may be nothing. It drops their
 	// own grant, their limits and a revoke. It excludes all other fields.
 	FollowGroups bool
+}
+
+// ChangeRights returns the change that a command makes if it names these rights, which may be nil. Its patterns amend the user's
+// present rights, so that no limit goes unnamed, unless dropsEarlier is true.
+func ChangeRights(named *AccountRights, dropsEarlier bool) GrantChange {
+	return GrantChange{Rights: named, Amend: named != nil && !dropsEarlier}
 }
 
 // Validate checks the rights and the limit, and that a new expiry is after now.
@@ -189,8 +264,36 @@ type GrantInfo struct {
 
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"if absent, only the account's limit applies"`
 
+	Limited        bool       `json:"limited,omitempty" doc:"the grant is a group's, with limits that an admin has set for this user; expires_at is when they end"`
+	OverrulesGroup bool       `json:"overrules_group,omitempty" doc:"the grant is the user's own, and a group gives them the account too"`
+	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"what the user has from expires_at on; if absent, nothing"`
+
 	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All.
 	Ended bool `json:"ended,omitempty"`
+}
+
+// NextGrant is what a user has in an application account when their present grant has expired.
+type NextGrant struct {
+	AccountRights
+	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
+	ExpiresAt      *time.Time      `json:"expires_at"`
+	ByGroup        bool            `json:"by_group,omitempty"`
+	Limited        bool            `json:"limited,omitempty" doc:"as in a grant"`
+}
+
+// String returns words such as "subscribe-only, through a group".
+func (g NextGrant) String() string {
+	text := g.AccountRights.String()
+	if g.MaxConnections != 0 {
+		text += ", " + g.MaxConnections.String()
+	}
+	if g.ExpiresAt != nil {
+		text += ", until " + g.ExpiresAt.UTC().Format(time.RFC3339)
+	}
+	if g.ByGroup {
+		text += ", through a group"
+	}
+	return text
 }
 
 // GrantQuery selects grants for application accounts. Anybody but an admin gets only their own.

@@ -38,6 +38,9 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 	coversAll := func(patterns, filters []string) bool {
 		return !slices.ContainsFunc(filters, func(f string) bool { return !anyPatternCovers(patterns, f) })
 	}
+	if slices.Contains(other.Deny, ">") {
+		return true
+	}
 	allowsAsMuch := len(p.Allow) == 0 || coversAll(p.Allow, other.allowed())
 	return allowsAsMuch && coversAll(other.Deny, p.Deny)
 }
@@ -106,8 +109,7 @@ func (r AccountRights) Includes(other AccountRights) bool {
 	}
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
-	publishesNothing := slices.Contains(otherPublish.Deny, ">")
-	namesAsMuch := (publishesNothing || publish.includes(otherPublish)) && subscribe.includes(otherSubscribe)
+	namesAsMuch := publish.includes(otherPublish) && subscribe.includes(otherSubscribe)
 	return namesAsMuch && !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())
 }
 

@@ -60,7 +60,7 @@ type GrantDiff struct {
 	After   *GrantInfo `json:"after,omitempty" doc:"absent if the grant ends"`
 
 	// Added and Removed have the terms that come and go, one to an entry: "full", "subscribe-only", "allow publish orders.>",
-	// "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group" and "default".
+	// "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group", "default" and "then subscribe-only".
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 
@@ -123,8 +123,16 @@ func (a UserAccess) room(id RoomID) (RoomGrant, bool) {
 	return a.Rooms[i], true
 }
 
-func (a UserAccess) validGrants(now time.Time) []GrantInfo {
-	return selectWhere(a.Grants, func(g GrantInfo) bool { return !g.Ended && !isOver(g.ExpiresAt, now) })
+func (a UserAccess) validGrants(now time.Time) (valid []GrantInfo) {
+	for _, g := range a.Grants {
+		if next := g.next(); next != nil && isOver(g.ExpiresAt, now) {
+			g = *next
+		}
+		if !g.Ended && !isOver(g.ExpiresAt, now) {
+			valid = append(valid, g)
+		}
+	}
+	return valid
 }
 
 // exceeds reports whether a allows something that other does not, apart from grants.
@@ -287,8 +295,32 @@ func grantExceeds(g, other *GrantInfo) bool {
 		return g != nil
 	}
 	outlastsGroup := endsWithGroup(other) && !endsWithGroup(g)
-	return !other.Includes(g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) ||
-		outlasts(g.ExpiresAt, other.ExpiresAt) || outlastsGroup
+	switch {
+	case !other.Includes(g.AccountRights) || !other.MaxConnections.Includes(g.MaxConnections) || outlastsGroup:
+		return true
+	case outlasts(g.ExpiresAt, other.ExpiresAt):
+		return grantExceeds(g, other.next())
+	case outlasts(other.ExpiresAt, g.ExpiresAt):
+		return grantExceeds(g.next(), other)
+	}
+	return grantExceeds(g.next(), other.next())
+}
+
+// next returns what the user has when g has expired, or nil.
+func (g GrantInfo) next() *GrantInfo {
+	later := g.Afterwards
+	if later == nil {
+		return nil
+	}
+	g.AccountRights = later.AccountRights
+	g.MaxConnections = later.MaxConnections
+	g.ExpiresAt = later.ExpiresAt
+	g.Limited = later.Limited
+	g.Afterwards = nil
+	if later.ByGroup {
+		g.GrantedBy = SSOActor
+	}
+	return &g
 }
 
 func endsWithGroup(g *GrantInfo) bool { return g.GrantedBy == SSOActor }
@@ -319,6 +351,9 @@ func grantTerms(g *GrantInfo) (terms []string) {
 	}
 	add(endsWithGroup(g), "through a group")
 	add(g.Default, "default")
+	if g.Afterwards != nil {
+		add(true, "then "+g.Afterwards.String())
+	}
 	return terms
 }
 

@@ -98,7 +98,7 @@ func (a *Access) NextExpiry(now time.Time) time.Time {
 	}
 	consider(a.User.ExpiresAt)
 	for _, g := range a.User.AccountGrants() {
-		consider(g.ExpiresAt)
+		consider(g.At(now).ExpiresAt)
 	}
 	for _, t := range a.User.LoginTokens() {
 		consider(t.ExpiresAt)
@@ -140,22 +140,44 @@ func (t *Table) indexLogins(e *entry, add bool) {
 // each account that u no longer has.
 func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 	add := func(g bus.AccountGrant, hasEnded bool) {
-		infos = append(infos, bus.GrantInfo{
+		info := bus.GrantInfo{
 			AccountAccess: g.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: g.ExpiresAt,
 			Default: u.DefaultAccount == g.Account, GrantedAt: g.GrantedAt, GrantedBy: g.GrantedBy, Ended: hasEnded,
 			MaxConnections: g.MaxConnections,
-		})
+		}
+		if !hasEnded {
+			_, hasGroup := u.GroupGrant(g.Account)
+			info.Limited = g.LimitsGroup
+			info.OverrulesGroup = hasGroup && !g.IsByGroup()
+			info.Afterwards = nextGrant(u, g)
+		}
+		infos = append(infos, info)
 	}
 	for _, g := range u.AccountGrants() { // the record has them sorted
 		valid, ok := u.GrantFor(g.Account, now)
 		switch {
 		case ok && valid.IsByGroup() == g.IsByGroup():
-			add(g, false)
+			add(valid, false)
 		case !ok && all && !g.IsByGroup():
-			add(g, true)
+			add(g.At(now), true)
 		}
 	}
 	return infos
+}
+
+// nextGrant returns what u has when their present grant g expires, or nil.
+func nextGrant(u bus.User, g bus.AccountGrant) *bus.NextGrant {
+	if g.ExpiresAt == nil {
+		return nil
+	}
+	next, ok := u.GrantFor(g.Account, *g.ExpiresAt)
+	if !ok {
+		return nil
+	}
+	return &bus.NextGrant{
+		AccountRights: next.AccountRights, MaxConnections: next.MaxConnections, ExpiresAt: next.ExpiresAt,
+		ByGroup: next.IsByGroup(), Limited: next.LimitsGroup,
+	}
 }
 
 // TokenInfo returns the public data of t, a login token of u.

@@ -39,8 +39,14 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 	if c.Default {
 		words = append(words, "default")
 	}
+	if c.Temporary {
+		words = append(words, "temporary")
+	}
+	if c.FollowGroups {
+		words = append(words, "follow groups")
+	}
 	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
-		if err := l.checkAccountDeclared(ctx, account, k); err != nil {
+		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !c.FollowGroups { // that also clears up after a removed account
 			return change.Result{}, err
 		}
 		return l.Store.GrantAccount(ctx, account, k, c)

@@ -1,12 +1,14 @@
 package change
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -22,6 +24,11 @@ func TestLoginsNeedLevel9(t *testing.T) {
 			t.Errorf("a %s at level 8: %v", what, err)
 		}
 	}
+}
+
+func rebuildHost(former bus.User, invited bus.AccountRights, now time.Time) bus.User {
+	c := transition.New(bus.InviteActor, now, stream.Level10)
+	return c.GrantToHost(bus.User{}, []bus.AccountAccess{{Account: "shop", AccountRights: invited}}, former)
 }
 
 // Rebuilding a host gives it no more than both its invite and its former key had.
@@ -45,7 +52,7 @@ func TestRebuiltHostKeepsLimitsOfGrants(t *testing.T) {
 			old.EndedAt, old.RevokedBy = &now, "direct"
 		}
 		former := bus.User{}.WithAccountGrants([]bus.AccountGrant{old})
-		rebuilt := bus.User{}.WithAccountGrants(hostGrants([]bus.AccountAccess{{Account: "shop", AccountRights: allow("a.>")}}, former, now))
+		rebuilt := rebuildHost(former, allow("a.>"), now)
 		if got, _ := rebuilt.GrantFor("shop", now); strings.Join(got.Publish.Allow, "") != c.want {
 			t.Errorf("%+v: the new key has %+v", c, got)
 		}
@@ -72,32 +79,6 @@ func TestLoginTokenLimit(t *testing.T) {
 	state.Now = state.Now.Add(11*time.Hour + time.Minute)
 	if err := add(bus.NewLoginToken{}); err != nil || countValidTokens(u, state.Now) != bus.MaxLoginTokens {
 		t.Errorf("%d valid tokens after one has expired: %v", countValidTokens(u, state.Now), err)
-	}
-}
-
-// Patterns change the lists that they name, and a deny pattern never widens a grant.
-func TestAmendRights(t *testing.T) {
-	type patterns = bus.SubjectPatterns
-	rights := func(publish, subscribe patterns) bus.AccountRights {
-		return bus.AccountRights{Mode: bus.AccountPatterns, Publish: publish, Subscribe: subscribe}
-	}
-	orders := patterns{Allow: []string{"orders.>"}, Deny: []string{"orders.secret"}}
-	denyHR, allowLogs := patterns{Deny: []string{"hr.>"}}, patterns{Allow: []string{"logs.>"}}
-	subscribeOnly := bus.AccountRights{Mode: bus.AccountSubscribeOnly}
-	for _, have := range []bus.AccountRights{{Mode: bus.AccountFull}, subscribeOnly, rights(orders, orders)} {
-		for _, named := range []bus.AccountRights{rights(denyHR, patterns{}), rights(patterns{}, denyHR)} {
-			got := amendRights(have, named)
-			if !have.Includes(got) || !named.Includes(got) || !got.Equal(amendRights(got, named)) {
-				t.Errorf("%s with %s gives %s", have, named, got)
-			}
-		}
-	}
-	want := rights(patterns{Allow: allowLogs.Allow, Deny: orders.Deny}, orders)
-	if got := amendRights(rights(orders, orders), rights(allowLogs, patterns{})); !got.Equal(want) {
-		t.Errorf("another allow list gives %s", got)
-	}
-	if got := amendRights(subscribeOnly, rights(allowLogs, patterns{})); len(got.Publish.Deny) > 0 || len(got.Subscribe.Deny) == 0 {
-		t.Errorf("an allow list for a subscriber gives %s", got)
 	}
 }
 
@@ -153,7 +134,7 @@ func TestConnectionLimitStaysUnlessNamed(t *testing.T) {
 		}
 	}
 	for _, invited := range []bus.AccountRights{{Mode: bus.AccountFull}, subscribeOnly} {
-		rebuilt := hostGrants([]bus.AccountAccess{{Account: "shop", AccountRights: invited}}, limited, state.Now)
+		rebuilt := rebuildHost(limited, invited, state.Now).AccountGrants()
 		if rebuilt[0].MaxConnections != 5 {
 			t.Errorf("a host that is rebuilt with %s has %s", invited, rebuilt[0].MaxConnections)
 		}
@@ -171,23 +152,80 @@ func TestHigherConnectionLimitIsWider(t *testing.T) {
 	}
 }
 
-// A limit alone never turns a group's grant into one that stays.
+// groupMember returns a user of single sign-on whose group has shop in full.
+func groupMember() bus.User {
+	return bus.User{Key: bus.RandomPublicKey(), Status: bus.Active, Account: &bus.Account{}}.WithAccountGrants([]bus.AccountGrant{
+		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}, GrantedBy: bus.SSOActor},
+	})
+}
+
+// A limit never turns a group's grant into one that stays.
 func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
 	state, _ := limitedUser(t)
-	full := bus.AccountRights{Mode: bus.AccountFull}
-	member := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}.WithAccountGrants([]bus.AccountGrant{
-		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: full}, GrantedBy: bus.SSOActor},
-	})
-	if _, err := grantAccount(state, "direct", member, "shop", limitTo(5)); bus.CodeOf(err) != bus.Conflict {
-		t.Errorf("a limit alone: %v", err)
+	u, err := grantAccount(state, "direct", groupMember(), "shop", limitTo(5))
+	if got, _ := u.GrantFor("shop", state.Now); err != nil || !got.IsByGroup() || got.MaxConnections != 5 {
+		t.Errorf("a limit: %+v, %v", got, err)
 	}
-	if u, err := grantAccount(state, "direct", member, "shop", limitTo(0)); err != nil || len(u.AccountGrants()) != 1 {
+	if u, err := grantAccount(state, "direct", u, "shop", limitTo(0)); err != nil || len(u.AccountGrants()) != 1 {
 		t.Errorf("no limit: %+v, %v", u.AccountGrants(), err)
 	}
-	withRights := limitTo(5)
-	withRights.Rights = &full
-	u, err := grantAccount(state, "direct", member, "shop", withRights)
-	if got, _ := u.GrantFor("shop", state.Now); err != nil || got.IsByGroup() || got.MaxConnections != 5 {
-		t.Errorf("a limit with rights: %+v, %v", got, err)
+}
+
+// At level 9 nothing is stored that an older service would misread. What needs it to stay safe is refused, and a narrowing is not.
+func TestLaterGrantsNeedLevel10(t *testing.T) {
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
+	must := func(u bus.User, err error) bus.User {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return u
+	}
+	subscribeOnly := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}}
+	soon := state.Now.Add(time.Hour)
+	exception := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: &soon, Temporary: true}
+	program := must(grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", subscribeOnly))
+	for name, c := range map[string]struct {
+		user      bus.User
+		change    bus.GrantChange
+		isRefused bool
+	}{
+		"an expiry over a revoke":    {must(revokeAccount(state, "direct", groupMember(), "shop")), exception, true},
+		"an expiry over a limit":     {must(grantAccount(state, "direct", groupMember(), "shop", subscribeOnly)), exception, true},
+		"a limit for a member":       {groupMember(), subscribeOnly, false},
+		"a limit under an expiry":    {must(grantAccount(state, "direct", groupMember(), "shop", bus.GrantChange{Expires: true, ExpiresAt: &soon})), subscribeOnly, false},
+		"an exception without group": {program, exception, false},
+		"a revoke without group":     {must(revokeAccount(state, "direct", program, "shop")), exception, false},
+	} {
+		u, err := grantAccount(state, "direct", c.user, "shop", c.change)
+		own, _ := u.OwnGrant("shop", state.Now)
+		switch {
+		case c.isRefused != (err != nil), err != nil && !strings.Contains(err.Error(), "level 10"):
+			t.Errorf("%s: %v", name, err)
+		case err == nil && (own.LimitsGroup || own.Afterwards != nil || own.RevokedBy != ""):
+			t.Errorf("%s stores %+v", name, own)
+		}
+	}
+}
+
+// Exceptions to exceptions cannot fill a user's record, neither by their number nor by their patterns.
+func TestGrantsInSequenceAreBounded(t *testing.T) {
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level10)
+	for patterns, want := range map[int]int{1: 4, 50: 2} {
+		u, accepted := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, 0
+		for n := range 6 {
+			rights := bus.AccountRights{Mode: bus.AccountPatterns}
+			for i := range patterns {
+				rights.Publish.Allow = append(rights.Publish.Allow, fmt.Sprintf("%050d.%050d", n, i))
+			}
+			c := bus.GrantChange{Rights: &rights, Expires: true, ExpiresAt: new(state.Now.Add(time.Duration(9-n) * time.Hour)), Temporary: true}
+			if next, err := grantAccount(state, "direct", u, "shop", c); err == nil {
+				u = next
+				accepted++
+			}
+		}
+		if accepted != want {
+			t.Errorf("%d grants with %d patterns follow each other, want %d", accepted, patterns, want)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 )
 
 // GrantAccount lets user k connect to an application account, or changes their grant. If the rights change, it closes the user's
@@ -19,9 +20,13 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, k bus.
 		return Result{}, err
 	}
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
-		_, hadGrant := ownGrant(u, account)
+		_, hadGrant := u.OwnGrant(account, state.Now)
+		current, _ := u.GrantFor(account, state.Now)
 		next, err := grantAccount(state, s.caller.Name, u, account, c)
-		g, _ := next.GrantFor(account, state.Now)
+		g, hasAccess := next.GrantFor(account, state.Now)
+		if !hasAccess { // only after a return to the groups
+			return loginChange{next, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, u.Handle), true}, err
+		}
 		what := fmt.Sprintf("granted account %s to %s: %s", account, u.Handle, g.AccountRights)
 		if g.MaxConnections != 0 {
 			what += ", " + g.MaxConnections.String()
@@ -32,7 +37,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, k bus.
 		if next.DefaultAccount == account {
 			what += ", as their default"
 		}
-		return loginChange{next, what, hadGrant || c.Default}, err
+		return loginChange{next, what, hadGrant || c.Default || current.IsByGroup()}, err
 	})
 }
 
@@ -50,7 +55,7 @@ func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 	state := s.State()
 	out := map[bus.UserKey][]bus.AppAccount{}
 	for _, u := range state.UsersWithLogins() {
-		if _, expired := expireGrants(u, state.Now); len(expired) > 0 && u.Status != bus.Revoked {
+		if _, expired := transition.ExpireGrants(u, state.Now); len(expired) > 0 && u.Status != bus.Revoked {
 			out[u.Key] = expired
 		}
 	}
@@ -61,7 +66,7 @@ func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 // effect in every service without a write.
 func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
-		next, _ := expireGrants(u, state.Now)
+		next, _ := transition.ExpireGrants(u, state.Now)
 		return loginChange{next, "expired grants of " + string(u.Handle), true}, nil
 	})
 }

@@ -155,7 +155,7 @@ func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, 
 		V: bus.UserVersion, Key: key, Handle: e.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: bus.InviteActor,
 		Machine: true, Enrollment: &bus.Enrollment{Invite: i.ID, Handle: e.handle}, ExpiresAt: i.Until, DefaultAccount: i.DefaultAccount,
 	}
-	u = withSortedGrants(u, hostGrants(i.Accounts, e.replaces.User, *now))
+	u = transition.New(bus.InviteActor, state.Now, state.Level).GrantToHost(u, i.Accounts, e.replaces.User)
 	if i.Access != 0 {
 		u.ExpiresAt = new(now.Add(time.Duration(i.Access) * time.Second))
 	}

@@ -12,7 +12,7 @@ func TestAccessCases(t *testing.T) {
 	const dan, ops, lab = 4, 0, 1
 	const staff, devs, leads, newKey = 0, 1, 2, 5 // values of step.n for "sign in"; a new key is in devs
 	do := func(name string, s step) step {
-		s.op = &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
+		s.op = operationNamed(name)
 		return s
 	}
 	add := func(by, who, room int, r role, minutes modelTime) step {
@@ -43,6 +43,12 @@ func TestAccessCases(t *testing.T) {
 	leave := func(who, room int) step { return do("remove member", step{by: who, who: who, room: room}) }
 	limitedCat := []step{add(root, cat, ops, writer, never), limit(cat, ops)}
 	fleetOfOne := []step{bobAdmin, fleet, enrol}
+	catInGroup := []step{do("set group accounts", step{role: owner, n: devs}), signIn(cat, devs)}
+	grant := func(who int, r role, minutes modelTime) step {
+		return do("grant account", step{who: who, role: r, minutes: minutes, other: 1})
+	}
+	deny := func(who int) step { return do("limit account", step{who: who}) }
+	endGrant := do("grant account", step{who: cat, minutes: hour, n: 1})
 
 	for name, steps := range map[string][]step{
 		"fleet: creator leaves":          {bobAdmin, fleet, change("revoke", bob), takeOver, enrol},
@@ -56,6 +62,19 @@ func TestAccessCases(t *testing.T) {
 			add(root, dan, ops, owner, never), secret(dan, ops, readToken, never), rebuild),
 		"fleet: restored": append(slices.Clone(fleetOfOne),
 			do("back up", step{}), do("restore", step{}), rebuild, do("withdraw reusable invite", step{n: 2})),
+
+		"grants: a short one over a revoke":  append(slices.Clone(catInGroup), change("revoke account", cat), grant(cat, reader, hour), wait2h),
+		"grants: a short one over a lasting": {grant(ann, reader, never), grant(ann, owner, hour), deny(ann), wait2h},
+		"grants: an expiry lifts no limit":   append(slices.Clone(catInGroup), grant(cat, reader, never), endGrant, wait2h),
+		"grants: limits end with the group":  append(slices.Clone(catInGroup), deny(cat), signIn(cat, staff), signIn(cat, devs)),
+		"grants: limits follow the group":    append(slices.Clone(catInGroup), deny(cat), do("set group accounts", step{role: writer, n: devs})),
+		"grants: unlinked during an exception": append(slices.Clone(catInGroup),
+			grant(cat, reader, hour), change("unlink account", cat), wait2h),
+		"grants: a credential keeps its limits": {change("set machine", ann), grant(ann, writer, never), change("replace credential", ann)},
+		"grants: expiring admin lifts a revoke": slices.Concat(catInGroup, guestAdmin,
+			[]step{change("revoke account", cat), signIn(cat, staff), do("follow groups", step{by: bob, who: cat})}),
+		"grants: rebuilt during an exception": append(slices.Clone(fleetOfOne),
+			grant(dan, writer, never), grant(dan, owner, hour), rebuild, wait2h),
 
 		"limits: leave and return":   append(slices.Clone(limitedCat), leave(cat, ops), add(root, cat, ops, writer, never)),
 		"limits: return as an owner": append(slices.Clone(limitedCat), leave(cat, ops), add(root, cat, ops, owner, never)),

@@ -15,7 +15,7 @@ import (
 
 // An operation is an event that can affect access. To add one, write a plan function and list it in operations. If it
 // creates a grant that is used later, give the grant a grantHistory and check it in run.compare. If it changes a
-// membership, list it in run.statementOf.
+// membership or a grant, list it in run.statementOf or run.watchGrantRules.
 type operation struct {
 	name   string
 	weight int
@@ -77,6 +77,9 @@ var operations = []operation{
 	{"unlink account", 1, unlinkAccount},
 	{"set groups", 1, setGroups},
 	{"grant account", 8, grantShop},
+	{"limit account", 4, grantShop},
+	{"replace credential", 2, replaceCredential},
+	{"follow groups", 1, followGroups},
 	{"revoke account", 2, revokeShop},
 	{"record expired grants", 1, recordExpiredGrants},
 	{"remove default account", 2, removeDefault},

@@ -23,9 +23,38 @@ const stepsPerSeed = 40
 // model_rules_test.go. Each kind of failure is printed once, as the shortest sequence found.
 // UNIBUS_MODEL_SEED repeats one seed, and UNIBUS_FULL=1 runs many more.
 func TestAccessModel(t *testing.T) {
-	first, seeds := uint64(1), uint64(400)
+	exploreSeeds(t, 400, operations, nil)
+}
+
+// The same holds for the operations that concern grants. Among all operations, a run too rarely has a group, a revoke and an
+// expiry for one person.
+func TestGrantModel(t *testing.T) {
+	var focused []operation
+	for _, name := range []string{
+		"wait", "grant account", "limit account", "revoke account", "follow groups", "replace credential", "record expired grants",
+		"sign in", "set group accounts", "unlink account", "create token", "set expiry", "rotate", "back up", "restore",
+	} {
+		focused = append(focused, *operationNamed(name))
+	}
+	focused[1].weight *= 2
+	exploreSeeds(t, 120, focused, []step{
+		{op: operationNamed("set group accounts"), role: owner, n: 1},
+		{op: operationNamed("set group accounts"), role: writer, n: 2},
+		{op: operationNamed("sign in"), who: cat, n: 1},
+		{op: operationNamed("set machine"), who: ann},
+		{op: operationNamed("set admin"), who: bob},
+	})
+}
+
+func operationNamed(name string) *operation {
+	return &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
+}
+
+// exploreSeeds makes one run for each seed: the steps of opening, and then random ones from ops.
+func exploreSeeds(t *testing.T, seeds uint64, ops []operation, opening []step) {
+	first := uint64(1)
 	if os.Getenv("UNIBUS_FULL") != "" {
-		seeds = 6000
+		seeds *= 15
 	}
 	if text := os.Getenv("UNIBUS_MODEL_SEED"); text != "" {
 		var err error
@@ -37,7 +66,10 @@ func TestAccessModel(t *testing.T) {
 	done, refused, reported := map[string]int{}, 0, map[string]bool{}
 	for seed := first; seed < first+seeds; seed++ {
 		r := newRun(t)
-		steps := r.explore(rand.New(rand.NewPCG(seed, 0))) //nolint:gosec // a seed must repeat a run
+		for _, s := range opening {
+			r.runStep(s)
+		}
+		steps := slices.Concat(opening, r.explore(ops, rand.New(rand.NewPCG(seed, 0)))) //nolint:gosec // a seed must repeat a run
 		for _, name := range r.done {
 			done[name]++
 		}
@@ -50,7 +82,7 @@ func TestAccessModel(t *testing.T) {
 		}
 	}
 	t.Logf("refused %d steps, and made %v", refused, done)
-	for _, op := range operations {
+	for _, op := range ops {
 		if seeds > 1 && done[op.name] == 0 {
 			t.Errorf("%q never happened", op.name)
 		}
@@ -65,6 +97,7 @@ type run struct {
 	keys     [operator]bus.UserKey
 	replaced []bus.UserKey
 	backup   *backup
+	expiries []modelTime // all that a step has named for a grant
 
 	log, done []string // the texts of all steps, and the operations that were not refused
 	failure   string
@@ -105,11 +138,11 @@ func (r *run) storeFor(who int) *change.Store {
 
 // explore takes random steps until one fails. Each seed uses about half of the operations and
 // prefers one person and one room, because a fault needs several steps that concern each other.
-func (r *run) explore(random *rand.Rand) (steps []step) {
+func (r *run) explore(ops []operation, random *rand.Rand) (steps []step) {
 	var choices []*operation
-	for i := range operations {
+	for i := range ops {
 		if i < 2 || random.IntN(2) == 0 {
-			choices = append(choices, slices.Repeat([]*operation{&operations[i]}, operations[i].weight)...)
+			choices = append(choices, slices.Repeat([]*operation{&ops[i]}, ops[i].weight)...)
 		}
 	}
 	favourite, favouriteRoom := 1+random.IntN(initialUsers-1), random.IntN(len(rooms))
@@ -140,7 +173,7 @@ func (r *run) runStep(s step) bool {
 	}
 	r.log = append(r.log, p.text)
 	before := r.cluster.State()
-	findBreach, findWrongSession := r.watchRules(s), r.watchSessions()
+	findBreach, findGrantBreach, findWrongSession := r.watchRules(s), r.watchGrantRules(s), r.watchSessions()
 	switch err := p.do(); {
 	case err == nil && !p.allowed:
 		r.failure = "unibus did that, and the model forbids it"
@@ -153,7 +186,7 @@ func (r *run) runStep(s step) bool {
 		r.log[len(r.log)-1] += " (refused)"
 	}
 	if after := r.cluster.State(); after.Now.Equal(before.Now) && s.op.name != "restore" { // after a restore every room is fenced
-		r.failure = cmp.Or(findBreach(), r.failure, r.findUnfencedLoss(before, after))
+		r.failure = cmp.Or(findBreach(), findGrantBreach(), r.failure, r.findUnfencedLoss(before, after))
 	}
 	r.expireGrants()
 	r.now++

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"net/http"
+	"strings"
 
 	"unibus.internal/bus"
 )
@@ -11,11 +12,17 @@ import (
 // retried if its response is lost.
 func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.Change, error) {
 	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections,
-		"follow_groups", change.FollowGroups)
+		"follow_groups", change.FollowGroups, "temporary", change.Temporary)
 	if change.Expires {
 		in["expires_at"] = change.ExpiresAt
 	}
-	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
+	done, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
+	// A node of level 9 refuses the field, which has no effect while such a node may run.
+	if change.Temporary && bus.CodeOf(err) == bus.Invalid && strings.Contains(err.Error(), "has an unknown field") {
+		change.Temporary = false
+		return c.GrantAccount(ctx, account, user, change)
+	}
+	return done, err
 }
 
 // RevokeAccount ends a user's access to an application account, and closes their connections there. Only admins may call it. The

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -178,6 +179,8 @@ func reportWiderLogins(saved, live bus.User, now time.Time, add reportFunc) {
 		case !was.MaxConnections.Includes(here.MaxConnections):
 			add(bus.Command("unibusctl account grant %s %s --max-connections %d", here.Account, name, int(was.MaxConnections)),
 				"%s may open more connections to account %s here than in the backup (%s)", name, here.Account, was.MaxConnections)
+		case transition.CompareGrants(saved, live, here.Account, now).Widens:
+			add(revoke, "%s has more in account %s here than in the backup once a grant has expired", name, here.Account)
 		}
 	}
 	for _, here := range live.LoginTokens() {

@@ -49,12 +49,12 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-stays", "a command that does not name a grant's limit lifts it",
-		[]Edit{{grantRules, "next.MaxConnections = current.MaxConnections", ""}},
+		[]Edit{{grantTransitions, " MaxConnections: from.MaxConnections,", ""}},
 		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitStaysUnlessNamed"}},
 	},
 	{
 		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
-		[]Edit{{grantRules, " || !current.MaxConnections.Includes(next.MaxConnections)", ""}},
+		[]Edit{{"bus/internal/transition/grant_widening.go", "!covers(before, after)", "!before.Includes(after.AccountRights)"}},
 		[]Test{{Dir: "bus/change", Name: "TestHigherConnectionLimitIsWider"}},
 	},
 }

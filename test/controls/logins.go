@@ -34,22 +34,22 @@ var loginControls = []Control{
 	},
 	{
 		"account-delegation", "an admin with an expiry grants an account for longer",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "; widens {", "; widens && false {"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "; gain.Widens {", "; gain.Widens && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
 	},
 	{
 		"account-keeps-limits", "a grant that names no rights lifts the former limits",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "next.AccountRights = last.AccountRights", "_ = last"}},
+		[]Edit{{grantRecord, "g.AccountRights = s.last.AccountRights", ""}},
 		[]Test{accessModel},
 	},
 	{
 		"account-revoke-overrules-groups", "a group keeps giving an account that an admin has revoked",
-		[]Edit{{"bus/app_account_grant.go", "case g.RevokedBy != \"\":", "case false:"}},
+		[]Edit{{"bus/app_account_grant.go", "case own.IsRevokedAt(now):", "case false:"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-rebuilt-host", "a rebuilt host gets back the account that an admin has narrowed or revoked",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "case !had:", "case !had || true:"}},
+		[]Edit{{"bus/internal/transition/grant_automatic.go", "; had {", "; had && false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
 	},
 	{

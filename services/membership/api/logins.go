@@ -27,12 +27,15 @@ type grantRequest struct {
 	Amend     bool               `json:"amend,omitempty" doc:"the patterns in rights amend the present rights: allow replaces that list, and deny is added"`
 
 	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"the most connections of the user to the account; 0: no limit; if absent, unchanged"`
+
+	Temporary    bool `json:"temporary,omitempty" doc:"rights and max_connections are an exception until expires_at: a grant that they exceed then applies again"`
+	FollowGroups bool `json:"follow_groups,omitempty" doc:"alone: drop the own grant, limits and revoke of a user of single sign-on, so that their groups decide"`
 }
 
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
 		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend,
-		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections),
+		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections), Temporary: in.Temporary, FollowGroups: in.FollowGroups,
 	})
 }
 

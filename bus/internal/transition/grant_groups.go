@@ -1,0 +1,77 @@
+package transition
+
+import (
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file has the transitions between a user's own grants and those of their single sign-on groups.
+
+// SetGroupGrants returns u with given as what their groups grant. Their own grants, limits and revokes stay.
+func (c Change) SetGroupGrants(u bus.User, given []bus.AccountAccess) bus.User {
+	grants := slices.Clone(withoutGroups(u).AccountGrants())
+	for _, access := range given {
+		g, had := u.GroupGrant(access.Account)
+		if !had || !g.Equal(access.AccountRights) {
+			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
+		}
+		grants = append(grants, g)
+	}
+	return withSortedGrants(u, grants)
+}
+
+// ReturnToGroups drops a user's own grant, limits or revoke for an account, so that only their groups decide.
+func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
+	if _, hasOwn := u.OwnGrant(account, c.At); !hasOwn {
+		return u
+	}
+	grants := slices.Clone(withoutOwnGrant(u, account).AccountGrants())
+	for i, g := range grants {
+		if g.Account == account { // a restore takes an unchanged time as proof that no revoke came in between
+			grants[i].GrantedAt = c.At
+		}
+	}
+	return u.WithAccountGrants(grants)
+}
+
+// HoldsGroupsBack reports whether u has a revoke or limits for an account that bind their groups, at now or later.
+func HoldsGroupsBack(u bus.User, account bus.AppAccount, now time.Time) bool {
+	own, _ := u.OwnGrant(account, now)
+	return slices.ContainsFunc(Sequence(own), func(g bus.AccountGrant) bool {
+		return g.RevokedBy != "" || (g.LimitsGroup && g.IsValidAt(now))
+	})
+}
+
+// AdoptGroupGrants makes what a user has through groups their own, now and after each expiry. It is for a user who is unlinked
+// from single sign-on.
+func (c Change) AdoptGroupGrants(u bus.User) bus.User {
+	if !slices.ContainsFunc(u.AccountGrants(), bus.AccountGrant.IsByGroup) {
+		return u
+	}
+	adopted := withoutGroups(u)
+	for _, g := range u.AccountGrants() {
+		if s := c.grantsOf(u, g.Account); g.IsByGroup() && s.revokedBy == "" {
+			g.GrantedBy = c.By
+			adopted = withOwnGrant(adopted, c.adopt(s.own, g))
+		}
+	}
+	return adopted
+}
+
+// adopt returns the grant own, which may be nil, with group in place of all that it leaves to the groups.
+func (c Change) adopt(own *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
+	if own == nil {
+		return group
+	}
+	g := *own
+	if g.LimitsGroup {
+		g.AccountRights = group.Intersect(g.AccountRights)
+		g.LimitsGroup = false
+	}
+	if g.ExpiresAt != nil && c.Level >= LaterGrantsLevel {
+		g.Afterwards = new(c.adopt(g.Afterwards, group))
+	}
+	return g
+}

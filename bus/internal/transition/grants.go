@@ -1,0 +1,178 @@
+package transition
+
+import (
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file has the transitions that an admin's bus.GrantChange names.
+
+// LaterGrantsLevel is the first level at which a grant can limit a group's, or say what follows its expiry. A service of level 9
+// would take limits for a permanent grant, and drop what follows.
+const LaterGrantsLevel = stream.Level10
+
+// Grant returns u with the rights, the limit of connections and the expiry that asked names for an account. If u has these
+// already, it returns u itself. Below LaterGrantsLevel the result needs that level if its expiry would otherwise widen access,
+// and the caller must then refuse it.
+func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange) bus.User {
+	asked.Temporary = asked.Temporary && asked.ExpiresAt != nil && c.Level >= LaterGrantsLevel
+	s := c.grantsOf(u, account)
+	next := c.withNamed(s.start(), asked)
+	keepsTerm := !asked.Expires || asked.Temporary
+	if s.isByGroup() && keepsTerm && s.group.Includes(next.AccountRights) {
+		if c.Level >= LaterGrantsLevel {
+			return c.limitGroup(u, s, asked)
+		}
+		if covers(next, *s.current) {
+			return u
+		}
+	}
+	return s.store(u, c.withAfterwards(s, next, asked))
+}
+
+// limitGroup puts limits on what a user's groups give, so the account still ends with the group. The limits have only what was
+// named, and the rest goes on following the groups.
+func (c Change) limitGroup(u bus.User, s accountGrants, asked bus.GrantChange) bus.User {
+	limits := fullGrant(s.account)
+	if s.own != nil {
+		limits = *s.own
+	}
+	next := c.withNamed(limits, asked)
+	next.LimitsGroup = true
+	next = c.withAfterwards(s, next, asked)
+	switch limitsNothing := covers(next, fullGrant(s.account)) && next.Afterwards == nil; {
+	case limitsNothing && s.own == nil:
+		return u
+	case limitsNothing:
+		return withoutOwnGrant(u, s.account)
+	}
+	return s.store(u, next)
+}
+
+// withNamed returns a grant by the author of the change, with what asked names, and otherwise the terms of from.
+func (c Change) withNamed(from bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
+	g := bus.AccountGrant{
+		AccountAccess: from.AccountAccess, ExpiresAt: from.ExpiresAt, MaxConnections: from.MaxConnections, GrantedAt: c.At, GrantedBy: c.By,
+	}
+	switch {
+	case asked.Rights == nil:
+	case asked.Amend && asked.Rights.Mode == bus.AccountPatterns:
+		g.AccountRights = amendRights(g.AccountRights, *asked.Rights)
+	default:
+		g.AccountRights = *asked.Rights
+	}
+	if asked.MaxConnections != nil {
+		g.MaxConnections = *asked.MaxConnections
+	}
+	if asked.Expires {
+		g.ExpiresAt = asked.ExpiresAt
+	}
+	return g
+}
+
+// amendRights returns have with the patterns that named has, so that a limit that nobody names stays.
+func amendRights(have, named bus.AccountRights) bus.AccountRights {
+	publish, subscribe := have.Permissions()
+	return bus.AccountRights{
+		Mode: bus.AccountPatterns, Publish: amendPatterns(publish, named.Publish), Subscribe: amendPatterns(subscribe, named.Subscribe),
+	}
+}
+
+func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
+	out := bus.SubjectPatterns{Allow: have.Allow, Deny: slices.Clone(have.Deny)}
+	if len(named.Allow) > 0 {
+		out.Allow = named.Allow
+		out.Deny = slices.DeleteFunc(out.Deny, func(pattern string) bool { return pattern == ">" }) // it would void the list
+	}
+	for _, pattern := range named.Deny {
+		if !slices.Contains(out.Deny, pattern) {
+			out.Deny = append(out.Deny, pattern)
+		}
+	}
+	return out
+}
+
+// withAfterwards returns next with what follows its expiry, such that the expiry lifts no revoke and no limit.
+func (c Change) withAfterwards(s accountGrants, next bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
+	if next.ExpiresAt == nil {
+		return next
+	}
+	canStore := c.Level >= LaterGrantsLevel
+	if canStore || s.usesSSO { // without groups, nothing would undo the revoke
+		next.RevokedBy = s.revokedBy
+	}
+	switch namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil; {
+	case asked.Expires:
+		next.Afterwards = s.remainderOf(s.own, next, asked.Temporary || (namesOnlyExpiry && canStore))
+	case canStore:
+		next.Afterwards = s.limitLater(s.own.Afterwards, c.withNamed(fullGrant(s.account), asked))
+	}
+	return next
+}
+
+// remainderOf returns what is left of the grant g, and of those that follow it, once next has expired. If isException is true, a
+// grant that next exceeds applies again. Any other ends, but goes on to hold back what it has kept the user's groups from giving.
+func (s accountGrants) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
+	if g == nil || g.EndedAt != nil {
+		return nil
+	}
+	left := *g
+	left.Afterwards = s.remainderOf(g.Afterwards, next, isException)
+	returnsToOwn := left.Afterwards != nil && !left.Afterwards.LimitsGroup
+	switch {
+	case !outlasts(g.ExpiresAt, next.ExpiresAt):
+		return left.Afterwards
+	case g.LimitsGroup, isException && !covers(*g, next):
+		return &left
+	case !returnsToOwn && s.groupExceeds(*g):
+		left.LimitsGroup = true
+		return &left
+	}
+	return left.Afterwards
+}
+
+// limitLater returns the grant g, and those that follow it, with no more than limits allows. nil stands for what the groups give.
+// A limit that names no expiry has none.
+func (s accountGrants) limitLater(g *bus.AccountGrant, limits bus.AccountGrant) *bus.AccountGrant {
+	if g == nil {
+		if !s.groupExceeds(limits) {
+			return nil
+		}
+		limits.LimitsGroup = true
+		return &limits
+	}
+	limited := *g
+	limited.AccountRights = g.Intersect(limits.AccountRights)
+	if !limits.MaxConnections.Includes(g.MaxConnections) {
+		limited.MaxConnections = limits.MaxConnections
+	}
+	if g.ExpiresAt != nil {
+		limited.Afterwards = s.limitLater(g.Afterwards, limits)
+	}
+	return &limited
+}
+
+// RevokeGrant ends a user's access to an account by hand, so that no group and no invite gives it again. u must have a grant for
+// it, which may have ended. The record keeps the rights that would have lasted, because a later grant starts from them.
+func (c Change) RevokeGrant(u bus.User, account bus.AppAccount) bus.User {
+	last, _ := u.OwnGrant(account, c.At)
+	if last.RevokedBy != "" && last.EndedAt != nil {
+		return u
+	}
+	if current, ok := u.GrantFor(account, c.At); ok {
+		last = current
+	}
+	for last.Afterwards != nil && !last.Afterwards.LimitsGroup {
+		last = *last.Afterwards
+	}
+	if last.IsByGroup() {
+		last.GrantedBy = c.By
+	}
+	last.LimitsGroup = false
+	last.Afterwards = nil
+	last.EndedAt = &c.At
+	last.RevokedBy = c.By
+	return withOwnGrant(u, last)
+}
