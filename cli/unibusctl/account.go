@@ -69,6 +69,12 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	return nil, term.Usagef("--subscribe-only excludes --full and patterns")
 }
 
+// change returns what the flags do to an existing grant.
+func (r *rightsFlags) change() (bus.GrantChange, error) {
+	named, err := r.rights()
+	return bus.ChangeRights(named, r.full), err
+}
+
 type accountGrantOptions struct {
 	account bus.AppAccount
 	user    string
@@ -84,7 +90,8 @@ func accountGrantCommand(a *app) *cli.Command {
 		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
 			"NATS: an --allow flag replaces that list, a --deny flag adds to it, and --full drops all earlier\n" +
 			"ones. They prevent mistakes, and do not isolate users. Beyond --max-connections, new logins are\n" +
-			"closed; open connections stay.\n\n" +
+			"closed; open connections stay. Wider rights with --expires are an exception, after which the\n" +
+			"earlier grant applies again. A group's member who is only limited still loses the account with it.\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
@@ -98,19 +105,27 @@ func accountGrantCommand(a *app) *cli.Command {
 				Action: parseIntoNew(&o.change.MaxConnections, parseConnectionLimit),
 			},
 			&cli.BoolFlag{Name: "default", Usage: "the user's bare nkey leads here; for users without rooms", Destination: &o.change.Default},
+			&cli.BoolFlag{
+				Name: "follow-groups", Usage: "drop the user's own grant, limits or revoke: their groups decide", Destination: &o.change.FollowGroups,
+			},
 		),
 		Before: parseArgs(parseInto(&o.account, bus.ParseAppAccount), parseInto(&o.user, parseUserName)),
-		Action: func(c *cli.Context) (err error) {
+		Action: func(c *cli.Context) error {
 			if c.IsSet("default") && !o.change.Default {
 				return &term.UsageError{
 					Problem: "the default account is a setting of the user",
 					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
 				}
 			}
-			if o.change.Rights, err = o.rights.rights(); err != nil {
+			named, err := o.rights.change()
+			if err != nil {
 				return err
 			}
-			o.change.Amend = o.change.Rights != nil && !o.rights.full
+			o.change.Rights = named.Rights
+			o.change.Amend = named.Amend
+			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
+				return term.Usagef("--follow-groups excludes the other flags: run it first, and then set limits")
+			}
 			if err = runAccountGrant(c.Context, a, o); err == nil {
 				warnOfGrantedLeaks(c.Context, a, o.user, o.change.Rights, o.account)
 			}
@@ -125,18 +140,6 @@ func parseConnectionLimit(s string) (bus.ConnectionLimit, error) {
 	}
 	n, err := numberParser("--max-connections", 1, bus.MaxConnectionLimit)(s)
 	return bus.ConnectionLimit(n), err
-}
-
-func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
-	return a.makeChange(ctx, func(ctx context.Context, b backend) (_ bus.Change, err error) {
-		o.change.Expires = o.expires != nil
-		if o.change.Expires {
-			if o.change.ExpiresAt, err = o.expires.resolveTime(ctx, a, b); err != nil {
-				return bus.Change{}, err
-			}
-		}
-		return b.GrantAccount(ctx, o.account, o.user, o.change)
-	})
 }
 
 func accountRevokeCommand(a *app) *cli.Command {
@@ -225,8 +228,14 @@ func describeGrant(g bus.GrantInfo) string {
 	if g.GrantedBy == bus.SSOActor {
 		text += ", through a group"
 	}
+	if g.Limited {
+		text += ", limited"
+	}
 	if g.Default {
 		text += ", default"
+	}
+	if next := g.Afterwards; next != nil && (!next.ByGroup || next.Limited) {
+		text += "; then " + next.String()
 	}
 	return text
 }

@@ -47,7 +47,7 @@ func credentialCreateCommand(a *app) *cli.Command {
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{
 				Name: "room", Usage: "`ROOM:ROLE` for the machine: reader, writer (the default) or owner (repeat)",
-				Action: parseIntoList(&o.rooms, parseInvitedRoom),
+				Action: parseIntoList(&o.rooms, o.parseRoom),
 			},
 			&cli.StringSliceFlag{
 				Name: "account", Usage: "grant it the application `ACCOUNT` (repeat)", Action: parseIntoList(&o.accounts, bus.ParseAppAccount),
@@ -73,7 +73,7 @@ func credentialCreateCommand(a *app) *cli.Command {
 			}
 			err := runCredentialCreate(c.Context, a, o)
 			if err == nil {
-				warnOfGrantedLeaks(c.Context, a, string(o.handle), o.rights, o.accounts...)
+				warnOfGrantedLeaks(c.Context, a, string(o.handle), o.change.Rights, o.accounts...)
 			}
 			return err
 		},
@@ -112,6 +112,9 @@ func runCredentialCreate(ctx context.Context, a *app, o credentialOptions) error
 			return setup.unfinishedError(err)
 		}
 		reportCredential(a, o, former, setup.rotation)
+		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
+			reportMachineAccess(a, o, machine, former == nil)
+		}
 		return setup.unconfirmed
 	})
 }
@@ -157,6 +160,17 @@ func reportCredential(a *app, o credentialOptions, former *bus.UserDetail, rotat
 		printNotes(a, *rotation.Consequences)
 	} else if len(former.Grants) > 0 { // an older node
 		a.Infof("Its login tokens have ended with the old key.")
+	}
+}
+
+// reportMachineAccess prints what the flags alone do not tell: the resulting grants, and an expiry that nobody has named.
+func reportMachineAccess(a *app, o credentialOptions, machine bus.UserDetail, isNew bool) {
+	for _, g := range machine.Grants {
+		a.Infof("It has account %s: %s.", g.Account, describeGrant(g))
+	}
+	if isNew && o.expires == nil && machine.ExpiresAt != nil {
+		a.WarnAlways("the credential ends at %s, with your own access. An admin without an expiry can change that: %s",
+			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.handle))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -17,16 +18,29 @@ type machineAccess struct {
 	expires  *deadline
 	rooms    []bus.InvitedRoom
 	accounts []bus.AppAccount
-	rights   *bus.AccountRights // nil: a first grant is full, and an existing one keeps its rights
+	change   bus.GrantChange // for each of the accounts
+
+	hasNoRole  map[bus.RoomID]bool       // the rooms whose flag names no role
+	roomExpiry map[bus.RoomID]*time.Time // of the memberships that stay temporary
+}
+
+// parseRoom parses a value of --room.
+func (m *machineAccess) parseRoom(s string) (bus.InvitedRoom, error) {
+	r, err := parseInvitedRoom(s)
+	if m.hasNoRole == nil {
+		m.hasNoRole = map[bus.RoomID]bool{}
+	}
+	m.hasNoRole[r.Room] = !strings.Contains(s, ":")
+	return r, err
 }
 
 // limit applies topics to the rooms, and rights to the accounts.
 func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags) (err error) {
-	m.rights, err = rights.rights()
+	m.change, err = rights.change()
 	switch {
 	case err != nil:
 		return err
-	case m.rights != nil && len(m.accounts) == 0:
+	case m.change.Rights != nil && len(m.accounts) == 0:
 		return term.Usagef("these flags limit the application accounts of the machine: add --account ACCOUNT")
 	case topics != nil && len(m.rooms) == 0:
 		return term.Usagef("--subscribe and --publish limit the rooms of the machine: add --room ROOM")
@@ -67,7 +81,7 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 	former, err := b.User(ctx, string(m.handle))
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && !replace:
-		return nil, nil
+		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: fixedExpiryOf(me.UserInfo)})
 	case err != nil:
 		return nil, err
 	case former.Kind().IsHook() || !former.Kind().IsMachine():
@@ -82,8 +96,65 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 	case former.ExpiresAt != nil && !clusterNow(a).Before(*former.ExpiresAt) && m.expires == nil:
 		return nil, bus.E(bus.Conflict, "%s has expired, and a new credential would not work", m.handle).
 			WithHint("the same command with --expires 90d")
+	case former.DefaultAccount != "" && len(m.rooms) > 0:
+		return nil, bus.E(bus.Conflict, "%s has the default account %s, and so cannot be in a room", m.handle, former.DefaultAccount).
+			WithHint("leave out --room, or first: unibusctl user set %s --no-default-account", m.handle)
 	}
-	return &former, nil
+	if err := m.checkDelegation(ctx, a, b, me.UserInfo, former.UserInfo); err != nil {
+		return nil, err
+	}
+	return &former, m.keepRoles(ctx, b, former.NKey)
+}
+
+// checkDelegation refuses a machine that would outlast the admin me, who is zero with --direct. was is the machine without what
+// the flags name.
+func (m *machineAccess) checkDelegation(ctx context.Context, a *app, b backend, me, was bus.UserInfo) (err error) {
+	end := was.ExpiresAt
+	if m.expires != nil {
+		if end, err = m.expires.resolveTime(ctx, a, b); err != nil {
+			return err
+		}
+	}
+	latest := fixedExpiryOf(me)
+	if cmp.Or(m.role, was.Role) == bus.Admin { // it would let a user of single sign-on stay without signing in
+		latest = me.ExpiresAt
+	}
+	if latest == nil || (end != nil && !end.After(*latest)) {
+		return nil
+	}
+	until := latest.UTC().Format(time.RFC3339)
+	return bus.E(bus.Forbidden, "your own access ends at %s, and the credential of %s cannot last longer", until, m.handle).
+		WithHint("an admin without an expiry can do it; a new machine can have --expires %s", until)
+}
+
+// fixedExpiryOf returns the expiry that an admin has set for u. Each sign-in moves the other one.
+func fixedExpiryOf(u bus.UserInfo) *time.Time {
+	if u.Account != nil {
+		return u.Account.Until
+	}
+	return u.ExpiresAt
+}
+
+// keepRoles gives each room whose flag names no role the role and the expiry that the existing machine has there.
+func (m *machineAccess) keepRoles(ctx context.Context, b backend, user string) error {
+	m.roomExpiry = map[bus.RoomID]*time.Time{}
+	for i, r := range m.rooms {
+		if !m.hasNoRole[r.Room] {
+			continue
+		}
+		members, err := ownersAndUser(ctx, b, r.Room, user, false)
+		if err != nil {
+			return err
+		}
+		if has := findMember(members, user); has.Status == bus.Present {
+			m.rooms[i].Role = has.Role
+			m.roomExpiry[r.Room] = has.ExpiresAt
+			if err := r.Topics.Validate(has.Role); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func (m *machineAccess) checkExpiry(ctx context.Context, a *app, b backend) error {
@@ -118,11 +189,21 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b backend) error {
 		return err
 	}
 	for _, name := range m.accounts {
-		if !slices.ContainsFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == name && x.Declared }) {
+		switch i := slices.IndexFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == name && x.Declared }); {
+		case i < 0:
 			return bus.E(bus.NotFound, "no server has the account %s", name).WithHint("unibusctl account list")
+		case len(list.Accounts[i].MissingOn) > 0 && !m.hasGrant(ctx, b, name):
+			return bus.E(bus.Conflict, "account %s has not reached %s yet", name, strings.Join(list.Accounts[i].MissingOn, " and ")).
+				WithHint("unibusctl cluster rollout reload --yes")
 		}
 	}
 	return nil
+}
+
+// hasGrant reports whether the machine is known to have an account. That grant may change even if a server lacks the account.
+func (m *machineAccess) hasGrant(ctx context.Context, b backend, account bus.AppAccount) bool {
+	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: account, User: string(m.handle)})
+	return len(grants) > 0
 }
 
 // patch returns the change that marks the user as a machine, and sets its expiry.
@@ -198,12 +279,13 @@ func (s *machineSetup) grant(ctx context.Context, a *app) error {
 	}
 	s.isMarked = true
 	for _, r := range s.rooms {
-		if err := s.record(b.AdmitMember(ctx, r.Room, user, bus.MemberGrant{Role: r.Role, Topics: r.Topics})); err != nil {
+		grant := bus.MemberGrant{Role: r.Role, Topics: r.Topics, ExpiresAt: s.roomExpiry[r.Room]}
+		if err := s.record(b.AdmitMember(ctx, r.Room, user, grant)); err != nil {
 			return err
 		}
 	}
 	for _, account := range s.accounts {
-		if err := s.record(b.GrantAccount(ctx, account, user, bus.GrantChange{Rights: s.rights})); err != nil {
+		if err := s.record(b.GrantAccount(ctx, account, user, s.change)); err != nil {
 			return err
 		}
 	}

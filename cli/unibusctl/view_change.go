@@ -46,6 +46,8 @@ var changeRewrites = []struct {
 	{regexp.MustCompile(`^already_revoked (hook .*)`), "No change: $1 is already revoked"},
 	{regexp.MustCompile(`^granted account`), "Granted account"},
 	{regexp.MustCompile(`^already_granted account (\S+) to (\S+):`), "No change: $2 already has account $1:"},
+	{regexp.MustCompile(`^left account`), "Left account"},
+	{regexp.MustCompile(`^already_left account (\S+) of (\S+) .*`), "No change: no group gives $2 account $1"},
 	{regexp.MustCompile(`^revoked account (\S+) of (\S+)`), "Ended the access of $2 to account $1"},
 	{regexp.MustCompile(`^already_revoked account (\S+) of (\S+)`), "No change: $2 has no access to account $1"},
 	{regexp.MustCompile(`^already_revoked (token .*)`), "No change: $1 is already revoked"},

@@ -163,6 +163,7 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 	change := bus.GrantChange{Rights: in.Rights, Expires: in.Hours != 0 || in.Permanent}
 	if in.Hours != 0 {
 		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
+		change.Temporary = in.Rights != nil
 	}
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
 }

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"context"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// runAccountGrant changes a grant, and then says what its result leaves out: what the grant ends with, and what follows it.
+func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
+	var before bus.GrantInfo
+	grant := func(ctx context.Context, b backend) (_ bus.Change, err error) {
+		o.change.Expires = o.expires != nil
+		if o.change.Expires {
+			if o.change.ExpiresAt, err = o.expires.resolveTime(ctx, a, b); err != nil {
+				return bus.Change{}, err
+			}
+		}
+		o.change.Temporary = o.change.ExpiresAt != nil && (o.change.Rights != nil || o.change.MaxConnections != nil)
+		before = o.lookUpGrant(ctx, b)
+		return b.GrantAccount(ctx, o.account, o.user, o.change)
+	}
+	return a.applyChange(ctx, grant, func(ctx context.Context, b backend) {
+		reportGrantTerm(a, before, o.lookUpGrant(ctx, b))
+		a.PrintNote(replicaStatusLine(ctx, b))
+	})
+}
+
+// lookUpGrant returns the user's present grant, or zero. It serves only notes, so a failure must not stop the change.
+func (o accountGrantOptions) lookUpGrant(ctx context.Context, b backend) bus.GrantInfo {
+	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: o.account, User: o.user})
+	g, _ := findGrant(grants, o.account)
+	return g
+}
+
+// reportGrantTerm says how long a changed grant lasts, wherever an admin could expect otherwise. Either grant may be zero.
+func reportGrantTerm(a *app, before, after bus.GrantInfo) {
+	if after.Account == "" {
+		return
+	}
+	user := after.Handle
+	leavesGroup := before.GrantedBy == bus.SSOActor || (after.OverrulesGroup && !before.OverrulesGroup)
+	switch {
+	case after.GrantedBy == bus.SSOActor:
+		a.Infof("%s has the account through a single sign-on group, and loses it with the group.", user)
+	case leavesGroup:
+		a.WarnAlways("%s now has a grant of their own, which does not end with their single sign-on group. To undo that: %s",
+			user, bus.Command("unibusctl account grant %s %s --follow-groups", after.Account, user))
+	}
+	if after.ExpiresAt == nil {
+		return
+	}
+	wouldHaveLasted := before.Account != "" && (before.ExpiresAt == nil || before.Afterwards != nil)
+	switch end := term.FormatTime(after.ExpiresAt); {
+	case after.Afterwards != nil:
+		a.Infof("From %s on, %s has: %s.", end, user, after.Afterwards)
+	case wouldHaveLasted:
+		a.Infof("From %s on, %s has no access to the account.", end, user)
+	}
+}
