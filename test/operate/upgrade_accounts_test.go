@@ -32,6 +32,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	program := startShopProgram(t, w)
 	sender := w.AddUser("sender")
 	w.Join("counted", sender, bus.Writer)
+	checkLaterGrants := useGrantsOfLevel9(grantWorld{w, t}, now)
 	before := readableState(t, w, old)
 
 	rollThereAndBack(t, w, old, now, sender, append(checks, program.checkProgress)...)
@@ -44,6 +45,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	if r := team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") {
 		t.Errorf("a grant's limit of connections at level 9: %+v", r)
 	}
+	grantWorld{w, t}.want(1, "account grant shop revoked --subscribe-only --expires 1h", "level 10")
 
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
 	wantLevel(t, w, stream.NewestLevel)
@@ -57,6 +59,28 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	program.stopAndCheck()
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
+	checkLaterGrants()
+}
+
+// useGrantsOfLevel9 lets the older services store a revoke of a group's member, and a short grant that the unibusctl in the
+// directory now asks for. The returned function checks what level 10 adds to them.
+func useGrantsOfLevel9(w grantWorld, now string) (check func()) {
+	w.t.Helper()
+	w.setUpGroups()
+	revoked := w.addMember("revoked")
+	w.AddUser("on-call")
+	w.want(0, "account revoke shop revoked --yes")
+	w.want(0, "account grant shop on-call --subscribe-only")
+	defer func(old string) { w.Bin = old }(w.Bin)
+	w.Bin = now
+	w.want(0, "account grant shop on-call --full --expires 2h", "has no access")
+	return func() {
+		w.t.Helper()
+		w.waitForRights(keyOfPerson(revoked), "refused")
+		w.want(0, "account grant shop revoked --subscribe-only --expires 1h")
+		w.want(0, "account grant shop on-call --subscribe-only --expires never")
+		w.want(0, "account grant shop on-call --full --expires 1h", "on-call has: subscribe-only")
+	}
 }
 
 // wantDeclaredConnections fails the test unless shop shows its declared limit, which only older servers have as max_connections.
