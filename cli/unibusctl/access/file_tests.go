@@ -97,7 +97,8 @@ func parseTest(user, sentence string) (Test, error) {
 		return t, errors.Join(userErr, placeErr, t.checkSubject())
 	}
 	t.Room, placeErr = bus.ParseRoomID(w[2])
-	if placeErr != nil && strings.ContainsAny(w[2], ".*>") {
+	looksLikeSubject := strings.ContainsAny(w[2], ".*>") && wildcard.IsValid(w[2], func(string) bool { return true })
+	if placeErr != nil && looksLikeSubject {
 		placeErr = fmt.Errorf("invalid test %.80q: that is no room; for a subject, write SUBJECT in ACCOUNT", t.text)
 	}
 	if len(w) == 4 {
