@@ -67,13 +67,10 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return err
 	}
-	nodes, err := l.View.Nodes(ctx)
+	servers, nodes, err := l.requestDeclaredAccounts(ctx)
 	if err != nil {
 		return err
 	}
-	soon, cancel := context.WithTimeout(ctx, serversTimeout)
-	defer cancel()
-	servers, _ := sys.RequestAppAccounts(soon, l.Conn, nodes) // the answers before the timeout count
 	if len(servers) <= len(nodes)/2 {
 		servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes)
 	}
@@ -85,17 +82,25 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 
 // checkAccountExists returns a bus.NotFound error if servers answer, and none of them has the account.
 func (l *Live) checkAccountExists(ctx context.Context, account bus.AppAccount) error {
-	nodes, err := l.View.Nodes(ctx)
+	servers, _, err := l.requestDeclaredAccounts(ctx)
 	if err != nil {
 		return err
 	}
-	soon, cancel := context.WithTimeout(ctx, serversTimeout)
-	defer cancel()
-	servers, _ := sys.RequestAppAccounts(soon, l.Conn, nodes) // the answers before the timeout count
 	if len(servers) == 0 || bus.CodeOf(checkServersHave(account, servers)) != bus.NotFound {
 		return nil
 	}
 	return bus.E(bus.NotFound, "there is no account %s", account).WithHint("unibusctl account list")
+}
+
+// requestDeclaredAccounts returns the accounts of each server that responds within serversTimeout, and the names of all nodes.
+func (l *Live) requestDeclaredAccounts(ctx context.Context) (servers map[string]sys.AppAccounts, nodes []string, err error) {
+	if nodes, err = l.View.Nodes(ctx); err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, serversTimeout)
+	defer cancel()
+	servers, _ = sys.RequestAppAccounts(ctx, l.Conn, nodes) // the answers before the timeout count
+	return servers, nodes, nil
 }
 
 func checkServersHave(account bus.AppAccount, servers map[string]sys.AppAccounts) error {
