@@ -82,6 +82,8 @@ type Enforcer struct {
 	awaitingEvent      map[connID]bool                               // forbidden connections found in a list before their connect event arrived
 	peers              []string                                      // names of all nodes
 	nextSweep          time.Time                                     // time of the next sweep
+	isSweeping         bool                                          // a sweep waits for the servers
+	sweptAt            time.Time                                     // when the last sweep ended
 	deferredChanges    map[*kickWaiter]func(lease.EnforcementResult) // changes that wait for a complete View
 	unresponsiveNodes  map[string]bool                               // nodes that did not answer the last request for a list
 	afterUnlock        []func()                                      // functions that unlock calls after it has released mu

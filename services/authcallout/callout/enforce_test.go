@@ -1,6 +1,7 @@
 package callout
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -775,6 +776,34 @@ func TestSweepLocalServerFailsWithoutList(t *testing.T) {
 	if w.SweepLocalServer(t.Context()) {
 		t.Error("a server without a list counts as checked")
 	}
+}
+
+// The logins at a silent server cause no sweep while one runs, and the next one only after a pause.
+func TestUnsweptLoginsCauseFewSweeps(t *testing.T) {
+	nc, err := nats.Connect(nats.DefaultURL, nats.RetryOnFailedConnect(true), nats.SetCustomDialer(failingDialer{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	nc.Close()
+	synctest.Test(t, func(t *testing.T) {
+		w := newEnforcerFixture(t)
+		w.cfg.Control = nc
+		w.cfg.Peers = func(context.Context) ([]string, error) {
+			w.IsSwept("n1") // a login during the sweep
+			return nil, nil
+		}
+		w.sweep(t.Context()) // finds the server silent
+		w.sweep(t.Context())
+		if wait := time.Until(w.nextSweep); wait <= time.Second {
+			t.Errorf("after a login during a sweep, the next one follows in %s", wait)
+		}
+		if w.IsSwept("n1") {
+			t.Error("a server without a list counts as checked")
+		}
+		if wait := time.Until(w.nextSweep); wait != time.Second {
+			t.Errorf("after a login at the end of a sweep, the next one follows in %s", wait)
+		}
+	})
 }
 
 // failingDialer is a dialer that always fails.

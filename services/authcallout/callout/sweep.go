@@ -95,6 +95,7 @@ func (e *Enforcer) sweep(ctx context.Context) {
 	e.mu.Lock()
 	now := e.cfg.Now()
 	e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
+	e.isSweeping = true
 	e.mu.Unlock()
 	e.refreshPeers(ctx)
 	lists := e.listConnections(ctx, "", sweepTimeout)
@@ -102,6 +103,8 @@ func (e *Enforcer) sweep(ctx context.Context) {
 	defer e.unlock()
 	e.applyLists(lists, "")
 	e.setUnresponsiveNodes(lists.Missing)
+	e.isSweeping = false
+	e.sweptAt = e.cfg.Now()
 }
 
 // SweepLocalServer fetches the connection list of the local nats-server and closes the connections that current
@@ -146,8 +149,10 @@ func (e *Enforcer) IsSwept(node string) bool {
 	}
 	isUnconfirmed := func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed } // of an earlier kick
 	silent = silent || e.pendingKicks(isUnconfirmed) != nil
-	if silent {
-		e.scheduleSweep(e.cfg.Now())
+	// An overloaded server is silent too. If each of its logins caused a sweep, they would follow each other without a pause, and
+	// keep it overloaded. One more after a sweep that succeeds could even find it silent again.
+	if silent && !e.isSweeping {
+		e.scheduleSweep(e.sweptAt.Add(minSweepInterval))
 	}
 	return !silent
 }
