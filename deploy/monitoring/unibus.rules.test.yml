@@ -385,7 +385,7 @@ tests:
             exp_annotations:
               summary: "authcallout of n2 cannot know who may connect, and leaves that to the others"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
-  # Connects that nobody answers: some are no alert.
+  # Connects that nobody answers: some are no alert, and neither are those over a limit.
   - interval: 15s
     input_series:
       - series: 'unibus_auth_shed_total{cluster="c1",node="n1"}'
@@ -398,6 +398,16 @@ tests:
         values: '0 0 0 0 6x60'
       - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="no_lease"}'
         values: '0x60'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="account_full"}'
+        values: '0+100x60'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="grant_full"}'
+        values: '0+100x60'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="pace"}'
+        values: '0+100x60'
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n2",reason="account_full"}'
+        values: '0+100x60'
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n3",reason="no_lease"}'
+        values: '0 0 0 0 40x60'
     alert_rule_test:
       - {eval_time: 45s, alertname: UnibusConnectsUnanswered, exp_alerts: []}
       - eval_time: 9m
@@ -406,7 +416,32 @@ tests:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
               summary: "authcallout of n1 left 12 connects unanswered within ten minutes"
-              runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
+              runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
+          - exp_labels: {cluster: c1, node: n3, severity: warning}
+            exp_annotations:
+              summary: "authcallout of n3 left 40 connects unanswered within ten minutes"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
+  # A program that its grant keeps out, at one node after the other. A burst at a full account and a lost quorum are not this alert.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n1",reason="grant_full"}'
+        values: '0+1x12 12x50'
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n2",reason="grant_full"}'
+        values: '0x12 1+1x20 21x30'
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n1",reason="account_full"}'
+        values: '0 0 82x60'
+      - series: 'unibus_auth_closed_total{cluster="c1",node="n1",reason="no_lease"}'
+        values: '0+5x60'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: UnibusLoginsOverLimit, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusLoginsOverLimit
+        exp_alerts:
+          - exp_labels: {cluster: c1, reason: grant_full, severity: warning}
+            exp_annotations:
+              summary: "A limit has kept programs from logging in for five minutes: grant_full"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
+      - {eval_time: 12m, alertname: UnibusLoginsOverLimit, exp_alerts: []}
   # A server that lists no connections, one that keeps one, a change that is not proven.
   - interval: 15s
     input_series:

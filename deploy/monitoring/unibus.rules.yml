@@ -248,13 +248,27 @@ groups:
           summary: "authcallout of {{ $labels.node }} cannot know who may connect, and leaves that to the others"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
+      # A service without a lease takes no request, and counts only the logins that it closes.
       - alert: UnibusConnectsUnanswered
-        expr: sum by (cluster, node) (increase(unibus_auth_shed_total[10m])) + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error"}[10m])) > 10
+        expr: >-
+          sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
+          + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace"}[10m])) > 10
+          or sum by (cluster, node) (increase(unibus_auth_closed_total{reason="no_lease"}[10m])) > 10
         labels:
           severity: warning
         annotations:
           summary: "authcallout of {{ $labels.node }} left {{ $value | humanize }} connects unanswered within ten minutes"
-          runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
+          runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
+
+      # A program that is kept out tries again every few seconds. A burst, as after a crash, ends by itself.
+      - alert: UnibusLoginsOverLimit
+        expr: sum by (cluster, reason) (increase(unibus_auth_closed_total{reason=~"account_full|grant_full|pace"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A limit has kept programs from logging in for five minutes: {{ $labels.reason }}"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
       - alert: UnibusServerSilent
         expr: unibus_enforce_servers_silent > 0

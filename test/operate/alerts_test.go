@@ -50,7 +50,7 @@ func alertFaults() []alertFault {
 		{"rooms that reserve much", []string{"UnibusRoomsNearLimit"}, nil, roomsNearLimit},
 		{"rooms whose space ends in weeks", nil, []string{"UnibusFullSoon"}, storageFullInWeeks},
 		{"a bucket that is nearly full", []string{"UnibusBucketNearLimit"}, nil, bucketNearLimit},
-		{"an application account at its limit", []string{"UnibusAppAccountNearLimit"}, nil, appAccountAtLimit},
+		{"an application account at its limit", []string{"UnibusAppAccountNearLimit"}, []string{"UnibusLoginsOverLimit"}, appAccountAtLimit},
 		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon", "UnibusNodeAtRisk"}, nil, certificateExpiring},
 		{"a record that is no record", nil, []string{"UnibusBrokenRecords"}, brokenRecord},
 		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
@@ -157,6 +157,13 @@ func appAccountAtLimit(t *testing.T, m *monitored, _ *prometheus) func() {
 	p := m.addUser("shopper")
 	must(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", "shopper", "--default") }))
 	m.ConnectRaw(1, p).KeepAlive()
+	cluster.WaitFor(t, time.Minute, "one more login to be closed", func() error {
+		result, _ := m.TryLogin(1, p)
+		if m.Metric(cluster.Authcallout, `unibus_auth_closed_total{reason="account_full"}`) == 0 {
+			return fmt.Errorf("its result is %v", result)
+		}
+		return nil
+	})
 	return func() { m.SetAccounts("shop connections=2") }
 }
 
