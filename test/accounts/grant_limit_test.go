@@ -1,6 +1,8 @@
 package accounts
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
+	"unibus.internal/test/wire"
 )
 
 // A user who leaks connections takes only those that their grant allows, with key and tokens together. The limit is shown with the
@@ -72,4 +75,69 @@ func TestGrantConnectionLimit(t *testing.T) {
 	s.want(t, 0, s.restore("limited"))
 	w.openConnections(3, keyInShop(leaky), 1)
 	w.wantClosedLogins("grant_full", keyInShop(leaky), 1)
+}
+
+// A grant's limit outlasts whatever interrupts its user's access, and the connections that end then leave their places free.
+func TestGrantConnectionLimitOutlastsEvents(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startLoginWorld(t, cluster.Options{Long: true})
+	// across runs a subtest with a user who has all their connections. event ends these, and returns who has the grant afterwards.
+	across := func(name string, event func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person) {
+		t.Run(name, func(t *testing.T) {
+			const limit = 2
+			w := w.in(t)
+			p := w.granted(name, "--max-connections", fmt.Sprint(limit))
+			p = event(w, p, w.openConnections(limit, keyInShop(p), 1, 2))
+			w.waitUntilCounted(0)
+			conns := w.openConnections(limit, keyInShop(p), 2, 3)
+			w.waitUntilCounted(limit)
+			w.wantClosedLogins("grant_full", keyInShop(p), 1)
+			team.WantOpen(t, conns...)
+		})
+	}
+
+	across("suspend", func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person {
+		w.admin("user", "suspend", p.Name)
+		w.waitUntilClosed(conns)
+		waiting := w.openConnections(3, keyInShop(p), 1) // they are not in the account, and so need no place
+		w.admin("user", "resume", p.Name)
+		w.waitUntilClosed(waiting)
+		return p
+	})
+	across("revoke", func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person {
+		w.admin("account", "revoke", "shop", p.Name, "--yes")
+		w.waitUntilClosed(conns)
+		w.wantRefused("a key without a grant", keyInShop(p))
+		w.admin("account", "grant", "shop", p.Name)
+		return p
+	})
+	across("rotate", func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person {
+		next := team.NewPerson(w.t, p.Name)
+		w.admin("user", "rotate", p.Name, "--sign-pub", next.Key().NKey(), "--yes")
+		w.waitUntilClosed(conns)
+		return next
+	})
+	across("expire", func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person {
+		w.admin("account", "grant", "shop", p.Name, "--expires", "10s")
+		cluster.WaitFor(w.t, patience, "the grant to expire", func() error {
+			if out := w.admin("audit", "list", "--action", "account.expire", "--json"); !strings.Contains(out, p.Key().NKey()) {
+				return errors.New("the audit log does not say so")
+			}
+			return nil
+		})
+		w.waitUntilClosed(conns)
+		w.admin("account", "grant", "shop", p.Name, "--expires", "1h")
+		return p
+	})
+}
+
+func (w loginWorld) waitUntilClosed(conns []*wire.Conn) {
+	w.t.Helper()
+	cluster.WaitFor(w.t, patience, "the user's connections to be closed", func() error {
+		if closed := team.ClosedIndexes(conns); len(closed) < len(conns) {
+			return fmt.Errorf("only %v are", closed)
+		}
+		return nil
+	})
 }
