@@ -42,7 +42,7 @@ func runFormerTests(t *testing.T, r release) {
 	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...),
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
-	env = append(env, "UNIBUS_FULL=", tier.Env+"=slow") // at full size a release would start its long tests
+	env = append(env, "UNIBUS_FULL=", tier.Env+"=") // a release runs only those of its long tests that UNIBUS_FORMER names
 	var patience []controls.Edit
 	if tests == "" {
 		tests = "^TestSDK$"
