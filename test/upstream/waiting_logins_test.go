@@ -70,8 +70,9 @@ func TestAdmittedLoginIsListedWithItsAccount(t *testing.T) {
 	})
 }
 
-// A reload asks the callout again about a login that waits, and ends only with the response. If the reload came as a request, the
-// server handles no kick meanwhile. So the auth service refuses such a login; if this fails, it can close it like any other.
+// A reload closes a waiting login that names a user or an nkey. About one with only a token it asks the callout again, and waits for
+// the response. If the reload came as a request, the server handles no kick meanwhile. So the auth service refuses such a login; if
+// this fails, it can close it like any other.
 func TestReloadAsksAgainAboutAWaitingLogin(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -131,7 +132,7 @@ func startWaitingLogin(t *testing.T) waitingLogin {
 		t.Fatal(err)
 	}
 	l.began = time.Now()
-	if _, err := io.WriteString(conn, `CONNECT {"user":"alice","pass":"alice","verbose":false}`+"\r\n"); err != nil {
+	if _, err := io.WriteString(conn, `CONNECT {"auth_token":"secret","verbose":false}`+"\r\n"); err != nil {
 		t.Fatal(err)
 	}
 	l.request, l.clientID = nextRequest(t, requests)
