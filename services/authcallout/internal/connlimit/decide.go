@@ -6,6 +6,7 @@
 // The limits are approximate. Logins at different nodes at the same moment can take the same free place, and the places of a
 // frozen node are given away although it may return. Each node alone admits no more than the limit, and the server's own, higher
 // max_connections remains as a backstop. A limit is no right of access, so a login is admitted while its limit is unknown.
+// In a storm it also errs the other way: a client that gives up a login and tries again has two places for some seconds.
 package connlimit
 
 // Verdict says whether a login has a place. Any but Fits is the reason in logs and metrics.
