@@ -110,7 +110,7 @@ func TestExitCodesAreDocumented(t *testing.T) {
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
 	others := []string{ // the browser, and formats of files
-		"ui/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
+		"ui/", "consequence/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
 		"backup/account_client.go", "backup/account_consumers.go", "backup/account_part.go", "backup/account_snapshot.go", "backup/account_upload.go",
 		"nodes/app_info.go", "nodes/app_losses.go", // responses of servers and nodes

@@ -75,6 +75,8 @@ type appliedStep struct {
 	Details       []string `json:"details,omitempty"`
 
 	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
+
+	Left bus.Credentials `json:"left,omitzero"` // all that they have made or seen, and that stays valid: see bus.Consequences
 }
 
 type appliedHook struct {
@@ -389,6 +391,9 @@ func (a *applier) reportStep(s Step, done StepResult) error {
 		}
 	}
 	a.result.Steps[len(a.result.Steps)-1].Hooks = done.Change.Hooks
+	if c := done.Change.Consequences; c != nil {
+		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
+	}
 	a.PrintExposedHooks(done.Change)
 	if done.Invite != nil {
 		return a.reportInvite(done.Invite)
