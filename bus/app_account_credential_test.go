@@ -65,14 +65,18 @@ func TestCredentialPermissions(t *testing.T) {
 // The largest grant gives a credential that fits into a message many times, and what its denies leave open is a leak.
 func TestCredentialStaysSmall(t *testing.T) {
 	rights := subscribing("*.*"+strings.Repeat(".*", 58)+".z", "")
-	for n := 0; ValidateAccountAccess([]AccountAccess{{"shop", rights}}) == nil; n += 100 {
-		for i := range 100 {
-			rights.Subscribe.Allow = append(rights.Subscribe.Allow, fmt.Sprintf("p%d.*", n+i))
+	var p SubjectPermissions
+	for _, count := range []int{100, 1400} { // without the limit, the second would take minutes
+		for n := len(rights.Subscribe.Allow); n <= count; n++ {
+			rights.Subscribe.Allow = append(rights.Subscribe.Allow, fmt.Sprintf("p%d.*", n))
+		}
+		p = rights.CredentialPermissions()
+		if encoded, _ := json.Marshal(p); len(encoded) > 64<<10 {
+			t.Fatalf("the permissions of %d patterns take %d bytes", count, len(encoded))
 		}
 	}
-	p := rights.CredentialPermissions()
-	if encoded, _ := json.Marshal(p); len(encoded) > 64<<10 {
-		t.Fatalf("the permissions take %d bytes", len(encoded))
+	if ValidateAccountAccess([]AccountAccess{{"shop", rights}}) == nil {
+		t.Error("a grant may be larger than this one")
 	}
 	if d := p.Decide(SubjectUse{Subject: "p999.>"}); !slices.Equal(d.Unnamed, []string{"p999.*.>"}) {
 		t.Errorf("beyond the limit of denies: %+v", d)
