@@ -49,8 +49,8 @@ func (p SubjectPatterns) lengthDenies() (added []string) {
 			})
 		}
 		for _, subjects := range selectLonger(pattern, slices.Concat(allow, deny), isHarmless) {
-			isNew := !coverTogether(deny, subjects) && !anyPatternCovers(added, subjects)
-			if isNew && size+len(subjects) <= maxAddedDenyBytes {
+			fits := size+len(subjects) <= maxAddedDenyBytes
+			if fits && !coverTogether(deny, subjects) && !anyPatternCovers(added, subjects) {
 				added = append(added, subjects)
 				size += len(subjects)
 			}

@@ -24,7 +24,7 @@ var patternControls = []Control{
 	},
 	{
 		"pattern-deny-size", "a grant with many patterns makes a credential that fits into no message",
-		[]Edit{{credentialRules, " && size+len(subjects) <= maxAddedDenyBytes", ""}},
+		[]Edit{{credentialRules, "size+len(subjects) <= maxAddedDenyBytes", "size >= 0"}},
 		[]Test{{Dir: "bus", Name: "TestCredentialStaysSmall"}},
 	},
 	{
