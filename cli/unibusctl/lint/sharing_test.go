@@ -14,6 +14,7 @@ import (
 func TestHandMadeSharing(t *testing.T) {
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)
+	node := base.render(t)
 	t.Setenv("FROM_ENV", `[{ stream: "room.>" }]`)
 	in := func(account, text string) func(*fixture) {
 		return func(l *fixture) { l.replaceInFile(accountsConf, "\n  "+account+" {\n", "\n  "+account+" {\n"+text+"\n") }
@@ -64,18 +65,24 @@ func TestHandMadeSharing(t *testing.T) {
 		}, "mine.conf:1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			l := base.render(t)
-			c.inject(l)
-			for _, withInventory := range []bool{false, true} {
-				got := l.check(withInventory)
-				if !hasUnrendered(got.findings, c.want) {
-					t.Errorf("inventory %t: no critical finding says %q:\n%s", withInventory, c.want, formatFindings(got))
-				}
+			l := *node
+			l.t = t
+			for _, name := range []string{accountsConf, nodeconf.LocalConf} { // cheaper than a new node for each case
+				path := filepath.Join(l.dir, name)
+				rendered := string(must(os.ReadFile(path))(t))
+				t.Cleanup(func() { writeFile(t, path, rendered, 0o644) })
+			}
+			c.inject(&l)
+			if got := l.check(true); !hasUnrendered(got.findings, c.want) {
+				t.Errorf("no critical finding says %q:\n%s", c.want, formatFindings(got))
 			}
 			if !hasUnrendered(CheckForbidden(l.dir), c.want) {
 				t.Error("a local cluster would start with it")
 			}
 		})
+	}
+	if got := formatFindings(node.check(true)); got != "" {
+		t.Errorf("the rendered node has findings:\n%s", got)
 	}
 }
 

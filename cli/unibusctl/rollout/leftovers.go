@@ -47,6 +47,10 @@ func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveF
 		all = live.AppAccountLeftovers()
 		live.Close()
 	}
+	changes.warn(c, all)
+}
+
+func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftovers) {
 	for _, name := range changes.Removed {
 		if left, ok := findLeftovers(all, name); ok {
 			c.Infof("WARNING: a new account with the name %s would inherit:", name)
