@@ -238,13 +238,14 @@ linters:
           files: ["**/cli/unibusctl/ui/*.go"]
           list-mode: lax
           allow:
+            - unibus.internal/cli/unibusctl/consequence
             - unibus.internal/cli/unibusctl/term
             - unibus.internal/cli/unibusctl/alerts
             - unibus.internal/cli/unibusctl/messaging
             - unibus.internal/cli/unibusctl/nodes
           deny:
             - pkg: unibus.internal/cli
-              desc: the web UI only reads the health of nodes, and imports only term, alerts, messaging and nodes
+              desc: the web UI only reads the health of nodes, and imports only term, consequence, alerts, messaging and nodes
             - pkg: unibus.internal/bus/lease
               desc: the web UI acts as a user, through the API and the SDK
             - pkg: unibus.internal/bus/stream

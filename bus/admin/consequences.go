@@ -121,7 +121,7 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequen
 		if g.Account != account {
 			continue
 		}
-		words[1] = g.AccountRights.String()
+		words[1] = g.String()
 		// The terms repeat two words for each pattern, so only those about other things are used.
 		g.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
 		for _, d := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{g}}, now).Grants {

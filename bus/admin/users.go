@@ -217,7 +217,7 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 	for _, a := range i.Accounts {
 		detail += fmt.Sprintf(" account %.32s:%.16s", a.Account, a.Mode)
 		if a.Mode == bus.AccountPatterns {
-			detail += " (" + a.AccountRights.String() + ")"
+			detail += " (" + a.String() + ")"
 		}
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
