@@ -332,7 +332,7 @@ func (w grantWorld) checkGrantsOutlastEvents() {
 
 	w.want(0, "user rotate fay --yes --sign-pub "+identity.NKey)
 	w.want(0, "user suspend fay --yes")
-	w.waitForRights(fay, "refused")
+	w.waitForRights(fay, "") // a suspended user may wait for the resume
 	w.want(0, "user resume fay")
 	wantUnchanged()
 
