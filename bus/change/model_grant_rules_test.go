@@ -37,9 +37,9 @@ func (r *run) readUsers() (all [operator]bus.User) {
 // breach of a rule.
 func (r *run) watchGrantRules(s step) func() string {
 	before, people := r.readUsers(), r.people
-	q, isGrant := r.requestOf(s)
-	if q.until != 0 && q.until != never {
-		r.expiries = append(r.expiries, q.until)
+	req, isGrant := r.requestOf(s)
+	if req.until != 0 && req.until != never {
+		r.expiries = append(r.expiries, req.until)
 	}
 	return func() string {
 		times := slices.DeleteFunc(append([]modelTime{r.now}, r.expiries...), func(t modelTime) bool { return t < r.now })
@@ -51,7 +51,7 @@ func (r *run) watchGrantRules(s step) func() string {
 			breach := ""
 			switch name, isSubject := s.op.name, who == s.who; {
 			case isGrant && isSubject:
-				breach = c.findBreachOf(q, people[who].shop.byGroup.terms())
+				breach = c.findBreachOf(req, people[who].shop.byGroup.terms())
 			case name == "follow groups" && isSubject, name == "revoke account" && isSubject:
 				breach = c.withoutGroups().findWidening()
 			case name == "sign in" && isSubject, changesGroups(name):
@@ -102,29 +102,29 @@ func (c grantChange) findWidening() string {
 	return ""
 }
 
-// findBreachOf checks a step that asks for q. group is what the person's groups give.
-func (c grantChange) findBreachOf(q grantRequest, group terms) string {
+// findBreachOf checks a step that asks for req. group is what the person's groups give.
+func (c grantChange) findBreachOf(req grantRequest, group terms) string {
 	now := c.times[0]
 	had := termsOf(c.was, now)
-	named := q.applyTo(had)
+	named := req.applyTo(had)
 	if had.isAccess() && termsOf(c.is, now) != named {
 		return c.describe("changed what it did not name", now)
 	}
-	keepsTerm := q.until == 0 || q.isTemporary
+	keepsTerm := req.until == 0 || req.isTemporary
 	wasByGroup := had.isAccess() && !termsOf(withoutGroups(c.was), now).isAccess()
 	if wasByGroup && keepsTerm && group.covers(named) && termsOf(withoutGroups(c.is), now).isAccess() {
 		return "made the account outlast the group, and did not name that"
 	}
 	for _, t := range c.times {
 		is := termsOf(c.is, t)
-		switch hasExpired := q.until != 0 && t >= q.until; {
+		switch hasExpired := req.until != 0 && t >= req.until; {
 		case hasExpired && !c.everHadFrom(t).covers(is):
 			return c.describe("widens access at its expiry", t)
-		case hasExpired && q.isTemporary && !termsOf(c.was, t).covers(termsOf(c.is, now)) && c.hadPermanently(t) && is != termsOf(c.was, t):
+		case hasExpired && req.isTemporary && !termsOf(c.was, t).covers(termsOf(c.is, now)) && c.hadPermanently(t) && is != termsOf(c.was, t):
 			return c.describe("ends a permanent grant with an exception to it", t)
-		case q.until == 0 && !q.applyTo(noLimits).covers(is):
+		case req.until == 0 && !req.applyTo(noLimits).covers(is):
 			return c.describe("sets a limit that ends with an expiry that it did not name", t)
-		case q.until == 0 && had.isAccess() && is.isAccess() != termsOf(c.was, t).isAccess():
+		case req.until == 0 && had.isAccess() && is.isAccess() != termsOf(c.was, t).isAccess():
 			return c.describe("changed the expiry, and did not name it", t)
 		}
 	}

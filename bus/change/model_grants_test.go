@@ -206,39 +206,39 @@ type grantRequest struct {
 	isDefault   bool
 }
 
-func (q grantRequest) applyTo(t terms) terms {
-	if q.role != none {
-		t.rights = q.role.rightSet()
+func (req grantRequest) applyTo(t terms) terms {
+	if req.role != none {
+		t.rights = req.role.rightSet()
 	}
-	if q.connections != 0 {
-		t.connections = q.connections
+	if req.connections != 0 {
+		t.connections = req.connections
 	}
-	t.rights &^= q.denies
+	t.rights &^= req.denies
 	return t
 }
 
-func (q grantRequest) change() bus.GrantChange {
+func (req grantRequest) change() bus.GrantChange {
 	var c bus.GrantChange
 	switch {
-	case q.role != none:
-		c = bus.ChangeRights(new(q.role.rights()), true)
-	case q.denies == publishCancel:
+	case req.role != none:
+		c = bus.ChangeRights(new(req.role.rights()), true)
+	case req.denies == publishCancel:
 		c = bus.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.cancel"}}}, false)
-	case q.denies == subscribeHR:
+	case req.denies == subscribeHR:
 		c = bus.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Deny: []string{"hr.>"}}}, false)
 	}
-	if q.connections != 0 {
-		c.MaxConnections = new(bus.ConnectionLimit(q.connections % unlimited))
+	if req.connections != 0 {
+		c.MaxConnections = new(bus.ConnectionLimit(req.connections % unlimited))
 	}
-	if q.until != 0 {
-		c.Expires, c.ExpiresAt = true, q.until.time()
+	if req.until != 0 {
+		c.Expires, c.ExpiresAt = true, req.until.time()
 	}
-	c.Temporary, c.Default = q.isTemporary, q.isDefault
+	c.Temporary, c.Default = req.isTemporary, req.isDefault
 	return c
 }
 
-func (q grantRequest) describe(now modelTime) string {
-	c := q.change()
+func (req grantRequest) describe(now modelTime) string {
+	c := req.change()
 	var words []string
 	if c.Rights != nil {
 		words = append(words, c.Rights.String())
@@ -246,41 +246,41 @@ func (q grantRequest) describe(now modelTime) string {
 	if c.MaxConnections != nil {
 		words = append(words, c.MaxConnections.String())
 	}
-	if q.until == never {
+	if req.until == never {
 		words = append(words, never.describe())
-	} else if q.until != 0 {
-		words = append(words, (q.until - now).describe())
+	} else if req.until != 0 {
+		words = append(words, (req.until - now).describe())
 	}
-	if q.isTemporary {
+	if req.isTemporary {
 		words = append(words, "as an exception")
 	}
-	if q.isDefault {
+	if req.isDefault {
 		words = append(words, "as the default")
 	}
 	return "(" + strings.Join(words, ", ") + ")"
 }
 
-// granted returns s after the request q.
-func (s shopAccess) granted(q grantRequest) shopAccess {
-	s.isDefault = s.isDefault || q.isDefault
-	first := period{terms: q.applyTo(s.former()), until: never}
+// granted returns s after the request req.
+func (s shopAccess) granted(req grantRequest) shopAccess {
+	s.isDefault = s.isDefault || req.isDefault
+	first := period{terms: req.applyTo(s.former()), until: never}
 	hasAccess := s.terms().isAccess()
 	if hasAccess && s.periods[0].isAccess() {
 		first.until = s.periods[0].until
 	}
-	if keepsTerm := q.until == 0 || q.isTemporary; hasAccess && !s.hasOwn() && keepsTerm && s.byGroup.terms().covers(first.terms) {
-		first.terms, first.isLimit = q.applyTo(noLimits), true
+	if keepsTerm := req.until == 0 || req.isTemporary; hasAccess && !s.hasOwn() && keepsTerm && s.byGroup.terms().covers(first.terms) {
+		first.terms, first.isLimit = req.applyTo(noLimits), true
 		if s.periods[0].isLimit {
-			first.terms = q.applyTo(s.periods[0].terms)
+			first.terms = req.applyTo(s.periods[0].terms)
 		}
 	}
 	var later []period
 	switch {
-	case q.until != 0:
-		first.until = q.until
-		later = s.leftAfter(first, q.isTemporary || q == grantRequest{until: q.until, isDefault: q.isDefault})
+	case req.until != 0:
+		first.until = req.until
+		later = s.leftAfter(first, req.isTemporary || req == grantRequest{until: req.until, isDefault: req.isDefault})
 	case first.until != never:
-		later = s.laterWithin(q.applyTo(noLimits))
+		later = s.laterWithin(req.applyTo(noLimits))
 	}
 	if first.isLimit && first.terms == noLimits && len(later) == 0 {
 		if s.periods[0].isLimit {
@@ -374,35 +374,35 @@ func (s shopAccess) unlinked() shopAccess {
 }
 
 // requestOf returns what a step asks for, if it is one that grants the account.
-func (r *run) requestOf(s step) (q grantRequest, ok bool) {
+func (r *run) requestOf(s step) (req grantRequest, ok bool) {
 	switch s.op.name {
 	case "grant account":
 		if s.n != 1 && s.n != 5 {
-			q.role = s.role
+			req.role = s.role
 		}
 		if s.n != 2 && s.n != 5 {
-			q.until = r.until(s)
+			req.until = r.until(s)
 		}
-		q.isDefault = s.n >= 4 && s.room == 0
-		q.isTemporary = q.role != none && s.other != 0 // apply names no exceptions
+		req.isDefault = s.n >= 4 && s.room == 0
+		req.isTemporary = req.role != none && s.other != 0 // apply names no exceptions
 	case "limit account":
-		q.denies = [...]rightSet{publishCancel, subscribeHR, 0}[s.n%3]
-		if q.denies == 0 {
-			q.connections = [...]int{2, 5, unlimited}[s.other]
+		req.denies = [...]rightSet{publishCancel, subscribeHR, 0}[s.n%3]
+		if req.denies == 0 {
+			req.connections = [...]int{2, 5, unlimited}[s.other]
 		}
 		if s.n >= 3 && s.minutes != never {
-			q.until, q.isTemporary = r.until(s), true
+			req.until, req.isTemporary = r.until(s), true
 		}
 	case "replace credential":
-		q.denies = [...]rightSet{publishCancel, subscribeHR, 0}[s.n%3]
+		req.denies = [...]rightSet{publishCancel, subscribeHR, 0}[s.n%3]
 		if s.n == 5 {
-			q.role = s.role
+			req.role = s.role
 		}
 	default:
-		return q, false
+		return req, false
 	}
-	q.isTemporary = q.isTemporary && q.until != 0 && q.until != never
-	return q, true
+	req.isTemporary = req.isTemporary && req.until != 0 && req.until != never
+	return req, true
 }
 
 // mayWidenUntil is the rule of delegation for the account.
@@ -415,15 +415,15 @@ func grantShop(r *run, s step) *plan {
 		return nil
 	}
 	p := &r.people[s.who]
-	q, _ := r.requestOf(s)
-	is := p.shop.granted(q)
-	if q.until != 0 && len(is.list()) > 4 { // TestGrantsInSequenceAreBounded
+	req, _ := r.requestOf(s)
+	is := p.shop.granted(req)
+	if req.until != 0 && len(is.list()) > 4 { // TestGrantsInSequenceAreBounded
 		return nil
 	}
 	return &plan{
-		fmt.Sprintf("%s grants shop to %s %s", names[s.by], names[s.who], q.describe(r.now)),
-		r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!q.isDefault || !r.hasRooms(s.who)),
-		func() error { return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, r.keys[s.who], q.change())) },
+		fmt.Sprintf("%s grants shop to %s %s", names[s.by], names[s.who], req.describe(r.now)),
+		r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
+		func() error { return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, r.keys[s.who], req.change())) },
 		func() { p.shop = is },
 	}
 }
@@ -434,19 +434,19 @@ func replaceCredential(r *run, s step) *plan {
 	if !r.isAdmin(s.by) || !r.exists(s.who) || !p.machine || s.by == s.who {
 		return nil
 	}
-	q, _ := r.requestOf(s)
+	req, _ := r.requestOf(s)
 	return &plan{
-		fmt.Sprintf("%s replaces the credential of %s, with shop %s", names[s.by], names[s.who], q.describe(r.now)),
+		fmt.Sprintf("%s replaces the credential of %s, with shop %s", names[s.by], names[s.who], req.describe(r.now)),
 		r.mayAdmit(s.by, *p, false),
 		func() error {
 			if _, err := r.storeFor(s.by).RotateUser(r.ctx, r.keys[s.who], k); err != nil {
 				return err
 			}
-			return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, k, q.change()))
+			return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, k, req.change()))
 		},
 		func() {
 			r.rotateKey(s.who, k)
-			p.shop = p.shop.granted(q)
+			p.shop = p.shop.granted(req)
 		},
 	}
 }

@@ -10,8 +10,8 @@ import (
 
 // This file reads and writes the grants in a user's record.
 
-// accountGrants is what a user's record says about one account at one time. What the user lacks is nil.
-type accountGrants struct {
+// grantState is what a user's record says about one account at one time. What the user lacks is nil.
+type grantState struct {
 	account bus.AppAccount
 	own     *bus.AccountGrant // their own grant or limits, if valid
 	last    *bus.AccountGrant // the same, also if it has ended
@@ -22,8 +22,8 @@ type accountGrants struct {
 	usesSSO   bool
 }
 
-func (c Change) grantsOf(u bus.User, account bus.AppAccount) accountGrants {
-	s := accountGrants{account: account, usesSSO: u.Kind().UsesSSO()}
+func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
+	s := grantState{account: account, usesSSO: u.Kind().UsesSSO()}
 	if own, ok := u.OwnGrant(account, c.At); ok {
 		s.last = &own
 		s.revokedBy = own.RevokedBy
@@ -40,15 +40,15 @@ func (c Change) grantsOf(u bus.User, account bus.AppAccount) accountGrants {
 	return s
 }
 
-func (s accountGrants) isByGroup() bool { return s.current != nil && s.current.IsByGroup() }
+func (s grantState) isByGroup() bool { return s.current != nil && s.current.IsByGroup() }
 
 // groupExceeds reports whether the user's groups would give more than g, if g were gone.
-func (s accountGrants) groupExceeds(g bus.AccountGrant) bool {
+func (s grantState) groupExceeds(g bus.AccountGrant) bool {
 	return s.group != nil && s.revokedBy == "" && !covers(g, *s.group)
 }
 
 // start returns the terms that stay unless a command names them.
-func (s accountGrants) start() bus.AccountGrant {
+func (s grantState) start() bus.AccountGrant {
 	if s.current != nil {
 		return *s.current
 	}
@@ -61,7 +61,7 @@ func (s accountGrants) start() bus.AccountGrant {
 }
 
 // store returns u with next as their own grant, or u itself if that changes nothing but the author and the time.
-func (s accountGrants) store(u bus.User, next bus.AccountGrant) bus.User {
+func (s grantState) store(u bus.User, next bus.AccountGrant) bus.User {
 	if s.own != nil && slices.EqualFunc(Sequence(*s.own), Sequence(next), hasSameTerms) {
 		return u
 	}

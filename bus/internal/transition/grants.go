@@ -34,7 +34,7 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange)
 
 // limitGroup puts limits on what a user's groups give, so the account still ends with the group. The limits have only what was
 // named, and the rest goes on following the groups.
-func (c Change) limitGroup(u bus.User, s accountGrants, asked bus.GrantChange) bus.User {
+func (c Change) limitGroup(u bus.User, s grantState, asked bus.GrantChange) bus.User {
 	limits := fullGrant(s.account)
 	if s.own != nil {
 		limits = *s.own
@@ -95,7 +95,7 @@ func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
 }
 
 // withAfterwards returns next with what follows its expiry, such that the expiry lifts no revoke and no limit.
-func (c Change) withAfterwards(s accountGrants, next bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
+func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
 	if next.ExpiresAt == nil {
 		return next
 	}
@@ -114,7 +114,7 @@ func (c Change) withAfterwards(s accountGrants, next bus.AccountGrant, asked bus
 
 // remainderOf returns what is left of the grant g, and of those that follow it, once next has expired. If isException is true, a
 // grant that next exceeds applies again. Any other ends, but goes on to hold back what it has kept the user's groups from giving.
-func (s accountGrants) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
+func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
 	if g == nil || g.EndedAt != nil {
 		return nil
 	}
@@ -135,7 +135,7 @@ func (s accountGrants) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, i
 
 // limitLater returns the grant g, and those that follow it, with no more than limits allows. nil stands for what the groups give.
 // A limit that names no expiry has none.
-func (s accountGrants) limitLater(g *bus.AccountGrant, limits bus.AccountGrant) *bus.AccountGrant {
+func (s grantState) limitLater(g *bus.AccountGrant, limits bus.AccountGrant) *bus.AccountGrant {
 	if g == nil {
 		if !s.groupExceeds(limits) {
 			return nil
