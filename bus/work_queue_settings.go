@@ -74,4 +74,5 @@ type ConfiguredQueue struct {
 	QueueSettings
 	Custom     bool   `json:"custom" doc:"a NATS client has given it what these settings cannot say, such as a backoff or a filter by sender"`
 	Unfinished uint64 `json:"unfinished" doc:"jobs that wait or are in progress"`
+	Deliveries uint64 `json:"deliveries,omitempty" doc:"how often workers have got a job, with repeats"`
 }

@@ -27,6 +27,7 @@ func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQu
 	q := bus.ConfiguredQueue{Name: id.name, Unfinished: countUnfinished(info), QueueSettings: bus.QueueSettings{
 		Topics: []string{}, MaxDeliver: c.MaxDeliver, AckWaitMillis: c.AckWait.Milliseconds(), MaxAckPending: c.MaxAckPending,
 	}}
+	q.Deliveries = info.Delivered.Consumer
 	q.Custom = len(c.BackOff) > 0 || c.HeadersOnly || c.AckWait%time.Millisecond != 0
 	for _, filter := range (Filters{Subjects: filtersOf(c)}).WithoutRetries(id.room, id.name).Subjects {
 		topic, isTopic := strings.CutPrefix(filter, TopicFilter(id.room, ""))
