@@ -17,15 +17,16 @@ import (
 )
 
 func applyCommand(a *app) *cli.Command {
-	var file, secretsOut string
+	var files []string
+	var secretsOut string
 	var o access.ApplyOptions
 	var p pruneFlag
 	return &cli.Command{
-		Name: "apply", ArgsUsage: "FILE", Usage: "make users and rooms match a file",
+		Name: "apply", ArgsUsage: "FILE...", Usage: "make users and rooms match a file",
 		Description: "Shows the changes, and makes them with --yes. Those that take access away come first. After an\n" +
 			"interruption, repeat the command to continue. What the file does not name is listed, and stays\n" +
-			"unless you add --prune. access export writes such a file.\n\n" +
-			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access.yaml --check",
+			"unless you add --prune. access export writes such a file. Several files count as one.\n\n" +
+			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
 			&cli.BoolFlag{
@@ -34,6 +35,10 @@ func applyCommand(a *app) *cli.Command {
 			&cli.GenericFlag{
 				Name: "prune", Value: &p,
 				Usage: "suspend users, and remove members, hooks, queues and invites that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+			},
+			&cli.BoolFlag{
+				Name: "strict", Destination: &o.Strict,
+				Usage: "refuse a file that omits a room, an account with grants or single sign-on; count the loss of a last room for the limit of --prune",
 			},
 			&cli.BoolFlag{Name: "prune-queues", Usage: "with --prune: also delete queues that have unfinished jobs", Destination: &o.PruneQueues},
 			&cli.BoolFlag{
@@ -45,7 +50,7 @@ func applyCommand(a *app) *cli.Command {
 				Usage: "append new secrets to `FILE` instead of printing them; - prints them, also the tokens of reusable invites",
 			},
 		},
-		Before: parseArgs(stringArg(&file)),
+		Before: parseArgs(appendArg(&files, parseString)),
 		Action: func(c *cli.Context) error {
 			o.Prune = p.enabled
 			o.MaxLosingAccess = p.maxUsers
@@ -69,7 +74,7 @@ func applyCommand(a *app) *cli.Command {
 				pin, err := caPin(ctx, a)
 				return func(token string) string { return formatJoinCommand(a, token, pin) }, err
 			}
-			f, err := readAccessFile(a, file)
+			f, err := readAccessFiles(a, files)
 			if err != nil {
 				return err
 			}
@@ -119,6 +124,22 @@ func (p *pruneFlag) String() string { return "" }
 
 // IsBoolFlag tells the parser that --prune needs no value.
 func (p *pruneFlag) IsBoolFlag() bool { return true }
+
+// readAccessFiles reads several files as one.
+func readAccessFiles(a *app, names []string) (access.File, error) {
+	var parts []access.File
+	for i, name := range names {
+		if slices.Contains(names[:i], name) {
+			return access.File{}, term.Usagef("the file %s is given twice", term.Quote(name))
+		}
+		part, err := readAccessFile(a, name)
+		if err != nil {
+			return part, err
+		}
+		parts = append(parts, part)
+	}
+	return access.Merge(parts...)
+}
 
 // readAccessFile reads and parses a file. The name - means stdin.
 func readAccessFile(a *app, name string) (access.File, error) {
@@ -231,7 +252,7 @@ func warnOfOmittedQueues(a *app, s access.State) {
 func printExport(a *app, s access.State) error {
 	f := access.Export(s)
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
-		a.Infof("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")
+		a.Infof("users who sign in by SSO are not in the file, nor are roles and grants that somebody gave them; a backup has them")
 	}
 	if a.JSON {
 		return a.Print(f, nil)

@@ -1,13 +1,16 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -22,12 +25,14 @@ func writeTestFile(t *testing.T, name, text string) string {
 
 // The token of a reusable invite is in the output only with --secrets-out -, and goes into no file that others can read.
 func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
+	var invites atomic.Value
 	run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		if r.Method == http.MethodGet {
-			_, _ = io.WriteString(w, `{"user":{"handle":"root"}}`)
+			_, _ = fmt.Fprintf(w, `{"user":{"handle":"root"},"invites":[%s]}`, invites.Load())
 			return
 		}
+		invites.Store(`{"id":"1","status":"open","expires_at":"2999-01-01T00:00:00Z","reusable":{"handles":"web-*","max_uses":2}}`)
 		_, _ = io.WriteString(w, `{"invite":{"id":"1","reusable":{"handles":"web-*"},"token":"ubi_1"}}`)
 	})
 	file := writeTestFile(t, "access.yaml", "version: 3\ninvites: [{handles: web-*, uses: 2}]\n")
@@ -42,6 +47,7 @@ func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
 		"": {}, "--json": {}, "--secrets-out -": {isShown: true}, "--json --secrets-out -": {isShown: true}, "--json --secrets-out " + private: {},
 		"--secrets-out " + public: {code: term.ExitFailed}, "--secrets-out=": {code: term.ExitUsage},
 	} {
+		invites.Store("")
 		code, out, errw := run(append([]string{"apply", file, "--yes"}, strings.Fields(flags)...)...)
 		if code != want.code || strings.Contains(out+errw, "ubi_1") != want.isShown {
 			t.Errorf("%s: exit %d: %q %q", flags, code, out, errw)
@@ -65,6 +71,57 @@ func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 	} {
 		if code, out, errw := run("apply", writeTestFile(t, "access.yaml", c.text)); code != term.ExitDone || out != c.stdout || !strings.Contains(errw, c.stderr) {
 			t.Errorf("%s: exit %d: %q %q", c.text, code, out, errw)
+		}
+	}
+}
+
+// A run whose change somebody undoes at once does not exit with 0, and does not make it again.
+func TestApplyComparesOnceMore(t *testing.T) {
+	file := writeTestFile(t, "access.yaml", "version: 2\nusers: {bob: {budget: 2}}\n")
+	key := bus.RandomPublicKey()
+	for budget, want := range map[int]int{2: term.ExitDone, 3: term.ExitFailed} {
+		var changes atomic.Int32
+		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			if r.Method != http.MethodGet {
+				changes.Add(1)
+			}
+			_, _ = fmt.Fprintf(w, `{"verified":true,"user":{"handle":"root"},"users":[{"handle":"bob","sign_pub":%q,"role":"member","status":"active","budget":%d}]}`,
+				key.Hex(), budget*int(changes.Load()))
+		})
+		code, out, errw := run("apply", file, "--yes")
+		if isReported := strings.Contains(errw, "somebody else has changed the state"); code != want || changes.Load() != 1 || isReported != (code != 0) {
+			t.Errorf("budget %d: exit %d after %d changes: %q %q", budget, code, changes.Load(), out, errw)
+		}
+	}
+}
+
+// Of two invites that two runs create for one person, the later one is withdrawn by its own run.
+func TestApplyLeavesOneInvite(t *testing.T) {
+	file := writeTestFile(t, "access.yaml", "users: {zoe: {}}\n")
+	const invite = `{"id":"%s","handle":"zoe","status":"open","role":"member","expires_at":"2999-01-01T00:00:00Z","revision":%d,"token":"ubi_1"}`
+	own := fmt.Sprintf(invite, "own", 5)
+	for revision, want := range map[int]string{4: "/v1/invites/own", 6: ""} {
+		var isCreated atomic.Bool
+		withdrawn := make(chan string, 1)
+		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			switch {
+			case r.Method == http.MethodPost:
+				isCreated.Store(true)
+			case r.Method == http.MethodDelete:
+				withdrawn <- r.URL.Path
+			case isCreated.Load():
+				_, _ = fmt.Fprintf(w, `{"user":{"handle":"root"},"invites":[%s,`+invite+`]}`, own, "other", revision)
+				return
+			}
+			_, _ = fmt.Fprintf(w, `{"user":{"handle":"root"},"invite":%s}`, own)
+		})
+		code, out, errw := run("apply", file, "--yes", "--json")
+		close(withdrawn)
+		staysOpen := want == ""
+		if got := <-withdrawn; got != want || (code == term.ExitDone) != staysOpen || strings.Contains(out, "ubi_1") != staysOpen {
+			t.Errorf("the other has revision %d: withdrawn %q, exit %d: %q %q", revision, got, code, out, errw)
 		}
 	}
 }

@@ -26,6 +26,22 @@ type Grant struct {
 	Expires   string          `yaml:"expires,omitempty" json:"expires,omitempty"` // empty: never
 
 	MaxConnections *int `yaml:"max_connections,omitempty" json:"max_connections,omitempty"` // nil: only the account's limit
+
+	// Then is the lesser grant that takes the place of this one at its expiry.
+	Then *LaterGrant `yaml:"then,omitempty" json:"then,omitempty"`
+}
+
+// LaterGrant is a Grant that follows another, and that none follows.
+type LaterGrant struct {
+	Access         bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"`
+	Publish        *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
+	Subscribe      *Patterns       `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
+	Expires        string          `yaml:"expires,omitempty" json:"expires,omitempty"`
+	MaxConnections *int            `yaml:"max_connections,omitempty" json:"max_connections,omitempty"`
+}
+
+func (g LaterGrant) grant() Grant {
+	return Grant{Access: g.Access, Publish: g.Publish, Subscribe: g.Subscribe, Expires: g.Expires, MaxConnections: g.MaxConnections}
 }
 
 // Patterns are the NATS permissions of one direction.
@@ -114,6 +130,22 @@ func exportGrant(r bus.AccountRights, expires string) Grant {
 	return g
 }
 
+func exportUserGrant(g bus.GrantInfo) Grant {
+	limit := func(l bus.ConnectionLimit) *int {
+		if l == 0 {
+			return nil
+		}
+		return new(int(l))
+	}
+	entry := exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
+	entry.MaxConnections = limit(g.MaxConnections)
+	if next := ownAfterwards(g); next != nil {
+		then := exportGrant(next.AccountRights, formatOptionalTime(next.ExpiresAt))
+		entry.Then = &LaterGrant{then.Access, then.Publish, then.Subscribe, then.Expires, limit(next.MaxConnections)}
+	}
+	return entry
+}
+
 // exportAccounts adds the grants of f's users and of the groups to f. A cluster without any keeps the version that earlier
 // releases read.
 func exportAccounts(f *File, s State) {
@@ -126,11 +158,7 @@ func exportAccounts(f *File, s State) {
 	}
 	for _, g := range s.Grants {
 		if _, named := f.Users[g.Handle]; named {
-			exported := exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
-			if g.MaxConnections != 0 {
-				exported.MaxConnections = new(int(g.MaxConnections))
-			}
-			entry(g.Account).Users[g.Handle] = exported
+			entry(g.Account).Users[g.Handle] = exportUserGrant(g)
 		}
 	}
 	for _, group := range s.SSO.Groups {
@@ -158,11 +186,20 @@ type Grants interface {
 	AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error)
 	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
 	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
+	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
 }
 
 // ReadGrants reads the cluster's grants into s. It leaves s unchanged on clusters of older releases, which have none.
 func (s *State) ReadGrants(ctx context.Context, from Grants) (err error) {
 	if s.Grants, err = from.Grants(ctx, bus.GrantQuery{}); bus.CodeOf(err) == bus.NotFound {
+		return nil
+	}
+	return err
+}
+
+// readTokens is like ReadGrants, for the login tokens.
+func (s *State) readTokens(ctx context.Context, from Grants) (err error) {
+	if s.Tokens, err = from.LoginTokens(ctx, ""); bus.CodeOf(err) == bus.NotFound {
 		return nil
 	}
 	return err
@@ -201,7 +238,7 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 			continue
 		}
 		rights, err := entry.rights()
-		if err == nil && entry.Expires != "" {
+		if err == nil && (entry.Expires != "" || entry.Then != nil) {
 			err = errors.New("a group's grant cannot have an expiry")
 		}
 		if err == nil && entry.MaxConnections != nil {

@@ -31,6 +31,7 @@ type Cluster interface {
 	admin.Admin
 	Me(ctx context.Context) (bus.UserDetail, error)
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
+	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
 }
 
 // ApplyOptions configures Apply.
@@ -66,6 +67,9 @@ type ApplyResult struct {
 	Invites   []appliedInvite `json:"invites"`    // reusable invites that have got a token
 	LeftAlone []string        `json:"left_alone"` // see Plan
 	Unnamed   []string        `json:"unnamed"`
+
+	Warnings []string `json:"warnings,omitempty"`
+	Blocked  string   `json:"blocked,omitempty"` // why --yes does not apply the plan: see Plan.Obstacle
 }
 
 type appliedStep struct {
@@ -77,6 +81,11 @@ type appliedStep struct {
 	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
 
 	Left bus.Credentials `json:"left,omitzero"` // all that they have made or seen, and that stays valid: see bus.Consequences
+
+	Changes      bool     `json:"changes,omitempty"` // see Step
+	Irreversible bool     `json:"irreversible,omitempty"`
+	Remarks      []string `json:"remarks,omitempty"`
+	Effects      []Effect `json:"effects,omitempty"`
 }
 
 type appliedHook struct {
@@ -110,33 +119,64 @@ type applier struct {
 	incomplete           error     // see Plan
 	totalSteps           int       // number of steps in this run, including finished ones
 	lastProgressAt       time.Time // when progress was last printed
+
+	isOldInvite map[string]bool // by ID: it existed before this run
+	isOwnInvite map[string]bool // by ID: this run has created it
 }
 
 // Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
-// step fails, Apply plans again from the current state, up to maxApplyAttempts times.
+// step fails, Apply plans again from the current state, up to maxApplyAttempts times. It succeeds only if a last comparison
+// finds nothing left to do.
 func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o ApplyOptions) error {
 	a := &applier{
 		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
 		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
+
+		isOldInvite: map[string]bool{}, isOwnInvite: map[string]bool{},
 	}
+	plan, err := a.makePlan(ctx)
+	if err != nil {
+		return err
+	}
+	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
+		return a.printPlan(plan)
+	}
+	for _, i := range plan.state.Invites {
+		a.isOldInvite[i.ID] = true
+	}
+	if err := a.converge(ctx, plan); err != nil {
+		return a.reportFailure(err)
+	}
+	return a.reportSuccess(ctx)
+}
+
+// converge applies plan, and then further ones until the state matches the file.
+func (a *applier) converge(ctx context.Context, plan Plan) error {
 	for try := 1; ; try++ {
-		plan, err := a.makePlan(ctx)
-		if err != nil {
-			return a.reportFailure(err)
-		}
-		isRefusedAtOnce := plan.Refusal != nil && try == 1
-		if a.Check || !a.Yes || isRefusedAtOnce {
-			return a.printPlan(plan)
-		}
-		switch err := a.applyPlan(ctx, plan); {
+		err := a.applyPlan(ctx, plan)
+		// An unconfirmed change may not show yet, and such a run does not end with exit code 0 anyway.
+		cannotCompare := plan.ResignsCaller || a.unconfirmedError() != nil || a.incomplete != nil
+		switch {
+		case err == nil && (len(a.result.Steps) == 0 || cannotCompare):
+			return nil
 		case err == nil:
-			return a.reportSuccess(ctx)
-		case !isWorthRetrying(err), try == maxApplyAttempts, ctx.Err() != nil:
-			return a.reportFailure(err)
+			if plan, err = a.compareAgain(ctx); err != nil || len(plan.Steps) == 0 {
+				a.incomplete = plan.Incomplete
+				return err
+			}
+			if try >= maxApplyAttempts {
+				return bus.E(bus.Conflict, "the state keeps changing, and the file does not hold").WithHint("unibusctl audit list")
+			}
+			a.Infof("comparing the state with the file again has found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
+		case !isWorthRetrying(err), try >= maxApplyAttempts, ctx.Err() != nil:
+			return err
 		default: // the next plan shows whether the last step was made
 			a.Infof("WARNING: %v; comparing the state with the file again", err)
+			_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
+			if plan, err = a.planAgain(ctx); err != nil {
+				return err
+			}
 		}
-		_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
 	}
 }
 
@@ -169,12 +209,18 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil {
 		err = s.readLimits(ctx, a.cluster, a.file)
 	}
-	if err == nil && a.file.SSO != nil {
+	if err == nil && a.needsSSO(s) {
 		err = s.ReadSSO(ctx, a.Accounts)
 	}
 	if err == nil && a.file.Version >= fullVersion {
 		s.readDeclaredAccounts(ctx, a.Grants, a.file)
-		err = s.ReadGrants(ctx, a.Grants)
+	}
+	if err == nil { // a file of any version can end grants and tokens
+		err = cmp.Or(s.ReadGrants(ctx, a.Grants), s.readTokens(ctx, a.Grants))
+	}
+	if err == nil {
+		s.readSeenKeys(ctx, a.cluster, a.file, a.Options)
+		err = s.readUnnamedRooms(ctx, a.cluster, a.file, a.Options)
 	}
 	if err == nil {
 		err = a.checkIssuer(ctx, s.SSO)
@@ -188,47 +234,9 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	return MakePlan(a.file, s, a.Options)
 }
 
-// recordStep adds a step to the result and, in text mode, prints it. The line starts with "-" if the step removes access, and
-// with "+" otherwise.
-func (a *applier) recordStep(s Step) error {
-	a.result.Steps = append(a.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details})
-	sign := "+ "
-	if s.Revokes {
-		sign = "- "
-	}
-	line := sign + a.forOutput(s.Description)
-	if a.isOutputFrozen() {
-		return a.printLine("%s", line)
-	}
-	if s.Widens {
-		line += "  " + wideningMark
-	}
-	if a.JSON {
-		return nil
-	}
-	lines := []string{term.OneLine(line)}
-	for _, detail := range s.Details {
-		lines = append(lines, "    "+term.OneLine(detail))
-	}
-	return a.PrintText(strings.Join(lines, "\n") + "\n")
-}
-
-const wideningMark = "[widens access]"
-
-// isOutputFrozen reports whether stdout must stay as earlier releases have printed it: into a pipe, for a file that they could read.
-func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fullVersion }
-
-// annotateFrozenStep prints on stderr what a frozen stdout lacks.
-func (a *applier) annotateFrozenStep(s Step) {
-	if a.JSON || !a.isOutputFrozen() {
-		return
-	}
-	if s.Widens {
-		a.Infof("%s %s", wideningMark, s.Description)
-	}
-	for _, detail := range s.Details {
-		a.Infof("(%s)", detail)
-	}
+// needsSSO reports whether the plan can depend on the settings of single sign-on.
+func (a *applier) needsSSO(s State) bool {
+	return a.file.SSO != nil || a.Strict || slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
 }
 
 // maxListedLeftAlone keeps a small file for a large cluster from printing all of its users.
@@ -262,13 +270,28 @@ func (a *applier) recordNotes(p Plan) {
 	a.result.Unnamed = append([]string{}, p.Unnamed...)
 	a.awaitsInvitee = p.AwaitsInvitee
 	a.manualFixes = p.ManualFixes
-	a.result.Notes = append([]string{}, p.Notes...)
-	a.result.LosingAccess = append([]string{}, p.LosingAccess...)
-	for _, n := range p.Notes {
+	notes := appendNew(&a.result.Notes, p.Notes)
+	appendNew(&a.result.LosingAccess, p.LosingAccess)
+	warnings := appendNew(&a.result.Warnings, p.Warnings)
+	for _, n := range notes {
 		if !a.JSON {
 			a.Infof("%s", a.forOutput(n))
 		}
 	}
+	for _, w := range warnings {
+		a.Infof("WARNING: %s", w)
+	}
+}
+
+// appendNew adds to list the texts that no earlier plan of the run has had, and returns them.
+func appendNew(list *[]string, texts []string) []string {
+	isKnown := map[string]bool{}
+	for _, text := range *list {
+		isKnown[text] = true
+	}
+	fresh := slices.DeleteFunc(slices.Clone(texts), func(text string) bool { return isKnown[text] })
+	*list = append(append([]string{}, *list...), fresh...)
+	return fresh
 }
 
 // printPlan prints the steps of a plan without running them. If a.Check is set, it returns an error when the plan has any
@@ -278,7 +301,9 @@ func (a *applier) printPlan(p Plan) error {
 		if err := a.recordStep(s); err != nil {
 			return err
 		}
-		a.annotateFrozenStep(s)
+	}
+	if p.Obstacle != nil {
+		a.result.Blocked = p.Obstacle.Msg
 	}
 	a.recordNotes(p)
 	a.printLeftAlone()
@@ -288,6 +313,10 @@ func (a *applier) printPlan(p Plan) error {
 	switch {
 	case p.Refusal != nil:
 		return p.Refusal
+	case p.Obstacle != nil && a.Yes && !a.Check:
+		refusal := *p.Obstacle
+		refusal.Msg = nothingChanged + refusal.Msg
+		return &refusal
 	case p.Incomplete != nil:
 		return p.Incomplete
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
@@ -299,6 +328,12 @@ func (a *applier) printPlan(p Plan) error {
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
 	case a.Check:
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
+	case p.Obstacle != nil:
+		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
+		if p.Obstacle.Code != bus.Forbidden { // the file is at fault, and not who runs the plan
+			a.Infof("Try: %s", p.Obstacle.Hint)
+		}
+		return nil
 	}
 	a.Infof("nothing was changed; add --yes to make these changes")
 	return nil
@@ -396,6 +431,7 @@ func (a *applier) reportStep(s Step, done StepResult) error {
 	}
 	a.PrintExposedHooks(done.Change)
 	if done.Invite != nil {
+		a.isOwnInvite[done.Invite.ID] = !a.isOldInvite[done.Invite.ID]
 		return a.reportInvite(done.Invite)
 	}
 	return nil
@@ -496,184 +532,4 @@ func (a *applier) reportSuccess(ctx context.Context) error {
 		return &term.OutcomeError{Err: unsettled}
 	}
 	return nil
-}
-
-// ReadState reads the current state of a cluster for comparison with an access file. It reads the members of the given rooms
-// only, or of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
-func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
-	s.Now = now
-	if !direct {
-		me, err := cluster.Me(ctx)
-		if err != nil {
-			return s, err
-		}
-		s.Caller = me.Handle
-	}
-	if s.Users, err = cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
-		return s, err
-	}
-	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }) // hooks are managed with their room
-	s.Users = withoutPendingKeys(s.Users)
-	if s.Invites, err = cluster.Invites(ctx); err != nil {
-		return s, err
-	}
-	if s.Hooks, err = cluster.Hooks(ctx, bus.HookQuery{}); err != nil {
-		return s, err
-	}
-	s.FormerNames, _ = cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
-	all, err := cluster.AllRooms(ctx, bus.RoomQuery{All: true})
-	if err != nil {
-		return s, err
-	}
-	named := map[bus.RoomID]bool{}
-	for _, id := range rooms {
-		named[id] = true
-	}
-	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges,
-		func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
-			detail := bus.RoomDetail{RoomInfo: all[i]}
-			if detail.Status != bus.RoomActive || (rooms != nil && !named[detail.Room]) {
-				return detail, nil
-			}
-			members, err := cluster.Members(ctx, detail.Room, true)
-			detail.Members = append([]bus.MemberInfo{}, members...)
-			return detail, err
-		}, func(_ int, r bus.RoomDetail) error {
-			s.addRoom(r)
-			return nil
-		})
-	return s, err
-}
-
-// addRoom adds r, whose Members are nil or include hooks and former members.
-func (s *State) addRoom(r bus.RoomDetail) {
-	if s.FormerMembers == nil {
-		s.FormerMembers = map[bus.RoomID][]bus.MemberInfo{}
-	}
-	all := r.Members
-	r.Members = all[:0:0] // stays nil if the members were not read
-	for _, m := range all {
-		switch {
-		case m.Kind().IsHook():
-		case m.Status == bus.Present, m.Status == bus.Invited:
-			r.Members = append(r.Members, m)
-		default:
-			s.FormerMembers[r.Room] = append(s.FormerMembers[r.Room], m)
-		}
-	}
-	s.Rooms = append(s.Rooms, r)
-}
-
-// withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is
-// suspended and has the same handle as the old key, which remains the user's current one.
-func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
-	current := map[bus.Handle]bus.UserInfo{}
-	for _, u := range users {
-		if u.Status == bus.Revoked {
-			continue
-		}
-		if other, seen := current[u.Handle]; !seen || isMoreCurrent(u, other) {
-			current[u.Handle] = u
-		}
-	}
-	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
-}
-
-// isMoreCurrent reports whether a, rather than b, is the current key of their user: the active one, or else the older one.
-func isMoreCurrent(a, b bus.UserInfo) bool {
-	if b.Status == bus.Active {
-		return false
-	}
-	return a.Status == bus.Active || a.CreatedAt.Before(b.CreatedAt)
-}
-
-// readLimits adds to s the per-user room counts, the level and the free storage, which the planner checks against the cluster's limits.
-// It queries only what the file could exceed.
-func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
-	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
-		return err
-	}
-	reporter, ok := cluster.(interface {
-		Cluster(ctx context.Context) (bus.Cluster, error)
-	})
-	needsStorage := s.mayReserveStorage(f)
-	if needsCluster := needsStorage || f.Version >= fullVersion; !needsCluster || !ok {
-		return nil
-	}
-	current, err := reporter.Cluster(ctx)
-	s.FreeBytes = freeRoomBytes(current)
-	s.Level = stream.Level(current.Level)
-	if !needsStorage { // the level only lets the plan refuse early, and must not keep it from taking access away
-		return nil
-	}
-	return err
-}
-
-// mayReserveStorage reports whether f has a new durable room, or sets the retention of one.
-func (s State) mayReserveStorage(f File) bool {
-	isDurable := map[bus.RoomID]bool{}
-	for _, r := range s.Rooms {
-		isDurable[r.Room] = r.Durable
-	}
-	for id, r := range f.Rooms {
-		setsLimits := !isDurable[id] || r.Retention != nil
-		if r.Durable && setsLimits {
-			return true
-		}
-	}
-	return false
-}
-
-// readOtherRoomCounts sets s.OtherRoomCounts for the users whom f could put into too many rooms.
-func (s *State) readOtherRoomCounts(ctx context.Context, cluster Cluster, f File) error {
-	hasMembers := map[bus.RoomID]bool{} // false: a room whose members are not in s
-	otherRooms := 0
-	for _, r := range s.Rooms {
-		hasMembers[r.Room] = r.Members != nil
-		if r.Status == bus.RoomActive && r.Members == nil {
-			otherRooms++
-		}
-	}
-	roomsInFile := map[bus.Handle]int{}
-	for _, r := range f.Rooms {
-		for h := range r.Members {
-			roomsInFile[h]++
-		}
-	}
-	s.OtherRoomCounts = map[bus.Handle]int{}
-	for _, u := range s.Users {
-		named := roomsInFile[u.Handle]
-		if named == 0 || named+otherRooms <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
-			continue
-		}
-		detail, err := cluster.User(ctx, u.NKey)
-		if err != nil {
-			return err
-		}
-		for _, r := range detail.Rooms {
-			if !hasMembers[r.Room] {
-				s.OtherRoomCounts[u.Handle]++
-			}
-		}
-	}
-	return nil
-}
-
-// freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's
-// storage, all rooms and files share a quota. Admins may use the part of it that is closed to members.
-func freeRoomBytes(current bus.Cluster) (least int64) {
-	limit := func(most, used int64) {
-		if left := max(most-used, 1); most > 0 && (least == 0 || left < least) {
-			least = left
-		}
-	}
-	for _, n := range current.Nodes {
-		limit(int64(n.Space.Limit), int64(n.Space.Reserved)) //nolint:gosec // sizes of disks
-	}
-	for _, l := range current.Limits {
-		if l.Name == bus.LimitRooms {
-			limit(int64(float64(l.Limit)/bus.MemberStorageFraction), l.Used)
-		}
-	}
-	return least
 }

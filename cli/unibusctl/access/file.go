@@ -187,7 +187,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	case len(text) > maxFileBytes:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
-			WithHint("split it, and apply the parts without --prune")
+			WithHint("split it, and give apply all the parts")
 	}
 	text = bus.NormalizeText(text)
 	d := yaml.NewDecoder(bytes.NewReader(text))

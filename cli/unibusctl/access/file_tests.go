@@ -207,41 +207,15 @@ func (p *planner) isLockedOut(h bus.Handle) bool {
 
 // plannedRights returns the rights that a user's grant for an account has once the file is applied.
 func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
-	var have bus.GrantInfo
-	if i := slices.IndexFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == name && g.Handle == h }); i >= 0 {
-		have = p.Grants[i]
+	if _, isUser := p.users[h]; !isUser { // they get their entry once they have joined
+		entry, isListed := p.file.Accounts[name].Users[h]
+		want, hasEnded, _ := entry.terms(p.Now) // the entry's own plan reports its mistakes
+		return want.AccountRights, isListed && !hasEnded
 	}
-	account, isNamed := p.file.Accounts[name]
-	entry, isListed := account.Users[h]
-	end, _ := parseExpiry(entry.Expires) // the entry's own plan reports its mistakes
-	isPruned := p.opts.Prune && isNamed && p.isPrunable(have)
-	switch hasOwn := have.Account != "" && have.GrantedBy != bus.SSOActor; {
-	case isListed && (end == nil || end.After(p.Now)):
-		rights, _ := entry.rights()
-		return rights, true
-	case hasOwn:
-		return have.AccountRights, !isListed && !isPruned
-	}
-	return p.plannedGroupRights(name, h, have)
-}
-
-// plannedGroupRights is plannedRights for a user without a grant of their own. have is that of their groups, or zero.
-func (p *planner) plannedGroupRights(name bus.AppAccount, h bus.Handle, have bus.GrantInfo) (_ bus.AccountRights, hasGrant bool) {
-	signIn := p.users[h].Account
-	if p.file.SSO == nil || signIn == nil {
-		return have.AccountRights, have.Account != ""
-	}
-	givenBy := func(settings bus.SSOSettings) (bus.AccountRights, bool) {
-		for _, given := range settings.AccountsOf(signIn.Groups) {
-			if given.Account == name {
-				return given.AccountRights, true
-			}
+	for _, g := range p.currentHoldings(h).Grants {
+		if g.Account == name {
+			return g.AccountRights, true
 		}
-		return bus.AccountRights{}, false
 	}
-	if _, isGivenNow := givenBy(p.SSO); isGivenNow && have.Account == "" { // a revoke overrules the groups
-		return bus.AccountRights{}, false
-	}
-	want, _ := p.file.SSOSettings(p.SSO)
-	return givenBy(want)
+	return bus.AccountRights{}, false
 }

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -36,11 +37,53 @@ func (p *planner) unnamed() (things []string) {
 			things = append(things, "room "+string(r.Room))
 		}
 	}
-	accounts := map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(p.unnamedAccounts())) {
+		things = append(things, "account "+string(name))
+	}
+	if p.opts.Strict && p.file.SSO == nil && p.SSO.Issuer != "" {
+		things = append(things, "single sign-on")
+	}
+	return things
+}
+
+// unnamedAccounts returns the users and groups who have each account that the file does not name. A file before fullVersion cannot
+// name any.
+func (p *planner) unnamedAccounts() map[bus.AppAccount][]string {
+	holders := map[bus.AppAccount][]string{}
+	if p.file.Version < fullVersion && !p.opts.Strict {
+		return holders
+	}
 	for _, g := range p.Grants {
 		if _, named := p.file.Accounts[g.Account]; !named && p.isPrunable(g) {
-			accounts["account "+string(g.Account)] = true
+			holders[g.Account] = append(holders[g.Account], string(g.Handle))
 		}
 	}
-	return append(things, slices.Sorted(maps.Keys(accounts))...)
+	for _, group := range p.plannedSSO.Groups {
+		for _, given := range group.Accounts {
+			if _, named := p.file.Accounts[given.Account]; !named && p.file.SSO != nil {
+				holders[given.Account] = append(holders[given.Account], "group "+group.Group)
+			}
+		}
+	}
+	return holders
+}
+
+// checkUnnamed warns of the accounts that Options.Prune leaves, because whoever deletes an account's entry expects its grants to end.
+// Options.Strict refuses all that is unnamed.
+func (p *planner) checkUnnamed(unnamed []string) {
+	if p.opts.Strict && len(unnamed) > 0 {
+		p.refuse("the cluster has what the file does not name: "+formatNameList(unnamed),
+			"add their entries as unibusctl access export writes them; with --prune, an empty entry ends the grants of an account")
+		return
+	}
+	if !p.opts.Prune {
+		return
+	}
+	holders := p.unnamedAccounts()
+	for _, name := range slices.Sorted(maps.Keys(holders)) {
+		slices.Sort(holders[name])
+		p.warnings = append(p.warnings, fmt.Sprintf(
+			"account %s is not in the file, so these keep it: %s. To end that, write %s: {} under accounts; --strict refuses such a file",
+			name, formatNameList(holders[name]), name))
+	}
 }

@@ -52,7 +52,7 @@ func suggestField(field, goType string) string {
 	entries := map[string]any{
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
 		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
-		"a member": memberFields{}, "a queue": Queue{}, "an invite": Invite{},
+		"a member": memberFields{}, "a later grant": LaterGrant{}, "a queue": Queue{}, "an invite": Invite{},
 	}
 	for noun, entry := range entries {
 		t := reflect.TypeOf(entry)

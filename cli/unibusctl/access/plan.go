@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 )
@@ -32,8 +33,9 @@ type State struct {
 	Invites     []bus.InviteInfo
 	Hooks       []bus.HookInfo
 	FormerNames []bus.FormerName
-	SSO         bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
-	Grants      []bus.GrantInfo // read only if the file has fullVersion
+	SSO         bus.SSOSettings // the single sign-on settings; read only if the plan depends on them
+	Grants      []bus.GrantInfo
+	Tokens      []bus.LoginTokenInfo
 
 	// Queues and UnreadQueues are read only if the file has fullVersion: see ReadQueues.
 	Queues       map[bus.RoomID][]bus.ConfiguredQueue
@@ -44,6 +46,14 @@ type State struct {
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo
+
+	// RelatedMembers has the members, former ones too, of rooms that the file changes without naming them: see relatedRooms.
+	RelatedMembers map[bus.RoomID][]bus.MemberInfo
+	// OtherRooms has the rooms of some users, as far as their members were not loaded into Rooms: see usersInDoubt.
+	OtherRooms map[bus.Handle][]bus.RoomID
+
+	// SeenKeys has the users whose key an admin has made, if the file may end that admin's role: see readSeenKeys.
+	SeenKeys map[bus.Handle][]bus.UserInfo
 
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
 	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
@@ -73,6 +83,7 @@ type Options struct {
 	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
 	PruneQueues     bool // Prune may delete queues that have unfinished jobs
 	PruneInvites    bool // the plan may withdraw reusable invites that have hosts
+	Strict          bool // refuse a file that omits a room, an account or single sign-on, and count more losses: see findLosses
 	// LostSecrets lists the Step.Secret values of earlier steps whose responses were lost. Those steps may have created an
 	// invite or webhook whose secret nobody knows, so the plan creates a new secret.
 	LostSecrets []string
@@ -101,6 +112,16 @@ type Step struct {
 	ConfirmCommand string // for a step that removes access, the command that confirms it again
 	Secret         string // names the invite or hook that the step creates, if only the response contains its secret
 	Do             func(ctx context.Context, a admin.Admin) (StepResult, error)
+
+	// Description and Details are frozen in a pipe, and these are not part of it.
+	Changes      bool     // the step changes something that exists and stays
+	Headline     string   // if set, a terminal shows it in place of Description
+	Irreversible bool     // no later file brings back what the step ends
+	Remarks      []string // further lines
+	Effects      []Effect // what it does to users
+
+	subject   string // what Description names of its user, such as "room ops"
+	isCleanup bool   // it removes only what has stopped working
 }
 
 // StepResult is the result of a step.
@@ -120,11 +141,19 @@ type Plan struct {
 	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
+	// Obstacle, if set, says why the Steps may be shown and checked but not applied, such as by this caller.
+	Obstacle *bus.Error
+	// Warnings are about what the plan does, or leaves, although the file's author may not have meant it.
+	Warnings []string
+	// ResignsCaller is set if the caller is no admin after the Steps, and may be unable to read the state.
+	ResignsCaller bool
 	// Incomplete, if set, says what could not be compared. The Steps may be applied.
 	Incomplete error
 
 	LeftAlone []string // the descriptions of the steps that Options.Prune would add
 	Unnamed   []string // rooms and accounts that the file does not name, and so never changes
+
+	state State // what the plan was made for
 }
 
 // planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
@@ -135,7 +164,8 @@ type planner struct {
 	users          map[bus.Handle]bus.UserInfo // users by handle; for a reused handle, its current owner
 	existingUsers  map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
 	handlesByKey   map[bus.UserKey]bus.Handle  // handles of all users, including revoked ones
-	choseOwnHandle map[bus.UserKey]bool        // users who have chosen their handle themselves
+	choseOwnHandle map[bus.Handle]bool         // users who have chosen their handle themselves, with any of their keys
+	wasInvited     map[bus.Handle]bool         // users who have joined with an invite for their handle
 	invitedRooms   hostInvites
 	rooms          map[bus.RoomID]bus.RoomDetail
 	roles          map[bus.RoomID]map[bus.Handle]bus.RoomRole
@@ -153,7 +183,6 @@ type planner struct {
 	manualFixes     int
 	refusal         error
 	entry           []any // see enter
-	isLosingAccess  map[bus.Handle]bool
 	checkedAccounts map[bus.AppAccount]bool
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
@@ -166,11 +195,27 @@ type planner struct {
 	lastMembers  map[bus.RoomID]map[bus.Handle]bus.MemberInfo // see formerTopics
 	keyCreatedAt map[bus.UserKey]time.Time
 	newDefaults  map[bus.Handle]bool // users whom the plan gives a default account
+
+	plannedSSO      bus.SSOSettings          // as they are after the plan
+	initialHoldings map[bus.Handle]*holdings // see holdingsOf
+	changedHoldings map[bus.Handle]holdings  // see currentHoldings
+	isNarrowed      map[bus.Handle]bool      // users from whom a step takes something
+	leftWithNothing []string                 // see findLosses
+	forbiddenSteps  []string                 // with the reason for each
+	obstacle        *bus.Error
+	warnings        []string
 }
 
 type phasedStep struct {
 	phase
 	Step
+
+	users []bus.Handle    // whom the step changes
+	edit  func(*holdings) // what it does to each of them
+
+	gives          *rules.Delegation // what it gives, apart from a change of its user's own record
+	givesToAnybody bool
+	isForbidden    bool
 }
 
 // phase is a step's position in the order of the plan.
@@ -185,7 +230,11 @@ const (
 	phaseHooks
 	phaseInvites
 	phaseRevokeSelf // the caller needs their rights for all other steps
+	phaseResign     // and their role for those on themselves
 )
+
+// takesAccess reports whether the steps of the phase take access away.
+func (ph phase) takesAccess() bool { return ph == phaseRevoke || ph >= phaseRevokeSelf }
 
 // MakePlan returns the steps that bring the cluster from state s to the state that f describes. The error lists every problem
 // with the file, including tests in it that would fail. If there is an error, the caller must not apply any step.
@@ -194,10 +243,11 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	if len(p.problems) > 0 {
 		return Plan{}, bus.E(bus.Invalid, "%s%s", nothingChanged, strings.Join(p.problems, "; "))
 	}
-	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
+	unnamed := p.unnamed()
+	p.checkUnnamed(unnamed)
 	out := Plan{
 		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.leftAlone(), Unnamed: p.unnamed(),
+		LeftAlone: p.leftAlone(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s,
 	}
 	if note, failure := s.DescribeUnreadQueues(); note != "" {
 		out.Notes = append(out.Notes, note)
@@ -209,6 +259,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		if s.phase == phaseRooms || s.phase == phaseMembers {
 			s.Concurrency = admin.MaxConcurrentChanges
 		}
+		out.ResignsCaller = out.ResignsCaller || s.phase == phaseResign
 		out.Steps = append(out.Steps, s.Step)
 	}
 	return out, nil
@@ -220,10 +271,14 @@ func newPlanner(f File, s State, o Options) *planner {
 		State:             s,
 		file:              f,
 		opts:              o,
+		plannedSSO:        s.SSO,
 		users:             map[bus.Handle]bus.UserInfo{},
 		existingUsers:     map[bus.Handle]bus.UserInfo{},
 		handlesByKey:      map[bus.UserKey]bus.Handle{},
-		choseOwnHandle:    map[bus.UserKey]bool{},
+		choseOwnHandle:    map[bus.Handle]bool{},
+		wasInvited:        map[bus.Handle]bool{},
+		changedHoldings:   map[bus.Handle]holdings{},
+		isNarrowed:        map[bus.Handle]bool{},
 		invitedRooms:      s.hostInvites(),
 		rooms:             map[bus.RoomID]bus.RoomDetail{},
 		roles:             map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
@@ -231,7 +286,6 @@ func newPlanner(f File, s State, o Options) *planner {
 		isAdmin:           map[bus.Handle]bool{},
 		hasExpiry:         map[bus.Handle]bool{},
 		invited:           map[bus.Handle]bool{},
-		isLosingAccess:    map[bus.Handle]bool{},
 		checkedAccounts:   map[bus.AppAccount]bool{},
 		ownershipReported: map[bus.Handle]bool{},
 		memberIndex:       map[bus.RoomID]map[bus.Handle]int{},
@@ -273,8 +327,12 @@ func runPlanner(f File, s State, o Options) *planner {
 	p := newPlanner(f, s, o)
 	people := p.countPeople()
 	for _, i := range s.Invites {
-		if i.Handle == "" && i.UsedBy != nil {
-			p.choseOwnHandle[*i.UsedBy] = true
+		switch {
+		case i.UsedBy == nil:
+		case i.Handle == "":
+			p.choseOwnHandle[p.handlesByKey[*i.UsedBy]] = true
+		default:
+			p.wasInvited[p.handlesByKey[*i.UsedBy]] = true
 		}
 		if i.Handle != "" && i.Status == bus.InviteOpen && i.ExpiresAt.After(s.Now) {
 			p.planOpenInvite(i)
@@ -303,9 +361,13 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.planReusableInvites()
 	p.enter()
 	p.checkLimits()
+	p.orderSteps(adminsBefore)
+	p.forecast()
+	p.findLosses()
 	p.runFileTests()
 	p.warnOfLeaks()
 	p.checkLockout(people, adminsBefore)
+	p.checkForbiddenSteps()
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)
 	}
@@ -329,7 +391,7 @@ func (p *planner) pruneUsers() {
 	for _, h := range slices.Sorted(maps.Keys(p.users)) {
 		u := p.users[h]
 		if _, named := p.file.Users[h]; !named && u.Status == bus.Active && !isServiceHandle(h) && u.Kind().MayBePruned() {
-			p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+			p.planSuspend(h)
 		}
 	}
 }
@@ -350,6 +412,13 @@ func (p *planner) addProblem(format string, args ...any) {
 func (p *planner) refuse(why, hint string) {
 	if p.refusal == nil {
 		p.refusal = bus.E(bus.Invalid, "%s%s", nothingChanged, why).WithHint("%s", bus.ShellLiteral(hint))
+	}
+}
+
+// block keeps --yes from applying the plan. Unlike refuse, it changes no exit code of a run that only shows or checks the plan.
+func (p *planner) block(why *bus.Error) {
+	if p.obstacle == nil {
+		p.obstacle = why
 	}
 }
 
@@ -379,14 +448,24 @@ func (p *planner) addStep(stepPhase phase, about any, what, confirm string, do f
 		c, err := do(ctx, a)
 		return StepResult{Change: c}, err
 	}}
-	if stepPhase == phaseRevoke || stepPhase == phaseRevokeSelf {
+	if stepPhase.takesAccess() {
 		step.Revokes = true
 		step.ConfirmCommand = confirm
 	}
-	if stepPhase == phaseRevokeSelf {
+	if stepPhase >= phaseRevokeSelf {
 		step.ConflictKey = "" // one after the other
 	}
-	p.steps = append(p.steps, phasedStep{stepPhase, step})
+	p.steps = append(p.steps, phasedStep{phase: stepPhase, Step: step})
+}
+
+func (p *planner) lastStep() *phasedStep { return &p.steps[len(p.steps)-1] }
+
+// markIrreversible records that no later file can undo the last step.
+func (p *planner) markIrreversible() { p.lastStep().Irreversible = true }
+
+// addRemarks is like addDetails, for lines that a pipe does not get.
+func (p *planner) addRemarks(lines ...string) {
+	p.lastStep().Remarks = append(p.lastStep().Remarks, lines...)
 }
 
 // markWidening records whether the last step widens access.
@@ -410,12 +489,12 @@ func (p *planner) revokePhaseFor(h bus.Handle) phase {
 	return phaseRevoke
 }
 
-// markLosesAccess adds user h to the list of users who lose all access, unless h has no access to lose.
-func (p *planner) markLosesAccess(h bus.Handle) {
-	if _, exists := p.existingUsers[h]; exists && !p.noAccess[h] && !p.isLosingAccess[h] {
-		p.isLosingAccess[h] = true
-		p.losingAccess = append(p.losingAccess, string(h))
+// resignPhaseFor is like revokePhaseFor, for a step after which the user is no active admin.
+func (p *planner) resignPhaseFor(h bus.Handle) phase {
+	if ph := p.revokePhaseFor(h); ph != phaseRevokeSelf {
+		return ph
 	}
+	return phaseResign
 }
 
 func (p *planner) countAdmins() (n int) {
@@ -435,46 +514,32 @@ func (p *planner) checkLockout(people, adminsBefore int) {
 		return
 	}
 	p.checkLossOfAccess(people)
-	hadPermanentAdmin := slices.ContainsFunc(p.Users, p.isPermanentAdmin)
-	hasPermanentAdmin := false
-	existingAdminStays := false
-	for h, u := range p.users {
-		if !p.isAdmin[h] || p.noAccess[h] || p.hasExpiry[h] {
-			continue
-		}
-		hasPermanentAdmin = true
-		if _, exists := p.existingUsers[h]; exists && p.isPermanentAdmin(u) {
-			existingAdminStays = true
-		}
-	}
-	if hadPermanentAdmin && !hasPermanentAdmin {
+	if slices.ContainsFunc(p.Users, p.isPermanentAdmin) && len(p.permanentAdmins()) == 0 {
 		p.addProblem("the access of every admin would expire")
-		return
-	}
-	if existingAdminStays || adminsBefore == 0 {
-		return
-	}
-	for i, s := range p.steps { // make new admins before the old ones go
-		if s.phase == phaseUsers {
-			p.steps[i].phase = phaseNewAdmins
-		}
 	}
 }
 
-// checkLossOfAccess records a problem if the caller, or more than a tenth of the people, would lose all access.
-func (p *planner) checkLossOfAccess(people int) {
-	const maxNamed = 10
-	n := len(p.losingAccess)
-	isDrastic := 10*n > people || slices.Contains(p.losingAccess, string(p.Caller))
-	if n <= p.opts.MaxLosingAccess || !isDrastic {
-		return
+// permanentAdmins returns those who are admins without an expiry after the plan.
+func (p *planner) permanentAdmins() (admins []bus.Handle) {
+	for h := range p.users {
+		if p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h] {
+			admins = append(admins, h)
+		}
 	}
-	also := ""
-	if !p.opts.Prune {
-		also = ", and also suspends users and removes members and hooks that the file does not name"
+	return admins
+}
+
+// orderSteps sorts the steps by their phase.
+func (p *planner) orderSteps(adminsBefore int) {
+	wasPermanentAdmin := func(h bus.Handle) bool { return p.isPermanentAdmin(p.existingUsers[h]) }
+	if existingAdminStays := slices.ContainsFunc(p.permanentAdmins(), wasPermanentAdmin); !existingAdminStays && adminsBefore > 0 {
+		for i, s := range p.steps { // make new admins before the old ones go
+			if s.phase == phaseUsers {
+				p.steps[i].phase = phaseNewAdmins
+			}
+		}
 	}
-	p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s",
-		n, people, strings.Join(p.losingAccess[:min(n, maxNamed)], ", "), n, also)
+	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
 }
 
 // isPermanentAdmin reports whether u is an admin whose access does not expire.

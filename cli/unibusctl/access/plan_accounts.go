@@ -71,72 +71,6 @@ func (s State) groupHasAccount(group string, name bus.AppAccount) bool {
 	return slices.ContainsFunc(s.SSO.AccountsOf([]string{group}), func(a bus.AccountAccess) bool { return a.Account == name })
 }
 
-// planGrant plans one entry. have is zero if the user lacks the account.
-func (p *planner) planGrant(key grantKey, want Grant, have bus.GrantInfo) {
-	h := key.user
-	rights, rightsErr := want.rights()
-	end, endErr := parseExpiry(want.Expires)
-	limit, limitErr := want.connectionLimit()
-	if err := cmp.Or(rightsErr, endErr, limitErr); err != nil {
-		p.addProblem("account %s, user %s: %v", key.account, h, err)
-		return
-	}
-	if !p.canHaveGrant(key) {
-		return
-	}
-	hasOwn := have.Account != "" && have.GrantedBy != bus.SSOActor
-	if end != nil && !end.After(p.Now) {
-		if hasOwn {
-			p.planRevokeGrant(key)
-		}
-		return
-	}
-	if end != nil {
-		p.recordDateOnlyExpiry(want.Expires)
-	}
-	becomesDefault := p.file.Users[h].DefaultAccount == key.account && p.users[h].DefaultAccount != key.account
-	keepsRights := hasOwn && rights.Includes(have.AccountRights) && !endsBefore(end, have.ExpiresAt) && limit.Includes(have.MaxConnections)
-	gainsNothing := hasOwn && have.Includes(rights) && !endsBefore(have.ExpiresAt, end) && have.MaxConnections.Includes(limit)
-	if keepsRights && gainsNothing && have.Equal(rights) && !becomesDefault {
-		return
-	}
-	if !gainsNothing && !p.checkHandleOwner(h) {
-		return
-	}
-	if !hasOwn {
-		p.checkAccountUsable(key.account)
-	}
-	if limit != 0 {
-		p.checkLevel(stream.Level10, "max_connections of "+string(h))
-	}
-	stepPhase := phaseMembers
-	what := fmt.Sprintf("grant account %s to %s: %s", key.account, h, rights)
-	if limit != 0 || have.MaxConnections != 0 {
-		what += ", " + limit.String()
-	}
-	if end != nil {
-		what += ", until " + end.Format(time.RFC3339)
-	}
-	if hasOwn && !keepsRights && !becomesDefault { // the default has to wait until the user has left their rooms
-		stepPhase = p.revokePhaseFor(h)
-	}
-	if becomesDefault {
-		what += ", as their default"
-		p.newDefaults[h] = true
-	}
-	change := bus.GrantChange{Rights: &rights, Expires: true, ExpiresAt: end, Default: becomesDefault}
-	// An ended grant may have a limit, which must not return. Below level 10 none has, and an older service refuses the field.
-	if limit != 0 || have.MaxConnections != 0 || p.Level >= stream.Level10 {
-		change.MaxConnections = &limit
-	}
-	who := p.users[h].SignPub.NKey()
-	p.addStep(stepPhase, h, what, bus.Command("unibusctl account grant %s %s", key.account, h),
-		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-			return p.opts.Grants.GrantAccount(ctx, key.account, who, change)
-		})
-	p.markWidening(!gainsNothing)
-}
-
 // checkAccountUsable records a problem if the cluster would refuse a new grant for an account.
 func (p *planner) checkAccountUsable(name bus.AppAccount) {
 	if p.checkedAccounts[name] {
@@ -155,6 +89,11 @@ func (p *planner) checkAccountUsable(name bus.AppAccount) {
 
 // endsBefore reports whether the expiry a is earlier than b. nil means never.
 func endsBefore(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
+
+// endsBy reports whether an expiry is at t or before it. nil means never.
+func endsBy(expiry *time.Time, t time.Time) bool { return expiry != nil && !expiry.After(t) }
+
+func isSameTime(a, b *time.Time) bool { return !endsBefore(a, b) && !endsBefore(b, a) }
 
 // canHaveGrant reports whether the user of an entry exists, or will after the earlier steps.
 func (p *planner) canHaveGrant(key grantKey) bool {
@@ -182,25 +121,43 @@ func (p *planner) planRevokeGrant(key grantKey) {
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 			return p.opts.Grants.RevokeAccount(ctx, key.account, who)
 		})
+	p.predictFor(key.user, "account "+string(key.account), func(u *holdings) { u.removeGrant(key.account) })
 }
 
 // pruneGrants revokes the grants for the file's accounts that neither the file, a group nor an invite gives.
 func (p *planner) pruneGrants() {
+	var spared []string
 	for _, g := range p.Grants {
 		account, isNamed := p.file.Accounts[g.Account]
 		_, isListed := account.Users[g.Handle]
-		if isNamed && !isListed && p.isPrunable(g) {
+		switch {
+		case !isNamed || isListed:
+		case p.isPrunable(g):
 			p.planRevokeGrant(grantKey{g.Account, g.Handle})
+		case p.users[g.Handle].Kind().UsesSSO() && g.GrantedBy != bus.SSOActor:
+			spared = append(spared, fmt.Sprintf("%s (%s)", g.Handle, g.Account))
 		}
+	}
+	if len(spared) > 0 {
+		slices.Sort(spared)
+		p.addNote("--prune spares the grants that admins have given to these users of single sign-on: %s; to end one: %s",
+			formatNameList(spared), "unibusctl account grant ACCOUNT USER --follow-groups")
 	}
 }
 
+// isPrunable spares all grants of a user of single sign-on: no export has them, and a revoke would also overrule their groups.
 func (p *planner) isPrunable(g bus.GrantInfo) bool {
-	return g.GrantedBy != bus.SSOActor && !p.inviteGives(p.users[g.Handle], g) && !isServiceHandle(g.Handle)
+	u := p.users[g.Handle]
+	isManagedElsewhere := u.Kind().UsesSSO() || p.inviteGives(u, g) || isServiceHandle(g.Handle)
+	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
 // planDefaultAccount removes a default account that the file does not have, and checks one that it has. planGrant sets it.
 func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
+	if _, err := bus.ParseAppAccount(string(want)); want != "" && err != nil {
+		p.addProblem("default_account of %s: %v", h, err)
+		return
+	}
 	u, exists := p.users[h]
 	if !exists || u.Status == bus.Revoked || p.file.Users[h].Status == bus.Revoked {
 		return
@@ -212,8 +169,10 @@ func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
+		p.predictFor(h, subjectDefault, func(u *holdings) { u.setDefaultAccount("") })
 	case want != u.DefaultAccount && !isGranted: // no refusal: a default outlasts its grant, so an export can have this
-		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account", h, want)
+		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account%s", h, want,
+			suggestName(want, p.file.Accounts))
 	case want != u.DefaultAccount && !p.newDefaults[h]:
 		p.addNote("%s does not get the default account %s: their grant has ended", h, want)
 	}
@@ -221,6 +180,13 @@ func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 
 // checkDefaultAccounts refuses a plan after which a user would have both rooms and a default account.
 func (p *planner) checkDefaultAccounts() {
+	for _, h := range slices.Sorted(maps.Keys(p.newDefaults)) {
+		if rooms := p.OtherRooms[h]; len(rooms) > 0 {
+			p.enter("users", h, "default_account")
+			p.addProblem("%s is in room %s and would have the default account %s, but a user cannot have both", h, rooms[0],
+				p.file.Users[h].DefaultAccount)
+		}
+	}
 	for _, id := range slices.Sorted(maps.Keys(p.roles)) {
 		for _, h := range slices.Sorted(maps.Keys(p.roles[id])) {
 			account := p.users[h].DefaultAccount

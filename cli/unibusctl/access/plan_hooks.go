@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/term"
@@ -57,6 +58,11 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 			p.recordDateOnlyExpiry(entry.Expires)
 		}
 		p.planHookSecret(id, h, end, isSecretLost)
+		if entry.Expires == "" {
+			p.remarkCallerExpiry()
+		} else { // the cluster would shorten it in silence
+			p.markOpenGift(rules.Delegation{Room: id, Until: end})
+		}
 	}
 	if p.opts.Prune {
 		p.pruneHooks(id, want)
@@ -115,7 +121,7 @@ func (p *planner) planHookSecret(id bus.RoomID, h bus.NewHook, end *time.Time, e
 		what += ", until " + end.Format(time.RFC3339)
 	}
 	planned := time.Now()
-	p.steps = append(p.steps, phasedStep{phaseHooks, Step{
+	p.steps = append(p.steps, phasedStep{phase: phaseHooks, Step: Step{
 		Description: what, ConflictKey: label, Secret: label, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			if end != nil { // the steps before this one may have taken minutes
@@ -142,6 +148,7 @@ func (p *planner) pruneHooks(id bus.RoomID, want Room) {
 		p.addStep(phaseRevoke, fmt.Sprintf("hook %s of %s", h.Name, id), "revoke "+hookLabel(id, h.Name),
 			bus.Command("unibusctl hook revoke %s %s", id, h.Name),
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.RevokeHook(ctx, id, h.Name) })
+		p.markIrreversible()
 	}
 }
 

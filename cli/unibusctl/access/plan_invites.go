@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 )
 
@@ -27,10 +28,17 @@ func accessAfterJoin(u User) (time.Duration, error) {
 // user with the roles that the invite grants.
 func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	h := i.Handle
+	_, named := p.file.Users[h]
+	isDead := p.isInviteInvalidated(i)
+	if isDead && !named { // an export omits it, and it never works again
+		return
+	}
 	stays := !p.inviteContradictsFile(i)
 	p.invited[h] = p.invited[h] || stays
 	if !stays {
 		p.planWithdrawal(i.ID, inviteLabel(h))
+		p.lastStep().isCleanup = isDead
+		p.lastStep().Irreversible = !isDead
 		return
 	}
 	for _, r := range i.Rooms {
@@ -118,11 +126,25 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 	if err := i.Validate(); err != nil {
 		p.addProblem("%s: %v", h, err)
 	}
-	p.steps = append(p.steps, phasedStep{phaseInvites, Step{
+	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: Step{
 		Description: what, ConflictKey: string(h), Secret: inviteLabel(h), Widens: true, Details: describeInvite(i),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			made, err := a.CreateInvite(ctx, i)
 			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
 		},
 	}})
+	p.markInviteGift(i, want.Expires)
+}
+
+// markInviteGift records how long the access can last that the invite of the last step gives. expires is as in its entry.
+func (p *planner) markInviteGift(i bus.NewInvite, expires string) {
+	until := i.Until
+	switch {
+	case i.Access != 0:
+		until = new(p.Now.Add(i.TTL + i.Access))
+	case expires == "" && i.Role != bus.Admin:
+		until = p.callerExpiry()
+		p.remarkCallerExpiry()
+	}
+	p.markOpenGift(rules.Delegation{Until: until, Control: i.Role == bus.Admin})
 }

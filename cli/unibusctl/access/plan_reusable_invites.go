@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 )
@@ -103,9 +104,14 @@ func (p *planner) planReusableInvite(n int, want bus.NewInvite, have bus.InviteI
 		made, err := makeToken(ctx, a)
 		return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
 	}
-	p.steps = append(p.steps, phasedStep{phaseInvites, step})
+	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: step})
 	p.markWidening(true)
 	p.addDetails(describeInvite(want)...)
+	if want.Until == nil {
+		p.remarkCallerExpiry()
+	} else {
+		p.markOpenGift(rules.Delegation{Until: want.Until})
+	}
 }
 
 // noteStateOfInvite notes what only a new token can mend. apply does not make one, because hosts may be joining with the old one.
@@ -151,6 +157,7 @@ func (p *planner) checkInviteTargets(n int, label string, want bus.NewInvite) (i
 func (p *planner) planWithdrawReusable(i bus.InviteInfo, hosts int, isReplaced bool) {
 	label := fmt.Sprintf("the reusable invite for %s (%s)", i.Reusable.Handles, i.ID)
 	p.planWithdrawal(i.ID, label)
+	p.markIrreversible()
 	if isReplaced {
 		p.addDetails("what an invite gives cannot change, so another one replaces it")
 	}

@@ -82,6 +82,7 @@ func (p *planner) pruneMembers(id bus.RoomID, members []bus.MemberInfo, want Roo
 			bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.RemoveMember(ctx, id, m.SignPub.NKey())
 			})
+		p.predictFor(m.Handle, "room "+string(id), func(u *holdings) { u.setSeat(id, seat{}) })
 	}
 }
 
@@ -165,6 +166,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	}
 	p.addStep(phaseRooms, about, fmt.Sprintf("make room %s, owned by %s", id, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, r) })
+	p.predictFor(owner, "room "+string(id), func(u *holdings) { u.setSeat(id, seat{membership: membership{role: bus.Owner}}) })
 	have := bus.RoomDetail{RoomInfo: bus.RoomInfo{
 		Room: id, Status: bus.RoomActive, Durable: want.Durable,
 		Encrypted: want.Encrypted, Description: r.Description,
@@ -198,6 +200,7 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, id, patch)
 		})
+	p.markIrreversible()
 	have.Durable = true
 	p.rooms[id] = have
 	return have
@@ -256,6 +259,8 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 				return a.AdmitMember(ctx, r.Room, who, grant)
 			})
 		p.markWidening(widens || !before.covers(role, until))
+		p.predictMember(r.Room, h, grant, have.topics)
+		p.markMemberGift(r.Room, m, grant, widens)
 		if r.Encrypted && role.Rank() > have.role.Rank() {
 			p.addNote("an owner of room %s%s gives %s its key: %s", r.Room, formatOwners(r), h,
 				bus.Command("unibusctl room rekey %s --admit %s", r.Room, h))
@@ -282,6 +287,40 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
+	}
+}
+
+// predictMember records what the last step, which makes grant, does to user h. former are the limits that stay unless it names others.
+func (p *planner) predictMember(id bus.RoomID, h bus.Handle, grant bus.MemberGrant, former *bus.TopicPermissions) {
+	p.predictFor(h, "room "+string(id), func(u *holdings) {
+		old, isMember := u.seats[id]
+		next := seat{membership{role: grant.Role, until: grant.ExpiresAt, topics: former}, old.isByGroup}
+		if isMember {
+			next.topics = old.topics
+		}
+		namesTopics := grant.Topics != nil || grant.AllTopics
+		if namesTopics {
+			next.topics = grant.Topics
+		}
+		if grant.ExpiresAt != nil {
+			next.afterwards = old.permanentRole()
+		} else if !namesTopics || grant.Role != old.permanentRole() {
+			next.isByGroup = false
+		}
+		u.setSeat(id, next)
+	})
+}
+
+// markMemberGift records for how long the last step, which makes grant, gives more than the membership m, which may be zero.
+func (p *planner) markMemberGift(id bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, liftsLimits bool) {
+	lasting := membershipOf(m).permanentRole()
+	isPresent := m.Status == bus.Present
+	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != lasting
+	switch {
+	case leavesGroup, liftsLimits && isPresent && lasting != "":
+		p.markGift(id, nil)
+	case p.lastStep().Widens, m.Through != "" && grant.ExpiresAt != nil:
+		p.markGift(id, grant.ExpiresAt)
 	}
 }
 

@@ -15,20 +15,28 @@ import (
 )
 
 // planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as "suspend".
-func (p *planner) planEndAccess(h bus.Handle, verb string, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error)) {
-	p.markLosesAccess(h)
+func (p *planner) planEndAccess(
+	h bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
+) {
 	p.noAccess[h] = true
-	p.addStep(p.revokePhaseFor(h), h, verb+" "+string(h), bus.Command("unibusctl user %s %s", verb, h),
+	p.addStep(p.resignPhaseFor(h), h, verb+" "+string(h), bus.Command("unibusctl user %s %s", verb, h),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(h)) })
+	p.predictFor(h, subjectLogin, func(u *holdings) { u.User.Status = status })
+}
+
+func (p *planner) planSuspend(h bus.Handle) {
+	p.planEndAccess(h, "suspend", bus.Suspended, admin.Admin.SuspendUser)
 }
 
 // checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key
 // for h, the user must have got the handle from an invite made for it. Otherwise anyone could join first under the name of an
-// expected user. A host needs its key even if only a room names it, because each holder of its invite's token may get that name.
+// expected user, with an open invite or by signing in. A host needs its key even if only a room names it, because each holder of its invite's token may get that name.
 func (p *planner) checkHandleOwner(h bus.Handle) bool {
 	want, named := p.file.Users[h]
 	have, exists := p.existingUsers[h]
-	needsKey := have.Invite != "" || (named && p.choseOwnHandle[have.SignPub])
+	choseAtSignIn := have.Kind().UsesSSO() && !p.wasInvited[h]
+	choseHandle := p.choseOwnHandle[h] || choseAtSignIn
+	needsKey := have.Invite != "" || (named && choseHandle)
 	if !exists || !needsKey || want.Key != "" {
 		return true
 	}
@@ -38,8 +46,12 @@ func (p *planner) checkHandleOwner(h bus.Handle) bool {
 		if !named {
 			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", h)
 		}
-		p.addProblem("%s chose this handle without an invite for it, and the file has no key to verify the user: %s (%s)",
-			h, remedy, bus.Command("unibusctl user show %s", h))
+		how := "chose this handle without an invite for it"
+		if choseAtSignIn {
+			how = "uses single sign-on, where anybody can choose a free handle"
+		}
+		p.addProblem("%s %s, and the file has no key to verify the user: %s (%s)",
+			h, how, remedy, bus.Command("unibusctl user show %s", h))
 	}
 	return false
 }
@@ -81,7 +93,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	if want.Status == bus.Revoked {
 		if known && have.Status != bus.Revoked {
-			p.planEndAccess(h, "revoke", func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
+			p.planEndAccess(h, "revoke", bus.Revoked, func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
 				return a.RevokeUser(ctx, user, false)
 			})
 		}
@@ -116,7 +128,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		stepPhase := phaseUsers
 		switch {
 		case ownRole(have).Includes(want.Role):
-			stepPhase = p.revokePhaseFor(h)
+			stepPhase = p.resignPhaseFor(h)
 		case want.Key == "":
 			p.addProblem("%s exists already, and a name makes nobody an %s: add their key to the entry (%s)", h, want.Role,
 				bus.Command("unibusctl user show %s", h))
@@ -128,6 +140,10 @@ func (p *planner) planUser(h bus.Handle, want User) {
 				return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
 			})
 		p.markWidening(!ownRole(have).Includes(want.Role))
+		p.predictFor(h, subjectRole, func(u *holdings) {
+			u.User.Role = want.Role
+			u.User.RoleGroup = ""
+		})
 	}
 	p.planQuota(have, want)
 	p.planMachine(have, want)
@@ -136,7 +152,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	switch {
 	case want.Status == bus.Suspended && have.Status == bus.Active:
-		p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+		p.planSuspend(h)
 	case want.Status == bus.Active && have.Status == bus.Suspended:
 		if !p.checkHandleOwner(h) {
 			return
@@ -146,6 +162,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 			return a.ResumeUser(ctx, who)
 		})
 		p.markWidening(true)
+		p.predictFor(h, subjectLogin, func(u *holdings) { u.User.Status = bus.Active })
 	case want.Status == "" && have.Status == bus.Suspended:
 		p.addNote("%s is suspended, and stays so unless the file says status: active", h)
 	}
@@ -189,7 +206,7 @@ func (p *planner) planQuota(have bus.UserInfo, want User) {
 		})
 }
 
-// planMachine plans whether a user is marked as a machine.
+// planMachine plans whether a user is marked as a machine. A person cannot keep the login tokens that an admin has created.
 func (p *planner) planMachine(have bus.UserInfo, want User) {
 	isMachine, stated := settingOrDefault(p.file, want.Machine, false)
 	if !stated || isMachine == have.Machine {
@@ -199,9 +216,16 @@ func (p *planner) planMachine(have bus.UserInfo, want User) {
 	if isMachine {
 		what = fmt.Sprintf("mark %s as a machine", have.Handle)
 	}
-	p.addStep(phaseUsers, have.Handle, what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
-	})
+	edit := func(u *holdings) { u.User.Machine = isMachine }
+	stepPhase := phaseUsers
+	if len(p.consequencesOf(have.Handle, edit).Ended.Tokens) > 0 {
+		stepPhase = p.revokePhaseFor(have.Handle)
+	}
+	p.addStep(stepPhase, have.Handle, what, bus.Command("unibusctl user set %s --machine=false", have.Handle),
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
+		})
+	p.predictFor(have.Handle, subjectLogin, edit)
 }
 
 // planNewUser adds the step that creates a user. It returns false if the user cannot be added, or will be added by an invite
@@ -216,15 +240,24 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	case err != nil:
 		p.addProblem("%v", err)
 	case former >= 0:
-		p.addProblem("%s is a former name of %s, and is reserved for that user", h, p.FormerNames[former].Now)
+		p.addProblem("%s is a former name of %s, and is reserved for that user; if they are meant, write their new name", h, p.FormerNames[former].Now)
 	case want.Key == "": // handled by planInvite
 	case taken:
-		p.addProblem("the key given for %s already belongs to %s (%s)", h, other, cmp.Or(p.users[other].Status, bus.Revoked))
+		p.addProblem("the key given for %s already belongs to %s (%s)%s", h, other, cmp.Or(p.users[other].Status, bus.Revoked),
+			p.suggestRename(other, h, key))
 	default:
 		p.addStep(phaseUsers, h, fmt.Sprintf("add %s, %s", h, want.Role), "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
 		p.markWidening(true)
-		p.users[h] = bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
+		added := bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
+		if want.Role != bus.Admin {
+			added.ExpiresAt = p.callerExpiry()
+		}
+		if added.ExpiresAt != nil && want.Expires == "" {
+			p.remarkCallerExpiry()
+		}
+		p.predictFor(h, subjectLogin, func(u *holdings) { u.User = added })
+		p.users[h] = added
 		p.handlesByKey[key] = h
 		p.isAdmin[h] = want.Role == bus.Admin
 		p.noAccess[h] = false
@@ -233,22 +266,31 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	return false
 }
 
+// suggestRename returns the end of the error about a new name whose key belongs to the user old, if the file has renamed them.
+func (p *planner) suggestRename(old, name bus.Handle, key bus.UserKey) string {
+	_, isNamed := p.file.Users[old]
+	if u, exists := p.existingUsers[old]; isNamed || !exists || u.SignPub != key {
+		return ""
+	}
+	return "; apply renames nobody, so if that is meant, first run: " + bus.Command("unibusctl user set %s --handle %s", old, name)
+}
+
 // planExpiry plans a user's expiry; nil means never. It returns false if the user's status needs no further planning.
 func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *time.Time) bool {
 	if end != nil && !end.After(p.Now) {
 		switch {
-		case have.ExpiresAt != nil && !have.ExpiresAt.After(p.Now), have.Status != bus.Active && want.Status != bus.Active:
+		case endsBy(fixedExpiry(have), p.Now), have.Status != bus.Active && want.Status != bus.Active:
 			return true // access has already ended
 		case want.Status == bus.Active:
 			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", h, end.Format(time.RFC3339))
 		default: // a record cannot have an expiry in the past
-			p.planEndAccess(h, "suspend", admin.Admin.SuspendUser)
+			p.planSuspend(h)
 			p.addNote("the access of %s ended at %s, by the file", h, end.Format(time.RFC3339))
 		}
 		return false
 	}
-	isEarlier := endsBefore(end, have.ExpiresAt)
-	isLater := endsBefore(have.ExpiresAt, end)
+	isEarlier := endsBefore(end, fixedExpiry(have))
+	isLater := endsBefore(fixedExpiry(have), end)
 	if !isEarlier && !isLater {
 		return true
 	}
@@ -263,19 +305,35 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	if _, exists := p.existingUsers[h]; exists && isEarlier {
 		stepPhase = p.revokePhaseFor(h)
 		confirm = bus.Command("unibusctl user set %s --expires %s", h, what)
-		if end.Sub(p.Now) <= imminentExpiry {
-			p.markLosesAccess(h)
-		}
 	} else if !p.checkHandleOwner(h) {
 		return false
 	}
-	p.noAccess[h] = have.Status != bus.Active // an expired user has access again
-	p.hasExpiry[h] = end != nil
+	next := p.withExpiry(have, end)
+	p.noAccess[h] = !p.hasAccess(next) // an expired user has access again
+	p.hasExpiry[h] = next.ExpiresAt != nil
 	p.addStep(stepPhase, h, fmt.Sprintf("end the access of %s: %s", h, what), confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
 	})
 	p.markWidening(isLater)
+	p.predictFor(h, subjectLogin, func(u *holdings) { u.User = p.withExpiry(u.User, end) })
 	return true
+}
+
+// withExpiry returns u with the expiry that an admin sets. A sign-in may run out before it.
+func (p *planner) withExpiry(u bus.UserInfo, end *time.Time) bus.UserInfo {
+	if u.Account == nil {
+		u.ExpiresAt = end
+		return u
+	}
+	account := *u.Account
+	account.Until = end
+	u.Account = &account
+	if account.BelongsTo(p.SSO) {
+		u.ExpiresAt = new(account.Expiry(p.SSO))
+	} else if endsBefore(end, u.ExpiresAt) {
+		u.ExpiresAt = end
+	}
+	return u
 }
 
 // recordDateOnlyExpiry records an expiry that is a date without a time, because people may expect that day to be included.

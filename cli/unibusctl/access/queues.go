@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/wildcard"
 )
 
 // This file reads, exports and plans the work queues of rooms.
@@ -226,6 +227,7 @@ func (p *planner) planQueue(id bus.RoomID, name string, entry Queue, have bus.Co
 		already, err := p.opts.Queues.SetQueue(ctx, id, name, want, fromNow)
 		return bus.Change{Already: already, Verified: true}, err
 	})
+	p.lastStep().Changes = have.Name != ""
 	p.addDetails(describeQueueChange(have, want))
 	losesTopic := slices.ContainsFunc(have.Topics, func(topic string) bool { return !slices.Contains(want.Topics, topic) })
 	if losesTopic && have.Unfinished > 0 {
@@ -233,6 +235,27 @@ func (p *planner) planQueue(id bus.RoomID, name string, entry Queue, have bus.Co
 	}
 	if _, storesMessages := p.Queues[id]; storesMessages && have.Name == "" && !fromNow {
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
+		p.checkRenamedQueue(id, name, entry, want)
+	}
+}
+
+// checkRenamedQueue keeps a new queue from running the finished jobs of one that the file has dropped, unless its entry says where it
+// begins. A queue has its position under its name, so it cannot be renamed.
+func (p *planner) checkRenamedQueue(id bus.RoomID, name string, entry Queue, want bus.QueueSettings) {
+	sharesTopic := func(topic string) bool {
+		return slices.ContainsFunc(want.Topics, func(other string) bool { return wildcard.Overlaps(topic, other) })
+	}
+	for _, old := range p.Queues[id] {
+		_, stays := p.file.Rooms[id].Queues[old.Name]
+		if stays || old.Custom || old.Deliveries == 0 || !slices.ContainsFunc(old.Topics, sharesTopic) {
+			continue
+		}
+		p.addRemarks(fmt.Sprintf("jobs that queue %s has finished run again, if the room still stores them: up to %d", old.Name, old.Deliveries))
+		p.markIrreversible()
+		if entry.From == "" {
+			p.block(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again", name, id, old.Name).
+				WithHint("keep the name %s; or write from: now to skip all stored jobs, or from: start to run them", old.Name))
+		}
 	}
 }
 
@@ -261,6 +284,7 @@ func (p *planner) planDeleteQueue(id bus.RoomID, q bus.ConfiguredQueue) {
 		already, err := p.opts.Queues.RemoveQueue(ctx, id, q.Name, p.opts.PruneQueues)
 		return bus.Change{Already: already, Verified: true}, err
 	})
+	p.markIrreversible()
 	if q.Unfinished == 0 {
 		return
 	}

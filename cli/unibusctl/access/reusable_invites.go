@@ -88,7 +88,7 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
 		rights, err := invite.Accounts[name].rights()
-		if err == nil && invite.Accounts[name].Expires != "" {
+		if err == nil && (invite.Accounts[name].Expires != "" || invite.Accounts[name].Then != nil) {
 			err = errors.New("an invite's grant cannot have its own expiry")
 		}
 		if err == nil && invite.Accounts[name].MaxConnections != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 )
@@ -244,6 +245,10 @@ func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 	p.addStep(phaseRooms, p.nextStreamKey(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
 	})
+	p.lastStep().Changes = true
+	if deletes || next.Jobs != have.Retention.Jobs {
+		p.markIrreversible()
+	}
 }
 
 // planRestrictQueues plans the change to a room's restrict_queues setting. A nil want leaves the setting unchanged.
@@ -295,6 +300,7 @@ func (p *planner) planGrantTo() {
 			p.patchRoom(phaseMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
 				"", bus.RoomPatch{GrantTo: &want})
 			p.markWidening(true)
+			p.markOpenGift(rules.Delegation{Room: id, Control: true})
 		}
 	}
 }

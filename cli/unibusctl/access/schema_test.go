@@ -77,7 +77,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"max_deliver": "Deliveries after which a job becomes a dead letter, or unlimited. Default: 5.",
 		"ack_wait":    "How long a worker may be silent. Default: 30s.",
 		"max_pending": "Jobs in progress at once. Default: 1000.",
-		"from":        "With now, a new queue skips the jobs that the room has stored. Default: start.",
+		"from":        "With now, a new queue skips the jobs that the room has stored. Default: start. A renamed queue must state it.",
 	},
 	reflect.TypeFor[Invite](): {
 		"handles":         "The pattern of the hosts' handles, such as web-*.",
@@ -99,6 +99,15 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"expires":   "A date or time. Default: never.",
 
 		"max_connections": "The most connections of this user to the account. Not for groups and invites. Default: no limit.",
+
+		"then": "The lesser grant that takes the place of this one when it expires. Not for groups and invites. Default: none.",
+	},
+	reflect.TypeFor[LaterGrant](): {
+		"access":          "Leave it out if there are patterns.",
+		"publish":         "NATS patterns for publishing.",
+		"subscribe":       "NATS patterns for subscribing.",
+		"expires":         "A later date or time. Default: never.",
+		"max_connections": "Default: no limit.",
 	},
 	reflect.TypeFor[Patterns](): {"allow": "Default: all that is not denied.", "deny": "These overrule allow."},
 	reflect.TypeFor[SSO](): {
@@ -176,6 +185,8 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 		reflect.TypeFor[bus.AccountMode](): mode,
 	}}
 	addEntry[Patterns](g, nil)
+	addEntry[LaterGrant](g, nil)
+	defaultAccount := fields{"default_account": {Type: "string", Pattern: `^[a-z][a-z0-9_-]{0,31}$`}}
 	g.known[reflect.TypeFor[Grant]()] = anyOf(mode.CloneSchemas(), addEntry[grantFields](g, nil))
 	g.known[reflect.TypeFor[Member]()] = anyOf(
 		&jsonschema.Schema{Type: "string", Pattern: `^(invited as )?(reader|writer|owner)([ ,]|$)`, Examples: roomRole.Enum},
@@ -188,9 +199,9 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	for _, s := range []*jsonschema.Schema{room, room.Properties["members"], room.Properties["hooks"], room.Properties["queues"]} {
 		allowEmpty(s)
 	}
-	allowEmpty(addEntry[User](g, nil))
+	allowEmpty(addEntry[User](g, defaultAccount))
 	allowEmpty(addEntry[Account](g, nil))
-	addEntry[Invite](g, nil)
+	addEntry[Invite](g, defaultAccount)
 	addEntry[PreviousProvider](g, nil)
 	sso := addEntry[SSO](g, fields{"client": {Types: []string{"string", "integer"}}})
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)
@@ -285,7 +296,7 @@ func TestSchemaAcceptsManualAndExport(t *testing.T) {
 
 func TestSchemaFindsMistakes(t *testing.T) {
 	for _, text := range []string{
-		"user: {}", "version: 4", "users: {ann: {role: owner}}", "users: {ann: {expires: }}", "rooms: {ops: {durable: maybe}}",
+		"users: {ann: {default_account: SHOP}}", "user: {}", "version: 4", "users: {ann: {role: owner}}", "users: {ann: {expires: }}", "rooms: {ops: {durable: maybe}}",
 		"rooms: {ops: {members: {ann: admin}}}", "rooms: {ops: {members: {ann: {rol: reader}}}}", "rooms: {ops: {queues: {a: {topics: a}}}}",
 		"invites: [{handles: web-*}]", "accounts: {shop: {users: {ann: read-only}}}", "tests: {ann: may publish ops}",
 		"tests: {ann: can publish orders.new on shop}",

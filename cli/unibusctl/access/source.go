@@ -20,6 +20,14 @@ import (
 type source struct {
 	name string
 	root *yaml.Node
+
+	later []laterSource // the files that Merge has added to root
+}
+
+// laterSource is a file whose lines have the numbers after offset, up to end.
+type laterSource struct {
+	name        string
+	offset, end int
 }
 
 const nothingChanged = "nothing was changed: "
@@ -33,7 +41,7 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	f, err := parse(r, root)
 	failure, failed := errors.AsType[*bus.Error](err)
 	if !failed {
-		f.source = &source{name, root}
+		f.source = &source{name: name, root: root}
 		return f, err
 	}
 	text := strings.TrimPrefix(failure.Error(), nothingChanged)
@@ -68,6 +76,11 @@ func (s *source) locate(path []any) string {
 func (s *source) atLine(line int) string {
 	if s == nil {
 		return ""
+	}
+	for _, part := range s.later {
+		if part.offset < line && line <= part.end {
+			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)
+		}
 	}
 	return fmt.Sprintf("%s:%d: ", s.name, line)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 )
@@ -223,9 +224,11 @@ func (p *planner) planSSO() {
 	}
 	have := p.normalizedSSO()
 	moved := have.Issuer != want.Issuer || have.Client != want.Client
-	if reflect.DeepEqual(have, want) {
+	if isSameSSO(have, want) {
 		return
 	}
+	planned := want
+	planned.Groups = slices.Clone(want.Groups)
 	if want.Userinfo == nil && have.Userinfo != nil {
 		want.Userinfo = new(false) // nil would keep the setting
 	}
@@ -261,6 +264,24 @@ func (p *planner) planSSO() {
 	gains := describeSSOGains(have, want)
 	p.markWidening(len(gains) > 0)
 	p.addDetails(gains...)
+	p.addRemarks(p.describeGroupChanges(have, planned)...)
+	p.lastStep().Changes = have.Issuer != "" && want.Issuer != ""
+	p.predict(func(u *holdings) { p.followSSO(u, planned) }, p.ssoUsers()...)
+	p.plannedSSO = planned
+	if want.Issuer != "" { // the provider gives access without an end
+		p.markOpenGift(rules.Delegation{})
+	}
+}
+
+// isSameSSO reports whether two sorted settings are equal, whatever the order of their patterns.
+func isSameSSO(a, b bus.SSOSettings) bool {
+	isSameAccount := func(a, b bus.AccountAccess) bool { return a.Account == b.Account && a.Equal(b.AccountRights) }
+	isSameGroup := func(a, b bus.SSOGroup) bool {
+		return a.Group == b.Group && a.Role == b.Role && slices.Equal(a.Rooms, b.Rooms) && slices.EqualFunc(a.Accounts, b.Accounts, isSameAccount)
+	}
+	hasSameGroups := slices.EqualFunc(a.Groups, b.Groups, isSameGroup)
+	a.Groups, b.Groups = nil, nil
+	return hasSameGroups && reflect.DeepEqual(a, b)
 }
 
 // normalizedSSO returns the single sign-on settings sorted as in an access file. It omits archived rooms, because no access

@@ -19,7 +19,7 @@ var rewrites = []struct {
 	{regexp.MustCompile(`^end the access of (\S+): never$`), "remove the expiry of $1"},
 	{regexp.MustCompile(`^end the access of (\S+): `), "set the expiry of $1 to "},
 	{regexp.MustCompile(`^make room (\S+), owned by`), "create room $1, owned by"},
-	{regexp.MustCompile(`^make room (\S+) durable, for good`), "make room $1 durable; this cannot be undone"},
+	{regexp.MustCompile(`^make room (\S+) durable, for good`), "make room $1 durable"},
 	{regexp.MustCompile(`^make (hook \S+ of room)`), "create $1"},
 	{regexp.MustCompile(`^describe room`), "set the description of room"},
 	{regexp.MustCompile(`^let the members of room (\S+) into room (\S+) when they ask`), "approve requests for room $2 from members of $1"},

@@ -1,0 +1,157 @@
+package access
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+)
+
+// This file joins several access files into one. No file overrules another, so their order does not matter.
+
+// Merge returns the file that has the entries of all parts, which must be results of ParseNamed and are not usable afterwards. It
+// refuses what two parts define. Several may grant one account, each to other users and groups.
+func Merge(parts ...File) (File, error) {
+	all := parts[0]
+	var clashes []string
+	for _, part := range parts[1:] {
+		clashes = append(clashes, findClashes(all, part)...)
+		all.add(part)
+	}
+	n := len(clashes)
+	if n == 0 {
+		return all, nil
+	}
+	text := strings.Join(clashes[:min(n, maxReportedMistakes)], "; ")
+	if n > maxReportedMistakes {
+		text += fmt.Sprintf("; and %d more", n-maxReportedMistakes)
+	}
+	return File{}, bus.E(bus.Invalid, "%s%s", nothingChanged, text)
+}
+
+// findClashes returns a line for each thing that both files define.
+func findClashes(first, second File) (clashes []string) {
+	place := func(f File, path ...any) string { return strings.TrimSuffix(f.source.locate(path), ": ") }
+	report := func(thing string, path ...any) {
+		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", place(second, path...), thing, place(first, path...)))
+	}
+	if was, is := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); was != is { // it decides what a missing line means
+		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same",
+			place(second, "version"), is, first.source.name, was))
+	}
+	if first.SSO != nil && second.SSO != nil {
+		report("the section sso", "sso")
+	}
+	for _, h := range commonKeys(first.Users, second.Users) {
+		report(fmt.Sprintf("user %.40s", h), "users", h)
+	}
+	for _, id := range commonKeys(first.Rooms, second.Rooms) {
+		report(fmt.Sprintf("room %.40s", id), "rooms", id)
+	}
+	for _, name := range commonKeys(first.Accounts, second.Accounts) {
+		for _, h := range commonKeys(first.Accounts[name].Users, second.Accounts[name].Users) {
+			report(fmt.Sprintf("the grant of %.40s for account %.40s", h, name), "accounts", name, "users", h)
+		}
+		for _, group := range commonKeys(first.Accounts[name].Groups, second.Accounts[name].Groups) {
+			report(fmt.Sprintf("the grant of group %.80q for account %.40s", group, name), "accounts", name, "groups", group)
+		}
+	}
+	for n, invite := range second.Invites {
+		if other := slices.IndexFunc(first.Invites, func(i Invite) bool { return i.Handles == invite.Handles }); other >= 0 {
+			clashes = append(clashes, fmt.Sprintf("%s: an invite for %.40q is already defined at %s",
+				place(second, "invites", n), invite.Handles, place(first, "invites", other)))
+		}
+	}
+	return clashes
+}
+
+func commonKeys[M ~map[K]V, K cmp.Ordered, V any](a, b M) (keys []K) {
+	for k := range b {
+		if _, isCommon := a[k]; isCommon {
+			keys = append(keys, k)
+		}
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// add adds the entries of part to f.
+func (f *File) add(part File) {
+	f.SSO = cmp.Or(f.SSO, part.SSO)
+	f.Users = union(f.Users, part.Users)
+	f.Rooms = union(f.Rooms, part.Rooms)
+	for name, account := range part.Accounts {
+		have := f.Accounts[name]
+		part.Accounts[name] = Account{Users: union(have.Users, account.Users), Groups: union(have.Groups, account.Groups)}
+	}
+	f.Accounts = union(f.Accounts, part.Accounts)
+	f.Invites = append(f.Invites, part.Invites...)
+	offset := f.source.add(part.source)
+	for _, t := range part.Tests {
+		t.line += offset
+		f.Tests = append(f.Tests, t)
+	}
+}
+
+func union[M ~map[K]V, K comparable, V any](a, b M) M {
+	if a == nil {
+		return b
+	}
+	maps.Copy(a, b)
+	return a
+}
+
+// add appends the document of part to s, and returns by how much its line numbers have grown.
+func (s *source) add(part *source) (offset int) {
+	offset = lastLine(s.root)
+	if n := len(s.later); n > 0 {
+		offset = max(offset, s.later[n-1].end)
+	}
+	shiftLines(part.root, offset)
+	s.later = append(s.later, laterSource{part.name, offset, lastLine(part.root)})
+	mergeNodes(s.root.Content[0], part.root.Content[0])
+	return offset
+}
+
+func lastLine(n *yaml.Node) int {
+	line := n.Line
+	for _, child := range n.Content {
+		line = max(line, lastLine(child))
+	}
+	return line
+}
+
+func shiftLines(n *yaml.Node, offset int) {
+	n.Line += offset
+	for _, child := range n.Content {
+		shiftLines(child, offset)
+	}
+}
+
+// mergeNodes adds the entries of from to to, so that source.locate finds both.
+func mergeNodes(to, from *yaml.Node) {
+	switch {
+	case to.Kind == yaml.ScalarNode && from.Kind != yaml.ScalarNode: // a section without entries
+		*to = *from
+	case to.Kind != from.Kind:
+	case to.Kind == yaml.SequenceNode:
+		to.Content = append(to.Content, from.Content...)
+	case to.Kind == yaml.MappingNode:
+		values := map[string]*yaml.Node{}
+		for pair := range slices.Chunk(to.Content, 2) {
+			values[pair[0].Value] = pair[1]
+		}
+		for pair := range slices.Chunk(from.Content, 2) {
+			if have := values[pair[0].Value]; have != nil {
+				mergeNodes(have, pair[1])
+			} else {
+				to.Content = append(to.Content, pair...)
+			}
+		}
+	}
+}

@@ -1,0 +1,120 @@
+package access
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	rules "unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// This file finds the steps that the cluster would refuse to the caller, so that apply does not stop halfway.
+
+// permit checks one step against what the caller has when it runs.
+type permit struct {
+	*planner
+	caller bus.UserInfo // zero for an operator, who may do everything
+}
+
+func (p *planner) newPermit() permit {
+	if _, isUser := p.existingUsers[p.Caller]; !isUser {
+		return permit{planner: p}
+	}
+	return permit{p, p.currentHoldings(p.Caller).User}
+}
+
+// check records it if the caller may not make a step that takes a user from before to after. Both are zero if it changes no user.
+func (p permit) check(step *phasedStep, before, after holdings) {
+	var reason string
+	switch {
+	case p.caller.Handle == "":
+	case ownRole(p.existingUsers[p.Caller]) != bus.Admin:
+		p.forbid("only an admin may apply a file", "without --yes, apply shows the changes")
+	case p.caller.Role != bus.Admin || !p.hasAccess(p.caller):
+		reason = "an earlier step ends your own rights as an admin"
+	case p.caller.ExpiresAt != nil:
+		reason = p.refusalToDelegate(step, before, after)
+	}
+	if reason != "" && !step.isForbidden {
+		step.isForbidden = true
+		p.forbiddenSteps = append(p.forbiddenSteps, fmt.Sprintf("%s (%s)", step.Description, reason))
+	}
+}
+
+// refusalToDelegate returns why a step gives more than the caller holds, or "". The cluster decides with the same function.
+func (p permit) refusalToDelegate(step *phasedStep, before, after holdings) string {
+	var gifts []rules.Delegation
+	if step.gives != nil {
+		gift := *step.gives
+		if len(step.users) == 1 && !step.givesToAnybody {
+			gift.To = recordOf(after.User)
+		}
+		gifts = append(gifts, gift)
+	}
+	if gift, gains := rules.UserDelegation(recordOf(before.User), recordOf(after.User), p.caller.SignPub); gains {
+		gifts = append(gifts, gift)
+	}
+	if len(gifts) == 0 {
+		return ""
+	}
+	record, err := json.Marshal(recordOf(p.caller))
+	if err != nil {
+		return err.Error()
+	}
+	table := rules.NewTable(rules.Keep{})
+	table.Put(stream.Record{Key: p.caller.SignPub.Hex(), Revision: 1, Value: record})
+	for _, gift := range gifts {
+		if err := rules.MayDelegate(table.At(p.Now, p.Level), p.caller.SignPub.NKey(), gift); err != nil {
+			return err.Error()
+		}
+	}
+	return ""
+}
+
+// recordOf returns the part of u's record on which delegation depends.
+func recordOf(u bus.UserInfo) bus.User {
+	return bus.User{
+		V: bus.UserVersion, Key: u.SignPub, Handle: u.Handle, Role: ownRole(u), Status: u.Status, ExpiresAt: u.ExpiresAt, Account: u.Account,
+	}
+}
+
+// markGift records that the last step gives its user something until then. nil means permanently.
+func (p *planner) markGift(room bus.RoomID, until *time.Time) {
+	p.lastStep().gives = &rules.Delegation{Room: room, Until: until}
+}
+
+// markOpenGift is like markGift for a step whose recipients are not known, so that their own expiry cannot end it.
+func (p *planner) markOpenGift(gift rules.Delegation) {
+	p.lastStep().gives = &gift
+	p.lastStep().givesToAnybody = true
+}
+
+// callerExpiry returns the fixed end of the caller's access, or nil. The cluster gives it to the members, invites and hooks that
+// they create without one.
+func (p *planner) callerExpiry() *time.Time { return fixedExpiry(p.existingUsers[p.Caller]) }
+
+// remarkCallerExpiry says that what the last step creates ends with the caller's access, if it does.
+func (p *planner) remarkCallerExpiry() {
+	if end := p.callerExpiry(); end != nil {
+		p.addRemarks("this access ends with your own, at " + end.UTC().Format(time.RFC3339))
+	}
+}
+
+func (p *planner) forbid(why, hint string) {
+	p.block(bus.E(bus.Forbidden, "%s", why).WithHint("%s", bus.ShellLiteral(hint)))
+}
+
+func (p *planner) checkForbiddenSteps() {
+	n := len(p.forbiddenSteps)
+	if n == 0 {
+		return
+	}
+	text := strings.Join(p.forbiddenSteps[:min(n, maxReportedMistakes)], "; ")
+	if n > maxReportedMistakes {
+		text += fmt.Sprintf("; and %d more", n-maxReportedMistakes)
+	}
+	p.forbid("you may not make all of these changes: "+text, "let another admin apply the file, one without an expiry")
+}

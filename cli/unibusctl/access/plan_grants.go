@@ -1,0 +1,223 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+)
+
+// This file plans the entry of one user for one application account.
+
+// terms returns the grant that the entry describes at now, without its account and its user. hasEnded is set if there is none.
+func (g Grant) terms(now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
+	var rightsErr, endErr, limitErr error
+	want.AccountRights, rightsErr = g.rights()
+	want.ExpiresAt, endErr = parseExpiry(g.Expires)
+	want.MaxConnections, limitErr = g.connectionLimit()
+	hasEnded = endsBy(want.ExpiresAt, now)
+	if err := cmp.Or(rightsErr, endErr, limitErr); err != nil || g.Then == nil {
+		return want, hasEnded, err
+	}
+	next, nextHasEnded, err := g.Then.grant().terms(now)
+	switch {
+	case err != nil:
+		return want, false, fmt.Errorf("then: %w", err)
+	case !endsBefore(want.ExpiresAt, next.ExpiresAt):
+		return want, false, errors.New("then needs expires, the time at which it begins, and must outlast it")
+	case hasEnded:
+		return next, nextHasEnded, nil
+	}
+	want.Afterwards = &bus.NextGrant{AccountRights: next.AccountRights, MaxConnections: next.MaxConnections, ExpiresAt: next.ExpiresAt}
+	return want, false, nil
+}
+
+// ownAfterwards returns the user's own grant that follows g, or nil. What their groups give then is no part of their entry.
+func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
+	if g.Afterwards == nil || g.Afterwards.ByGroup {
+		return nil
+	}
+	return g.Afterwards
+}
+
+// isSameGrant reports whether an entry that describes want needs no step for a user who has have.
+func isSameGrant(have, want bus.GrantInfo) bool {
+	hasSameRights := have.Equal(want.AccountRights)
+	if have.Limited { // the cluster may show the group's words for the same rights
+		hasSameRights = have.Includes(want.AccountRights) && want.Includes(have.AccountRights)
+	}
+	isStated := have.GrantedBy != bus.SSOActor || have.Limited
+	return isStated && hasSameRights && have.MaxConnections == want.MaxConnections && isSameTime(have.ExpiresAt, want.ExpiresAt) &&
+		isSameNextGrant(ownAfterwards(have), want.Afterwards)
+}
+
+func isSameNextGrant(a, b *bus.NextGrant) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections && isSameTime(a.ExpiresAt, b.ExpiresAt)
+}
+
+// planGrant plans one entry. have is zero if the user lacks the account.
+func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
+	h := key.user
+	want, hasEnded, err := entry.terms(p.Now)
+	if err != nil {
+		p.addProblem("account %s, user %s: %v", key.account, h, err)
+		return
+	}
+	if !p.canHaveGrant(key) {
+		return
+	}
+	hasOwn := have.Account != "" && have.GrantedBy != bus.SSOActor
+	if hasEnded {
+		if hasOwn {
+			p.planRevokeGrant(key)
+		}
+		return
+	}
+	if want.ExpiresAt != nil {
+		p.recordDateOnlyExpiry(entry.Expires)
+	}
+	becomesDefault := p.file.Users[h].DefaultAccount == key.account && p.users[h].DefaultAccount != key.account
+	if isSameGrant(have, want) && !becomesDefault {
+		return
+	}
+	want.Account = key.account
+	if p.onlyLimitsGroup(h, have, want) {
+		want.GrantedBy = bus.SSOActor
+		want.Limited = true
+	}
+	edit := func(u *holdings) {
+		u.setGrant(withGroupAfterwards(want, have))
+		if becomesDefault {
+			u.User.DefaultAccount = key.account
+		}
+		u.setDefaultAccount(u.User.DefaultAccount)
+	}
+	diff := p.grantDiff(h, key.account, edit)
+	if diff.Widens && !p.checkHandleOwner(h) {
+		return
+	}
+	if !hasOwn {
+		p.checkAccountUsable(key.account)
+	}
+	p.checkGrantTerms(key, want)
+	stepPhase := phaseMembers
+	if isStated := hasOwn || want.Limited; isStated && diff.Narrows && !becomesDefault { // the default waits until they have left their rooms
+		stepPhase = p.revokePhaseFor(h)
+	}
+	if becomesDefault {
+		p.newDefaults[h] = true
+	}
+	p.addGrantStep(stepPhase, key, have, want, becomesDefault)
+	p.predictFor(h, "account "+string(key.account), edit)
+	p.markWidening(diff.Widens)
+	p.markGrantGift(have, want, diff.Widens)
+}
+
+// withGroupAfterwards returns want with what the user's groups give after its expiry, as far as their present grant have shows it.
+func withGroupAfterwards(want, have bus.GrantInfo) bus.GrantInfo {
+	switch {
+	case want.ExpiresAt == nil || want.Afterwards != nil:
+	case have.Afterwards != nil && have.Afterwards.ByGroup:
+		want.Afterwards = have.Afterwards
+	case have.GrantedBy == bus.SSOActor:
+		want.Afterwards = &bus.NextGrant{AccountRights: have.AccountRights, MaxConnections: have.MaxConnections, ByGroup: true}
+	}
+	return want
+}
+
+// grantDiff returns what edit does to the grant of user h for an account.
+func (p *planner) grantDiff(h bus.Handle, account bus.AppAccount, edit func(*holdings)) bus.GrantDiff {
+	for _, d := range p.consequencesOf(h, edit).Grants {
+		if d.Account == account {
+			return d
+		}
+	}
+	return bus.GrantDiff{}
+}
+
+// onlyLimitsGroup reports whether want, an entry of user h, only takes from what their groups give before and after the plan. The
+// account then still ends with the group. Any other entry gives them a grant of their own.
+func (p *planner) onlyLimitsGroup(h bus.Handle, have, want bus.GrantInfo) bool {
+	before, _ := groupRights(p.SSO, p.users[h], want.Account)
+	after, isGiven := groupRights(p.plannedSSO, p.users[h], want.Account)
+	isWithin := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
+	takesSomething := !want.Includes(after) || want.MaxConnections != 0
+	hasNoTerm := want.ExpiresAt == nil && have.ExpiresAt == nil // a request that names an expiry asks for a grant of their own
+	return p.Level >= stream.Level10 && have.GrantedBy == bus.SSOActor && isWithin && takesSomething && hasNoTerm
+}
+
+// checkGrantTerms records a problem if the cluster would not store want as it is.
+func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
+	if want.MaxConnections != 0 {
+		p.checkLevel(stream.Level10, "max_connections of "+string(key.user))
+	}
+	next := want.Afterwards
+	if next == nil {
+		return
+	}
+	p.checkLevel(stream.Level10, "then in the grant of "+string(key.user))
+	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
+		p.addProblem("account %s, user %s: then must lack something that the grant before it gives", key.account, key.user)
+	}
+}
+
+func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.GrantInfo, becomesDefault bool) {
+	what := fmt.Sprintf("grant account %s to %s: %s", key.account, key.user, want.AccountRights)
+	if want.MaxConnections != 0 || have.MaxConnections != 0 {
+		what += ", " + want.MaxConnections.String()
+	}
+	if want.ExpiresAt != nil {
+		what += ", until " + want.ExpiresAt.Format(time.RFC3339)
+	}
+	change := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
+	// An ended grant may have a limit, which must not return. Below level 10 none has, and an older service refuses the field.
+	if want.MaxConnections != 0 || have.MaxConnections != 0 || p.Level >= stream.Level10 {
+		change.MaxConnections = &want.MaxConnections
+	}
+	changes := []bus.GrantChange{change}
+	if next := want.Afterwards; next != nil { // the later grant comes first, and the present one is an exception to it
+		what += ", then " + next.String()
+		change.Temporary = true
+		change.MaxConnections = &want.MaxConnections
+		changes = []bus.GrantChange{
+			{Rights: &next.AccountRights, Expires: true, ExpiresAt: next.ExpiresAt, MaxConnections: &next.MaxConnections}, change,
+		}
+	}
+	if becomesDefault {
+		what += ", as their default"
+	}
+	who := p.users[key.user].SignPub.NKey()
+	p.addStep(stepPhase, key.user, what, bus.Command("unibusctl account grant %s %s", key.account, key.user),
+		func(ctx context.Context, _ admin.Admin) (done bus.Change, err error) {
+			for _, c := range changes {
+				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, who, c); err != nil {
+					break
+				}
+			}
+			return done, err
+		})
+	if have.Account != "" {
+		p.lastStep().Changes = true
+		p.lastStep().Headline = fmt.Sprintf("change the grant of %s for account %s", key.user, key.account)
+	}
+}
+
+// markGrantGift records until when the last step, which turns have into want, gives more.
+func (p *planner) markGrantGift(have, want bus.GrantInfo, widens bool) {
+	next := want.Afterwards
+	switch {
+	case next == nil && !widens:
+	case next == nil, isSameNextGrant(ownAfterwards(have), next) && have.Includes(next.AccountRights):
+		p.markGift("", want.ExpiresAt)
+	default:
+		p.markGift("", next.ExpiresAt)
+	}
+}
