@@ -18,6 +18,26 @@ var inputs = []Control{
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanReusableInvites"}},
 	},
 	{
+		"apply-sign-in-handle", "apply gives a newcomer's rights to whoever has chosen her handle at sign-in",
+		[]Edit{{"cli/unibusctl/access/plan_users.go", "choseHandle := p.choseOwnHandle[h] || choseAtSignIn", "choseHandle := p.choseOwnHandle[h]"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanOfSSOUsers"}},
+	},
+	{
+		"prune-limit-accounts", "an access file that is cut off takes the only account from every program",
+		[]Edit{{"cli/unibusctl/access/losses.go", "losesGrant && p.opts.Prune,", "losesGrant && false,"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestLimitOfLossesCountsAccounts"}},
+	},
+	{
+		"apply-in-part", "apply stops halfway through a file that a temporary admin may not apply in full",
+		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.checkForbiddenSteps()\n", ""}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanChecksTheCaller"}},
+	},
+	{
+		"apply-last-comparison", "apply exits with 0 although another run has undone its changes",
+		[]Edit{{"cli/unibusctl/access/apply.go", "cannotCompare := plan.ResignsCaller ||", "cannotCompare := true ||"}},
+		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyComparesOnceMore"}},
+	},
+	{
 		"fleet-token-in-log", "apply prints the token of a reusable invite into the log of a CI job",
 		[]Edit{{"cli/unibusctl/access/secrets.go", "if a.ShowTokens {", "if true {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsFleetTokenOnlyOnRequest"}},

@@ -94,7 +94,7 @@ func TestCIWorkflow(t *testing.T) {
 	s.want(s.runLine("admin", "unibusctl room show ops"), 1, "no room ops")
 	s.want(run("drift"), 1, "room ops, owned by admin")
 
-	s.want(run("apply"), 0, "")
+	s.want(run("apply"), 0, "+ create room ops, owned by admin")
 	s.want(run("drift"), 0, "")
 	join := regexp.MustCompile(`unibusctl join .*`).FindString(s.want(s.runLine("admin", "unibusctl history access-changes"), 0, "zoe runs"))
 	s.want(s.runLine("zoe", join), 0, "ops")
