@@ -52,7 +52,7 @@ func (w planWorld) user(t *testing.T, handle bus.Handle) bus.User {
 func (w planWorld) wantRights(t *testing.T, handle bus.Handle, want string) bus.AccountGrant {
 	t.Helper()
 	g, _ := w.user(t, handle).GrantFor("shop", time.Now())
-	if got := g.AccountRights.String(); got != want {
+	if got := g.String(); got != want {
 		t.Errorf("%s has %q in shop, want %q", handle, got, want)
 	}
 	return g

@@ -198,7 +198,7 @@ func describeGrant(g *bus.GrantInfo) string {
 	if g == nil {
 		return ""
 	}
-	return g.AccountRights.String()
+	return g.String()
 }
 
 // describeCredentials returns a line for each secret that ends with the step, and for each that the user knows and that does not.
