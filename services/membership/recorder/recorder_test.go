@@ -34,7 +34,7 @@ func newKey(t *testing.T) bus.UserKey {
 // The messages that wait for their stream are limited for one room and for all, in
 // number and in bytes. A room at its limit does not affect another room.
 func TestPendingLimits(t *testing.T) {
-	r := &Recorder{pending: map[string]*pendingMessage{}, metrics: newMetrics(prometheus.NewRegistry())}
+	r := newRecorder(t)
 	begun := time.Unix(1e9, 0)
 	full := func(n *room, size int) (in []string) {
 		for {
@@ -84,9 +84,10 @@ func TestPendingLimits(t *testing.T) {
 // is stored. If the queue has waited too long, the message is refused. The messages
 // behind it are then refused at once, until the queue is empty.
 func TestWaitForCapacity(t *testing.T) {
+	view := newRecorder(t).cfg.View
 	synctest.Test(t, func(t *testing.T) {
 		r := &Recorder{
-			cfg: Config{Now: time.Now}, pending: map[string]*pendingMessage{},
+			cfg: Config{Now: time.Now, View: view}, pending: map[string]*pendingMessage{},
 			metrics: newMetrics(prometheus.NewRegistry()),
 		}
 		n := &room{limiter: rate.NewLimiter(rate.Inf, 1)}

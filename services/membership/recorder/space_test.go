@@ -190,6 +190,7 @@ func TestPublishStreamRateLimit(t *testing.T) {
 		metrics: newMetrics(prometheus.NewRegistry()), senderLimiters: map[bus.UserKey]senderLimiter{},
 		pending: map[string]*pendingMessage{},
 	}
+	r.cfg.View = newRecorder(t).cfg.View
 	n := &room{id: "ops", limiter: rate.NewLimiter(clusterSize*40, clusterSize*80), usage: roomUsage{measuredAt: now}}
 	store := func(who byte, line bool) bool {
 		m := Message{RateKey: bus.UserKey{who}, viaStream: line}
