@@ -17,12 +17,16 @@ func TestHandMadeSharing(t *testing.T) {
 	node := base.render(t)
 	t.Setenv("FROM_ENV", `[{ stream: "room.>" }]`)
 	in := func(account, text string) func(*fixture) {
-		return func(l *fixture) { l.replaceInFile(accountsConf, "\n  "+account+" {\n", "\n  "+account+" {\n"+text+"\n") }
+		return func(l *fixture) {
+			l.replaceInFile(accountsConf, "\n  "+account+" {\n", "\n  "+account+" {\n"+text+"\n")
+		}
 	}
 	edit := func(old, replacement string) func(*fixture) {
 		return func(l *fixture) { l.replaceInFile(accountsConf, old, replacement) }
 	}
-	local := func(text string) func(*fixture) { return func(l *fixture) { l.appendToFile(nodeconf.LocalConf, text+"\n") } }
+	local := func(text string) func(*fixture) {
+		return func(l *fixture) { l.appendToFile(nodeconf.LocalConf, text+"\n") }
+	}
 	const (
 		rooms     = `[{ stream: "room.>" }]`
 		mapping   = `{ "a.>": "b.>" }`
