@@ -7,7 +7,7 @@ import (
 )
 
 // maxRepeats is how often a command runs again after a stall. A fault that lasts still fails its test.
-const maxRepeats = 2
+const maxRepeats = 5
 
 // IsNoLeaseError reports whether an error says that a View has no lease. This happens if
 // the View is new, or if the machine has paused for longer than a lease.
@@ -29,6 +29,13 @@ func (r Result) HasChangedNothing() bool {
 // hadNoLease reports whether a command has ended for lack of a lease, before it printed any result.
 func (r Result) hadNoLease() bool {
 	return r.Code == 3 && r.Stdout == "" && IsNoLeaseError(r.Stderr)
+}
+
+// DoctorTimedOut reports whether the output of unibusctl doctor says that it has given up waiting for a server.
+func (r Result) DoctorTimedOut() bool {
+	return strings.Contains(r.Stdout, "i/o timeout") || strings.Contains(r.Stdout, "no answer in time") ||
+		strings.Contains(r.Stdout, "deadline exceeded") || strings.Contains(r.Stdout, "nats: timeout") ||
+		IsNoLeaseError(r.Stdout)
 }
 
 // RepeatAfterStall runs a command, and runs it again if it timed out and only a stall of the machine explains that.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"slices"
 	"testing"
 
 	"unibus.internal/test/tier"
@@ -17,7 +18,7 @@ func TestRepeatAfterStall(t *testing.T) {
 	}{
 		{name: "success", results: []Result{{}}, wantRuns: 1},
 		{name: "a stall that passes", results: []Result{noLease, {}}, wantRuns: 2},
-		{name: "a fault that lasts", results: []Result{noLease, noLease, noLease}, wantRuns: 1 + maxRepeats},
+		{name: "a fault that lasts", results: slices.Repeat([]Result{noLease}, 1+maxRepeats), wantRuns: 1 + maxRepeats},
 		{name: "another error", results: []Result{{Code: 3, Stderr: "connection refused"}}, wantRuns: 1},
 		{name: "part of a result", results: []Result{{Code: 3, Stdout: "added", Stderr: noLease.Stderr}}, wantRuns: 1},
 		{name: "a server is down", results: []Result{noLease}, deadServer: true, wantRuns: 1},

@@ -30,17 +30,11 @@ type doctorReport struct {
 	Checks  []struct{ Status, Node, Check, Found, Proves, Next string }
 }
 
-// hasTimeout reports whether the doctor has given up waiting for a server.
-func hasTimeout(r cluster.Result) bool {
-	return strings.Contains(r.Stdout, "i/o timeout") || strings.Contains(r.Stdout, "no answer in time") ||
-		strings.Contains(r.Stdout, "deadline exceeded") || strings.Contains(r.Stdout, "nats: timeout") ||
-		cluster.IsNoLeaseError(r.Stdout)
-}
-
 // runDoctor runs the doctor, which must end within 20 s.
 func runDoctor(t *testing.T, c *cluster.Cluster, args ...string) doctorReport {
 	t.Helper()
-	r := c.RepeatAfterStall(func() cluster.Result { return c.CLI(append([]string{"doctor", "--json"}, args...)...) }, hasTimeout)
+	run := func() cluster.Result { return c.CLI(append([]string{"doctor", "--json"}, args...)...) }
+	r := c.RepeatAfterStall(run, cluster.Result.DoctorTimedOut)
 	var d doctorReport
 	if err := json.Unmarshal([]byte(r.Stdout), &d); err != nil {
 		t.Fatalf("doctor: exit %d: %v\n%s%s", r.Code, err, r.Stdout, r.Stderr)

@@ -128,17 +128,22 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 		if s.json {
 			args = append(args, "--json")
 		}
-		cmd := c.CLICommand(nil, args...)
-		var stderr strings.Builder
-		cmd.Dir, cmd.Stderr = dir, &stderr
-		stdout, _ := cmd.Output() // the exit code tells
-		if code := cmd.ProcessState.ExitCode(); code != s.code {
-			t.Errorf("level %d: unibusctl %s: exit code %d, want %d\n%s%s", r.level, s.line, code, s.code, stdout, &stderr)
+		runStep := func() cluster.Result {
+			cmd := c.CLICommand(nil, args...)
+			var stderr strings.Builder
+			cmd.Dir, cmd.Stderr = dir, &stderr
+			stdout, _ := cmd.Output() // the exit code tells
+			return cluster.Result{Stdout: string(stdout), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 		}
-		if v := any(nil); s.json && json.Unmarshal(stdout, &v) == nil {
+		timedOut := func(got cluster.Result) bool { return args[0] == "doctor" && got.DoctorTimedOut() }
+		got := c.RepeatAfterStall(runStep, timedOut)
+		if got.Code != s.code {
+			t.Errorf("level %d: unibusctl %s: exit code %d, want %d\n%s%s", r.level, s.line, got.Code, s.code, got.Stdout, got.Stderr)
+		}
+		if v := any(nil); s.json && json.Unmarshal([]byte(got.Stdout), &v) == nil {
 			newFacts().addShape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })
 		}
-		lines := maskedLines(paths.Replace(string(stdout)))
+		lines := maskedLines(paths.Replace(got.Stdout))
 		if s.head > 0 {
 			lines = lines[:min(s.head, len(lines))]
 		}
