@@ -354,8 +354,9 @@ func (w fleetWorld) checkCreatorLeaves(t *testing.T) {
 	w.want(t, 1, "only an admin", "invite", "take-over", kept.ID, "--identity", host.SeedFile(t))
 	w.want(t, 1, "only an admin", "invite", "withdraw", kept.ID, "--revoke-users", "--yes", "--identity", host.SeedFile(t))
 	w.want(t, 0, "took over", "invite", "take-over", kept.ID)
-	if r := w.want(t, 0, lost.ID, "user", "revoke", "ann", "--yes"); strings.Contains(r.Stdout+r.Stderr, kept.ID) {
-		t.Errorf("the revoke names the invite that was taken over: %s%s", r.Stdout, r.Stderr)
+	r := w.want(t, 0, lost.ID, "user", "revoke", "ann", "--yes")
+	if strings.Contains(r.Stdout+r.Stderr, "their invite "+kept.ID) || !strings.Contains(r.Stderr, "may know the token of invite "+kept.ID) {
+		t.Errorf("the revoke must say that ann knows the invite that was taken over, and not that it ends: %s%s", r.Stdout, r.Stderr)
 	}
 	w.enrol(t, kept, "kept-1")
 	if _, err := w.SDK(t, team.NewPerson(t, "late")).Enroll(t.Context(), lost.Token, ""); bus.CodeOf(err) != bus.Unauthenticated {

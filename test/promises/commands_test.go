@@ -73,7 +73,7 @@ func (f facts) addArguments(command, usage string) {
 			f.promise("%s takes any number of arguments", command)
 		}
 		if !strings.HasPrefix(word, "[") {
-			f.demand(command, "argument "+word)
+			f.demand(command, "argument "+strings.TrimSuffix(word, "..."))
 		}
 	}
 }
@@ -126,6 +126,7 @@ wrong usage
 		"another command":      {".SH EXIT", ".SS \"unibusctl user list [flags]\"\nlist\n.TP\n.B \"\\-\\-all\"\nall (required)\n.SH EXIT", ""},
 		"one more choice":      {"member|admin", "member|auditor|admin", ""},
 		"an optional argument": {"NAME", "[NAME] [MORE...]", ""},
+		"a repeated argument":  {"NAME", "NAME...", ""},
 		"a removed command":    {"user add", "user new", "gone: unibusctl user add"},
 		"a removed flag":       {`\-\-role`, `\-\-right`, "gone: unibusctl user add --role"},
 		"a removed alias":      {`\-j, `, "", "gone: unibusctl -j"},

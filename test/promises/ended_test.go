@@ -33,9 +33,9 @@ var ended = map[string]map[string]string{
 var amendments = map[string][]amendment{
 	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
 	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
-	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel}, noAuthService, emptyClusterCloses8, moreSubscriptions),
-	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory}, emptyClusterCloses8, fullAccount, moreSubscriptions,
-		auditorRoutes),
+	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel, knownInvite}, noAuthService, emptyClusterCloses8, moreSubscriptions),
+	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
+		moreSubscriptions, auditorRoutes),
 }
 
 const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"
@@ -51,6 +51,12 @@ var moreSubscriptions = []amendment{
 var moreMemory = amendment{
 	"test/accounts/servers_declare_test.go", "disk=3GB memory=32MB", "disk=3GB memory=128MB",
 	"a new account refused one memory bucket of 16 MB with three replicas",
+}
+
+var knownInvite = amendment{
+	"test/operate/fleet_test.go", `"ann", "--yes"); strings.Contains(r.Stdout+r.Stderr, kept.ID) {`,
+	`"ann", "--yes"); strings.Contains(r.Stdout, kept.ID) || !strings.Contains(r.Stderr, "may know the token of invite "+kept.ID) {`,
+	"a revoke did not warn that its user knows the token of an invite that another admin has taken over",
 }
 
 var finishReachesNewestLevel = amendment{
