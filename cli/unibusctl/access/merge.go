@@ -23,15 +23,10 @@ func Merge(parts ...File) (File, error) {
 		clashes = append(clashes, findClashes(all, part)...)
 		all.add(part)
 	}
-	n := len(clashes)
-	if n == 0 {
+	if len(clashes) == 0 {
 		return all, nil
 	}
-	text := strings.Join(clashes[:min(n, maxReportedMistakes)], "; ")
-	if n > maxReportedMistakes {
-		text += fmt.Sprintf("; and %d more", n-maxReportedMistakes)
-	}
-	return File{}, bus.E(bus.Invalid, "%s%s", nothingChanged, text)
+	return File{}, bus.E(bus.Invalid, "%s%s", nothingChanged, joinMistakes(clashes))
 }
 
 // findClashes returns a line for each thing that both files define.

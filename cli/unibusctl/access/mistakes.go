@@ -47,6 +47,15 @@ func explainTypeError(err error) error {
 	return errors.New(strings.Join(mistakes, "; "))
 }
 
+// joinMistakes returns the first maxReportedMistakes of mistakes as one text, which also counts the others.
+func joinMistakes(mistakes []string) string {
+	text := strings.Join(mistakes[:min(len(mistakes), maxReportedMistakes)], "; ")
+	if more := len(mistakes) - maxReportedMistakes; more > 0 {
+		text += fmt.Sprintf("; and %d more", more)
+	}
+	return text
+}
+
 // suggestField returns the end of the error about an unknown field of the named Go type.
 func suggestField(field, goType string) string {
 	entries := map[string]any{

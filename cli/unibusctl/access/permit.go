@@ -3,7 +3,6 @@ package access
 import (
 	"encoding/json"
 	"fmt"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -108,13 +107,8 @@ func (p *planner) forbid(why, hint string) {
 }
 
 func (p *planner) checkForbiddenSteps() {
-	n := len(p.forbiddenSteps)
-	if n == 0 {
+	if len(p.forbiddenSteps) == 0 {
 		return
 	}
-	text := strings.Join(p.forbiddenSteps[:min(n, maxReportedMistakes)], "; ")
-	if n > maxReportedMistakes {
-		text += fmt.Sprintf("; and %d more", n-maxReportedMistakes)
-	}
-	p.forbid("you may not make all of these changes: "+text, "let another admin apply the file, one without an expiry")
+	p.forbid("you may not make all of these changes: "+joinMistakes(p.forbiddenSteps), "let another admin apply the file, one without an expiry")
 }
