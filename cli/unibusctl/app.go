@@ -29,6 +29,7 @@ func allCommands(a *app) []*cli.Command {
 	return []*cli.Command{
 		bootstrapCommand(a),
 		importCommand(a),
+		migrateCommand(a),
 		joinCommand(a),
 		whoamiCommand(a),
 		userCommand(a),

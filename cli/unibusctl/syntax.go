@@ -64,7 +64,7 @@ func commandGroups() map[string][]term.Group {
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
 			group("Users and access", "user", "invite", "account", "token", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
-			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
+			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import", "migrate"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
 		},
 		"room": {

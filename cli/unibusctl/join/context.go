@@ -180,3 +180,9 @@ func natsConfigDir(getenv func(string) string) (string, error) {
 	}
 	return filepath.Join(me.HomeDir, ".config", "nats"), nil
 }
+
+// ContextDir returns the directory with the contexts of the nats CLI.
+func ContextDir(getenv func(string) string) (string, error) {
+	dir, err := natsConfigDir(getenv)
+	return filepath.Join(dir, "context"), err
+}
