@@ -27,6 +27,8 @@ type AppAccountInfo struct {
 	Streams   []AppStream      `json:"streams"`
 	// Reservations is about ten seconds old. It is nil unless every node has reported its part, and with direct access.
 	Reservations *AppReservations `json:"reservations,omitempty"`
+	// Shares are those from and to this account that any server has.
+	Shares []AppShareInfo `json:"shares,omitempty"`
 }
 
 // AppStream is a stream of an application account. Key-value buckets and object stores are streams too.

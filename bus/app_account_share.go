@@ -1,0 +1,212 @@
+package bus
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+// ShareKind is the form of a [AppShare].
+type ShareKind string
+
+// The forms of a share. Each is also the key that names what is shared in a row of the inventory.
+const (
+	ShareSubjects ShareKind = "subjects" // the importer receives what the exporter publishes
+	ShareService  ShareKind = "service"  // the importer sends requests, and gets one response to each
+	ShareConsumer ShareKind = "consumer" // the importer pulls from one consumer of the exporter, or mirrors through it
+)
+
+// ShareReplies matches the reply subjects that the exporter sees on requests from another account. Its responders must be
+// allowed to publish there.
+const ShareReplies = "_R_.>"
+
+// maxShareTextLength bounds a share's subject, and the name of its stream or consumer.
+const maxShareTextLength = 128
+
+// AppShare lets one application account use a part of another. It belongs to the configuration of the servers, and needs no grant
+// in the exporting account. Shares can be compared with ==.
+type AppShare struct {
+	From AppAccount `json:"from"` // the exporter
+	To   AppAccount `json:"to"`   // the importer
+	Kind ShareKind  `json:"kind"`
+
+	Subject string `json:"subject,omitempty" doc:"of subjects or a service: the pattern in the exporting account"`
+	As      string `json:"as,omitempty" doc:"the pattern in the importing account, if it is another"`
+
+	Stream   string `json:"stream,omitempty" doc:"of a consumer: its stream in the exporting account"`
+	Consumer string `json:"consumer,omitempty"`
+}
+
+// AppShareInfo is the state of a share.
+type AppShareInfo struct {
+	AppShare
+	// MissingOn names the nodes whose server lacks the share, although another has it: it is being added or removed.
+	MissingOn []string `json:"missing_on"`
+	// Warnings are sentences about a shared consumer, such as that the importer's acks delete messages.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// ParseShare parses and validates a row of the inventory:
+//
+//	from=shop to=stats subjects=orders.> as=shop.orders.>
+//	from=shop to=stats service=prices.* as=shop.prices.*
+//	from=shop to=stats consumer=ORDERS/to-stats
+func ParseShare(row string) (AppShare, error) {
+	var s AppShare
+	given := map[string]bool{}
+	for word := range strings.FieldsSeq(row) {
+		key, value, _ := strings.Cut(word, "=")
+		switch {
+		case value == "":
+			return AppShare{}, E(Invalid, "expected key=value, found %s", quoteInput(word))
+		case given[key]:
+			return AppShare{}, E(Invalid, "%s is given twice", key)
+		}
+		given[key] = true
+		if err := s.set(key, value); err != nil {
+			return AppShare{}, err
+		}
+	}
+	if s.As == s.Subject {
+		s.As = ""
+	}
+	if err := s.Validate(); err != nil {
+		return AppShare{}, err
+	}
+	return s, nil
+}
+
+func (s *AppShare) set(key, value string) error {
+	switch key {
+	case "from":
+		s.From = AppAccount(value)
+	case "to":
+		s.To = AppAccount(value)
+	case "as":
+		s.As = value
+	case string(ShareSubjects), string(ShareService), string(ShareConsumer):
+		if s.Kind != "" {
+			return E(Invalid, "%s and %s need a share each", s.Kind, key)
+		}
+		if s.Kind = ShareKind(key); s.Kind == ShareConsumer {
+			s.Stream, s.Consumer, _ = strings.Cut(value, "/")
+		} else {
+			s.Subject = value
+		}
+	default:
+		return E(Invalid, "unknown key %s: expected from, to, subjects, service, consumer or as", quoteInput(key))
+	}
+	return nil
+}
+
+// String returns the share as a row of the inventory.
+func (s AppShare) String() string {
+	row := "from=" + string(s.From) + " to=" + string(s.To) + " " + string(s.Kind) + "=" + s.Name()
+	if s.As != "" {
+		row += " as=" + s.As
+	}
+	return row
+}
+
+// Name returns what is shared, as the exporter calls it: a pattern, or STREAM/CONSUMER.
+func (s AppShare) Name() string {
+	if s.Kind == ShareConsumer {
+		return s.Stream + "/" + s.Consumer
+	}
+	return s.Subject
+}
+
+// ImportedAs returns what is shared, as the importer calls it.
+func (s AppShare) ImportedAs() string { return cmp.Or(s.As, s.Name()) }
+
+// APIPrefix returns the JetStream API prefix with which the importer reaches a shared consumer.
+func (s AppShare) APIPrefix() string { return "$JS." + string(s.From) + ".API" }
+
+// DeliverSubject returns the subject to which a shared consumer must deliver for a mirror or source of the importer.
+func (s AppShare) DeliverSubject() string {
+	return "_SHARE." + string(s.From) + "." + s.Stream + "." + s.Consumer
+}
+
+// Compare orders shares by their rows.
+func (s AppShare) Compare(other AppShare) int { return cmp.Compare(s.String(), other.String()) }
+
+// These leave out what a shell, the inventory or nats-server's configuration would interpret.
+var (
+	shareTokenPattern = regexp.MustCompile(`^[A-Za-z0-9_:/=+~@%,-]+$`)
+	shareNamePattern  = regexp.MustCompile(`^[A-Za-z0-9_:=+~%,-]+$`)
+)
+
+// Validate returns an error if the share is malformed, or could reach inboxes, buckets or the JetStream API. [ValidateShares]
+// checks it against the others.
+func (s AppShare) Validate() error {
+	if s.From == "" || s.To == "" {
+		return E(Invalid, "a share needs from=ACCOUNT and to=ACCOUNT")
+	}
+	for _, side := range []AppAccount{s.From, s.To} {
+		if _, err := ParseAppAccount(string(side)); err != nil {
+			return err
+		}
+	}
+	if s.From == s.To {
+		return E(Invalid, "account %s cannot share with itself", s.From)
+	}
+	switch s.Kind {
+	case ShareSubjects, ShareService:
+		return s.validateSubjects()
+	case ShareConsumer:
+		return s.validateConsumer()
+	}
+	return E(Invalid, "a share needs one of subjects=PATTERN, service=PATTERN and consumer=STREAM/CONSUMER")
+}
+
+func (s AppShare) validateConsumer() error {
+	if s.As != "" || s.Subject != "" {
+		return E(Invalid, "a consumer cannot be renamed: the importer reaches it with the API prefix %s", s.APIPrefix())
+	}
+	for _, name := range []string{s.Stream, s.Consumer} {
+		if !shareNamePattern.MatchString(name) || len(name) > maxShareTextLength {
+			return E(Invalid, "consumer %s is refused: expected STREAM/CONSUMER, each 1 to %d letters, digits and _ - : = + ~ %% ,",
+				quoteInput(s.Name()), maxShareTextLength)
+		}
+	}
+	return nil
+}
+
+func (s AppShare) validateSubjects() error {
+	if s.Stream != "" || s.Consumer != "" {
+		return E(Invalid, "%s and consumer need a share each", s.Kind)
+	}
+	for _, pattern := range []string{s.Subject, s.ImportedAs()} {
+		if err := validateSharePattern(pattern); err != nil {
+			return err
+		}
+	}
+	if wildcardsOf(s.Subject) != wildcardsOf(s.ImportedAs()) {
+		return E(Invalid, "%s cannot be renamed to %s: both need the same wildcards", s.Subject, s.As)
+	}
+	return nil
+}
+
+func validateSharePattern(pattern string) error {
+	if strings.IndexAny(pattern, "*>$_") == 0 {
+		return E(Invalid, "%s cannot be shared: a pattern that begins with a wildcard, $ or _ could reach inboxes, buckets or the JetStream API",
+			quoteInput(pattern))
+	}
+	if !wildcard.IsValid(pattern, shareTokenPattern.MatchString) || len(pattern) > maxShareTextLength {
+		return E(Invalid, "%s cannot be shared: a pattern has up to %d letters, digits, dots and _ - : / = + ~ @ %% , with * or a final > as tokens",
+			quoteInput(pattern), maxShareTextLength)
+	}
+	return nil
+}
+
+// wildcardsOf returns the wildcards of a valid pattern, in their order.
+func wildcardsOf(pattern string) string {
+	return strings.Map(func(r rune) rune {
+		if r == '*' || r == '>' {
+			return r
+		}
+		return -1
+	}, pattern)
+}

@@ -1,0 +1,76 @@
+package bus
+
+import (
+	"slices"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+// MaxShares bounds the shares of a cluster, whose list each server repeats in every event of a connection.
+const MaxShares = 200
+
+// ValidateShares returns an error unless a cluster with these application accounts can have all of the shares.
+func ValidateShares(shares []AppShare, accounts []AppAccount) error {
+	for i, s := range shares {
+		if err := s.ValidateAmong(shares[:i], accounts); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ValidateAmong returns an error unless the share is valid, and can be added to a cluster with these shares and application
+// accounts.
+func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error {
+	if err := s.Validate(); err != nil {
+		return err
+	}
+	for _, side := range []AppAccount{s.From, s.To} {
+		if !slices.Contains(accounts, side) {
+			return E(Invalid, "a share names %s, which is not a declared application account", side)
+		}
+	}
+	if len(others) >= MaxShares {
+		return E(Invalid, "a cluster can have at most %d shares", MaxShares)
+	}
+	for _, other := range others {
+		if err := s.checkConflict(other); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s AppShare) checkConflict(other AppShare) error {
+	isSameConsumer := s.Kind == ShareConsumer && other.Kind == ShareConsumer && s.Name() == other.Name()
+	bothHavePatterns := s.Kind != ShareConsumer && other.Kind != ShareConsumer
+	switch {
+	case s == other:
+		return E(Invalid, "the share %q is given twice", s)
+	case isSameConsumer && s.From == other.From:
+		return E(Invalid, "%s shares the consumer %s with %s already: two accounts would take each other's messages, so create one for %s",
+			s.From, s.Name(), other.To, s.To)
+	case isSameConsumer && (s.To == other.To || s.To == other.From || s.From == other.To):
+		// The subject of an ack names the stream and the consumer, but no account.
+		return E(Invalid, "%s and %s both share a consumer %s, whose acks would get mixed up: give one of them another name", other.From, s.From, s.Name())
+	case bothHavePatterns && s.To == other.To && wildcard.Overlaps(s.ImportedAs(), other.ImportedAs()):
+		return E(Invalid, "in account %s, %s from %s overlaps %s from %s: rename one of them with as",
+			s.To, s.ImportedAs(), s.From, other.ImportedAs(), other.From)
+	case s.passesOn(other):
+		return errPassedOn(s, other)
+	case other.passesOn(s):
+		return errPassedOn(other, s)
+	}
+	return nil
+}
+
+// passesOn reports whether s exports what its account imports through first. nats-server follows such a chain, and so would
+// connect two accounts that no share names together.
+func (s AppShare) passesOn(first AppShare) bool {
+	return s.Kind != ShareConsumer && s.Kind == first.Kind && s.From == first.To && wildcard.Overlaps(s.Subject, first.ImportedAs())
+}
+
+func errPassedOn(second, first AppShare) error {
+	return E(Invalid, "%s would pass on to %s, as %s, the %s that it gets from %s: rename that with as, or share it directly",
+		second.From, second.To, second.Subject, first.ImportedAs(), first.From)
+}
