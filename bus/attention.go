@@ -1,0 +1,36 @@
+package bus
+
+// Attention lists what is wrong in the application accounts and with their programs, the worst first. The health of the nodes is
+// in [Cluster].
+type Attention struct {
+	Items []AttentionItem `json:"items"`
+	Total int             `json:"total"` // Items has the first 100
+	AppCoverage
+}
+
+// AttentionItem is one thing that somebody should look at. What contains names that programs have chosen: show it as text.
+type AttentionItem struct {
+	Kind     AttentionKind `json:"kind"`
+	Urgent   bool          `json:"urgent" doc:"messages are being lost or refused, or a program cannot work"`
+	What     string        `json:"what" doc:"one sentence"`
+	Next     string        `json:"next" doc:"the command that tells more"`
+	Account  AppAccount    `json:"app_account,omitempty"`
+	Stream   string        `json:"stream,omitempty"`
+	Consumer string        `json:"consumer,omitempty" doc:"the worst one, if the item is about several"`
+	User     Handle        `json:"user,omitempty"`
+}
+
+// AttentionKind says what an AttentionItem is about. Later releases may add kinds.
+type AttentionKind string
+
+// The kinds of items about accounts, their streams and their consumers.
+const (
+	AttentionConsumerLosing    AttentionKind = "consumer_losing"
+	AttentionConsumerStalled   AttentionKind = "consumer_stalled"
+	AttentionConsumerBehind    AttentionKind = "consumer_behind"
+	AttentionStreamFull        AttentionKind = "stream_full"
+	AttentionStreamNearlyFull  AttentionKind = "stream_nearly_full"
+	AttentionStreamUnavailable AttentionKind = "stream_unavailable"
+	AttentionAccountNearLimit  AttentionKind = "account_near_limit"
+	AttentionAccountReserved   AttentionKind = "account_reserved"
+)
