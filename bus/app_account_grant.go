@@ -68,7 +68,8 @@ type AccountGrant struct {
 	// while no group gives the account, so nobody sheds their limits by leaving one. It is stored from level 10 on.
 	LimitsGroup bool `json:"limits_group,omitempty"`
 
-	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. It is stored from level 10 on.
+	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. After an exception to a revoke it is the
+	// revoked grant, with EndedAt. It is stored from level 10 on.
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`
 }
 

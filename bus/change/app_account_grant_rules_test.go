@@ -229,3 +229,35 @@ func TestGrantsInSequenceAreBounded(t *testing.T) {
 		}
 	}
 }
+
+// A short exception to a revoke does not become the rights from which the next grant starts.
+func TestExceptionKeepsRevokedRights(t *testing.T) {
+	start := time.Now()
+	at := func(d time.Duration) access.State {
+		return access.NewTable(access.Keep{}).At(start.Add(d), stream.Level10)
+	}
+	must := func(u bus.User, err error) bus.User {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return u
+	}
+	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
+	u = must(grantAccount(at(0), "direct", u, "shop", bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}}))
+	u = must(revokeAccount(at(0), "direct", u, "shop"))
+	exception := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: new(start.Add(time.Hour)), Temporary: true}
+	u = must(grantAccount(at(0), "direct", u, "shop", exception))
+	u = must(grantAccount(at(0), "direct", u, "shop", bus.GrantChange{Expires: true, ExpiresAt: new(start.Add(2 * time.Hour))}))
+	if g, _ := u.GrantFor("shop", start.Add(90*time.Minute)); g.Mode != bus.AccountFull {
+		t.Errorf("during the exception: %+v", g)
+	}
+	later := at(3 * time.Hour)
+	if g, ok := u.GrantFor("shop", later.Now); ok {
+		t.Errorf("after the exception: %+v", g)
+	}
+	u = must(grantAccount(later, "direct", u, "shop", bus.GrantChange{}))
+	if g, _ := u.GrantFor("shop", later.Now); g.Mode != bus.AccountSubscribeOnly || g.ExpiresAt != nil {
+		t.Errorf("granted again: %+v", g)
+	}
+}

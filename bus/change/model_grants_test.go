@@ -125,6 +125,7 @@ type period struct {
 type shopAccess struct {
 	periods   [8]period // in order; the rest is zero
 	last      terms     // of the last period that has ended
+	keepsLast bool      // the periods are an exception to a revoke, and do not replace last
 	isRevoked bool      // after the periods, no group gives the account
 	byGroup   role
 	isDefault bool
@@ -143,8 +144,11 @@ func (s shopAccess) with(periods ...period) shopAccess {
 // at returns s without the periods that have ended by now.
 func (s shopAccess) at(now modelTime) shopAccess {
 	for s.periods[0].until != 0 && s.periods[0].until <= now {
-		s.last = s.periods[0].terms
+		if !s.keepsLast {
+			s.last = s.periods[0].terms
+		}
 		s = s.with(s.list()[1:]...)
+		s.keepsLast = s.keepsLast && len(s.list()) > 0
 	}
 	return s
 }
@@ -278,9 +282,13 @@ func (s shopAccess) granted(req grantRequest) shopAccess {
 	switch {
 	case req.until != 0:
 		first.until = req.until
+		s.keepsLast = s.keepsLast || (req.isTemporary && s.isRevoked && len(s.list()) == 0 && !s.last.covers(first.terms))
 		later = s.leftAfter(first, req.isTemporary || req == grantRequest{until: req.until, isDefault: req.isDefault})
 	case first.until != never:
 		later = s.laterWithin(req.applyTo(noLimits))
+		if s.keepsLast {
+			s.last = s.last.limitedBy(req.applyTo(noLimits))
+		}
 	}
 	if first.isLimit && first.terms == noLimits && len(later) == 0 {
 		if s.periods[0].isLimit {
@@ -289,6 +297,7 @@ func (s shopAccess) granted(req grantRequest) shopAccess {
 		return s.with()
 	}
 	s.isRevoked = s.isRevoked && first.until != never
+	s.keepsLast = s.keepsLast && s.isRevoked
 	return s.with(append([]period{first}, later...)...)
 }
 
@@ -319,6 +328,10 @@ func (s shopAccess) laterWithin(limits terms) (later []period) {
 }
 
 func (s shopAccess) revoked() shopAccess {
+	if s.keepsLast {
+		s.keepsLast = false
+		return s.with()
+	}
 	s.last = s.former()
 	for _, p := range s.list() {
 		if !p.isLimit {
@@ -337,7 +350,7 @@ func (s shopAccess) rebuilt(r role) shopAccess {
 	case !s.isKnown():
 		return shopAccess{}.with(period{terms: r.terms(), until: never})
 	}
-	host := shopAccess{last: s.last, isRevoked: s.isRevoked}
+	host := shopAccess{last: s.last, keepsLast: s.keepsLast, isRevoked: s.isRevoked}
 	var kept []period
 	for i, p := range s.list() {
 		switch both := p.rights & r.rightSet(); {
@@ -347,7 +360,7 @@ func (s shopAccess) rebuilt(r role) shopAccess {
 			p.rights = both
 			kept = append(kept, p)
 		case i == 0: // an admin has to decide
-			host.last = p.terms
+			host.last, host.keepsLast = p.terms, false
 			return host
 		}
 	}
@@ -417,7 +430,7 @@ func grantShop(r *run, s step) *plan {
 	p := &r.people[s.who]
 	req, _ := r.requestOf(s)
 	is := p.shop.granted(req)
-	if req.until != 0 && len(is.list()) > 4 { // TestGrantsInSequenceAreBounded
+	if stored := len(is.list()); req.until != 0 && (stored > 4 || (is.keepsLast && stored == 4)) { // TestGrantsInSequenceAreBounded
 		return nil
 	}
 	return &plan{

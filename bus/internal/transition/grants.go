@@ -1,6 +1,7 @@
 package transition
 
 import (
+	"cmp"
 	"slices"
 
 	"unibus.internal/bus"
@@ -104,6 +105,9 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 		next.RevokedBy = s.revokedBy
 	}
 	switch namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil; {
+	case asked.Temporary && s.exceedsRevoked(next):
+		next.Afterwards = new(*s.last)
+		next.Afterwards.EndedAt = cmp.Or(s.last.EndedAt, &c.At)
 	case asked.Expires:
 		next.Afterwards = s.remainderOf(s.own, next, asked.Temporary || (namesOnlyExpiry && canStore))
 	case canStore:
@@ -112,11 +116,17 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 	return next
 }
 
+// exceedsRevoked reports whether the user's access is revoked, and next gives more than they had. The revoked grant must then
+// follow next, or a later grant that names no rights would start from those of a short exception.
+func (s grantState) exceedsRevoked(next bus.AccountGrant) bool {
+	return s.own == nil && s.revokedBy != "" && !covers(*s.last, next)
+}
+
 // remainderOf returns what is left of the grant g, and of those that follow it, once next has expired. If isException is true, a
 // grant that next exceeds applies again. Any other ends, but goes on to hold back what it has kept the user's groups from giving.
 func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
-	if g == nil || g.EndedAt != nil {
-		return nil
+	if g == nil || g.EndedAt != nil { // an ended grant that follows another one is a revoke, which stays
+		return g
 	}
 	left := *g
 	left.Afterwards = s.remainderOf(g.Afterwards, next, isException)
