@@ -45,8 +45,9 @@ type Consequences struct {
 	// their expiry. It does not depend on what they had, so a repeated revoke lists it again.
 	Left Credentials `json:"left,omitzero" doc:"what the user has made or seen, and still works"`
 
-	// Expiring has what works now, and will end permanently at an expiry that the change gives the user or brings forward.
-	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the user's new expiry"`
+	// Expiring has what works now, and will end permanently at an expiry that the change gives the user or a grant, or
+	// brings forward.
+	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the new expiry of the user or of a grant"`
 
 	// LeftIn lists the application accounts in which the user loses rights. What they have set up there goes on, and is not held to
 	// their rights: streams with their schedules and republishing, and push consumers.
@@ -107,14 +108,6 @@ func (a UserAccess) hasUse(now time.Time) bool {
 	return a.User.Role.MayInspect() || len(a.Rooms) > 0 || len(a.validGrants(now)) > 0
 }
 
-// fixedExpiry returns the expiry that only an admin can move. Each sign-in moves the other one.
-func (a UserAccess) fixedExpiry() *time.Time {
-	if a.User.Account != nil {
-		return a.User.Account.Until
-	}
-	return a.User.ExpiresAt
-}
-
 func (a UserAccess) room(id RoomID) (RoomGrant, bool) {
 	i := slices.IndexFunc(a.Rooms, func(g RoomGrant) bool { return g.Room == id })
 	if i < 0 {
@@ -146,7 +139,7 @@ func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
 	}
 	isOnlyActive := a.isActive(now) && !other.isActive(now)
 	escapesProvider := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO()
-	return isOnlyActive || other.User.Status == Revoked || escapesProvider || outlasts(a.fixedExpiry(), other.fixedExpiry()) ||
+	return isOnlyActive || other.User.Status == Revoked || escapesProvider || outlasts(a.User.FixedExpiry(), other.User.FixedExpiry()) ||
 		!other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
 }
 
@@ -159,6 +152,20 @@ func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
 	u := User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine}
 	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
 	return u.WithAccountGrants(grants).TokenEnd(token, now)
+}
+
+// tokenExpiry returns the earliest of the expiries of t, of its user, and of their access to its account. nil means never.
+func (a UserAccess) tokenExpiry(t LoginTokenInfo, now time.Time) *time.Time {
+	end := earlier(t.ExpiresAt, a.User.FixedExpiry())
+	for _, g := range a.validGrants(now) {
+		if next := g.next(); next != nil {
+			g = *next
+		}
+		if g.Account == t.Account && !g.Limited { // when limits expire, the group's grant goes on
+			end = earlier(end, g.ExpiresAt)
+		}
+	}
+	return end
 }
 
 // userStep is the input of ConsequencesOf.
@@ -176,7 +183,7 @@ func (s userStep) endsKey() bool {
 
 // stays reports whether whoever had the user's key keeps access, with no end in sight. A replaced key may have been stolen.
 func (s userStep) stays() bool {
-	return s.after.isActive(s.now) && s.after.fixedExpiry() == nil && !s.replacesKey()
+	return s.after.isActive(s.now) && s.after.User.FixedExpiry() == nil && !s.replacesKey()
 }
 
 func (s userStep) staysAdmin() bool { return s.stays() && s.after.User.Role == Admin }
@@ -201,22 +208,26 @@ func (s userStep) endedTokens() (ended []LoginTokenInfo) {
 
 // expiresSooner reports whether the user still has access, and the change has brought its end forward.
 func (s userStep) expiresSooner() bool {
-	return s.after.isActive(s.now) && outlasts(s.before.fixedExpiry(), s.after.fixedExpiry())
+	return s.after.isActive(s.now) && outlasts(s.before.User.FixedExpiry(), s.after.User.FixedExpiry())
 }
 
 func (s userStep) expiring() Credentials {
+	c := Credentials{Tokens: selectWhere(s.before.Tokens, s.shortensToken)}
 	if !s.expiresSooner() {
-		return Credentials{}
+		return c
 	}
-	end := s.after.fixedExpiry()
+	end := s.after.User.FixedExpiry()
 	later := userStep{before: s.after, after: s.after, now: s.now}
-	later.before.Tokens = selectWhere(s.before.Tokens, func(t LoginTokenInfo) bool { return outlasts(t.ExpiresAt, end) })
 	later.after.User.ExpiresAt = &s.now
-	return Credentials{
-		Tokens:  later.endedTokens(),
-		Hooks:   selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool { return later.endsHook(h) && outlasts(h.ExpiresAt, end) }),
-		Invites: selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool { return later.endsInvite(i) && i.ExpiresAt.After(*end) }),
-	}
+	c.Hooks = selectWhere(s.before.Seen.Hooks, func(h HookInfo) bool { return later.endsHook(h) && outlasts(h.ExpiresAt, end) })
+	c.Invites = selectWhere(s.before.Seen.Invites, func(i InviteInfo) bool { return later.endsInvite(i) && i.ExpiresAt.After(*end) })
+	return c
+}
+
+// shortensToken reports whether t works before and after the change, but no longer for as long.
+func (s userStep) shortensToken(t LoginTokenInfo) bool {
+	goesOn := s.before.tokenEnd(t, s.now) == "" && s.after.tokenEnd(t, s.now) == "" && !s.replacesKey()
+	return goesOn && outlasts(s.before.tokenExpiry(t, s.now), s.after.tokenExpiry(t, s.now))
 }
 
 func (s userStep) leftIn() (accounts []AppAccount) {
@@ -362,6 +373,13 @@ func isOver(expiry *time.Time, now time.Time) bool { return expiry != nil && !no
 
 // outlasts reports whether the expiry a is later than b. nil means never.
 func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
+
+func earlier(a, b *time.Time) *time.Time {
+	if outlasts(a, b) {
+		return b
+	}
+	return a
+}
 
 // selectWhere returns the entries of list that keep accepts, or nil.
 func selectWhere[T any](list []T, keep func(T) bool) (kept []T) {

@@ -67,7 +67,12 @@ func TestConsequencesOfGrants(t *testing.T) {
 		{"narrows; shop +[deny subscribe x] -[]; left in [shop]", func(a *UserAccess) { a.Grants[0].Subscribe.Deny = []string{"x"} }},
 		{"widens; shop +[full] -[allow publish a.> allow publish b.>]", func(a *UserAccess) { a.Grants[0].AccountRights = AccountRights{Mode: AccountFull} }},
 		{"narrows; shop +[at most 2 connections] -[]", func(a *UserAccess) { a.Grants[0].MaxConnections = 2 }},
-		{"narrows; shop +[until 2027-01-01T01:00:00Z] -[]", func(a *UserAccess) { a.Grants[0].ExpiresAt = new(now.Add(time.Hour)) }},
+		{"narrows; shop +[until 2027-01-01T01:00:00Z] -[]; expiring [own given]", func(a *UserAccess) {
+			a.Grants[0].ExpiresAt = new(now.Add(time.Hour))
+		}},
+		{"widens; shop +[until 2027-01-01T01:00:00Z then full] -[]", func(a *UserAccess) {
+			a.Grants[0].ExpiresAt, a.Grants[0].Afterwards = new(now.Add(time.Hour)), &NextGrant{AccountRights: AccountRights{Mode: AccountFull}}
+		}},
 		{"narrows; shop +[through a group] -[]", func(a *UserAccess) { a.Grants[0].GrantedBy = SSOActor }},
 		{"shop +[default] -[]", func(a *UserAccess) { a.Grants[0].Default = true }},
 		{"narrows; loses access; " + lost, func(a *UserAccess) { a.Grants = nil }},

@@ -20,6 +20,14 @@ func (u User) FixedExpiry() *time.Time {
 	return u.ExpiresAt
 }
 
+// FixedExpiry is like User.FixedExpiry.
+func (u UserInfo) FixedExpiry() *time.Time {
+	if u.Account != nil {
+		return u.Account.Until
+	}
+	return u.ExpiresAt
+}
+
 // GrantEnd returns when the user loses an account if nothing changes, or nil if they keep it. That is later than the expiry of
 // their present grant if another one follows it, and now if they have none.
 func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {

@@ -70,12 +70,7 @@ func grantTooLongError(d Delegation, end *time.Time, format string, args ...any)
 
 // FixedExpiry returns the expiry that an admin has set for u, or nil if there is none. For a single sign-on user it differs
 // from u.ExpiresAt, which every sign-in extends.
-func FixedExpiry(u bus.User) *time.Time {
-	if u.Account != nil {
-		return u.Account.Until
-	}
-	return u.ExpiresAt
-}
+func FixedExpiry(u bus.User) *time.Time { return u.FixedExpiry() }
 
 // UserDelegation returns the access that the caller by grants by changing a user record from oldUser to newUser. ok is false
 // if the change grants nothing. oldUser is zero for a new user, and also for a new key, which somebody else may hold.

@@ -81,7 +81,7 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 	former, err := b.User(ctx, string(m.handle))
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && !replace:
-		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: fixedExpiryOf(me.UserInfo)})
+		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.UserInfo.FixedExpiry()})
 	case err != nil:
 		return nil, err
 	case former.Kind().IsHook() || !former.Kind().IsMachine():
@@ -115,7 +115,7 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *app, b backend, 
 			return err
 		}
 	}
-	latest := fixedExpiryOf(me)
+	latest := me.FixedExpiry()
 	if cmp.Or(m.role, was.Role) == bus.Admin { // it would let a user of single sign-on stay without signing in
 		latest = me.ExpiresAt
 	}
@@ -125,14 +125,6 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *app, b backend, 
 	until := latest.UTC().Format(time.RFC3339)
 	return bus.E(bus.Forbidden, "your own access ends at %s, and the credential of %s cannot last longer", until, m.handle).
 		WithHint("an admin without an expiry can do it; a new machine can have --expires %s", until)
-}
-
-// fixedExpiryOf returns the expiry that an admin has set for u. Each sign-in moves the other one.
-func fixedExpiryOf(u bus.UserInfo) *time.Time {
-	if u.Account != nil {
-		return u.Account.Until
-	}
-	return u.ExpiresAt
 }
 
 // keepRoles gives each room whose flag names no role the role and the expiry that the existing machine has there.

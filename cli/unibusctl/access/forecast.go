@@ -313,7 +313,7 @@ func diffTerms(before, after []string) (added, removed []string) {
 // Consequences.Left describes a state, and would repeat itself with each step of the user.
 func newlyLeft(before, after holdings, e Effect) bus.Credentials {
 	endsAdmin := before.User.Role == bus.Admin && after.User.Role != bus.Admin
-	endsSooner := endsBefore(fixedExpiry(after.User), fixedExpiry(before.User))
+	endsSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
 	switch {
 	case !e.Narrows:
 		return bus.Credentials{}
@@ -357,12 +357,4 @@ func (s *Step) addEffect(e Effect) {
 
 func countCredentials(c bus.Credentials) int {
 	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites)
-}
-
-// fixedExpiry returns the expiry that an admin has set. For a user of single sign-on, each sign-in moves ExpiresAt.
-func fixedExpiry(u bus.UserInfo) *time.Time {
-	if u.Account != nil {
-		return u.Account.Until
-	}
-	return u.ExpiresAt
 }

@@ -22,7 +22,7 @@ func (p *planner) findLosses() {
 		before, after := p.holdingsOf(h), p.changedHoldings[h]
 		now := bus.ConsequencesOf(before.lastingAt(p.Now), after.lastingAt(p.Now), p.Now)
 		soon := bus.ConsequencesOf(before.lastingAt(tomorrow), after.lastingAt(tomorrow), tomorrow)
-		losesLogin := after.User.Status != bus.Active || endsBy(fixedExpiry(after.User), tomorrow)
+		losesLogin := after.User.Status != bus.Active || endsBy(after.User.FixedExpiry(), tomorrow)
 		losesGrant := slices.ContainsFunc(slices.Concat(now.Grants, soon.Grants), func(d bus.GrantDiff) bool { return d.After == nil })
 		switch {
 		case !now.LosesAccess && !soon.LosesAccess, !p.hasAccess(p.existingUsers[h]):
@@ -37,7 +37,7 @@ func (p *planner) findLosses() {
 // lastingAt returns what h has at t, with the grants that have followed others by then. It has only the expiry that an admin has
 // set, because whoever must sign in again has lost nothing.
 func (h holdings) lastingAt(t time.Time) bus.UserAccess {
-	h.User.ExpiresAt = fixedExpiry(h.User)
+	h.User.ExpiresAt = h.User.FixedExpiry()
 	h.Grants = slices.Clone(h.Grants)
 	for i, g := range h.Grants {
 		if next := g.Afterwards; next != nil && endsBy(g.ExpiresAt, t) {

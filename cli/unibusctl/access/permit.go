@@ -93,7 +93,7 @@ func (p *planner) markOpenGift(gift rules.Delegation) {
 
 // callerExpiry returns the fixed end of the caller's access, or nil. The cluster gives it to the members, invites and hooks that
 // they create without one.
-func (p *planner) callerExpiry() *time.Time { return fixedExpiry(p.existingUsers[p.Caller]) }
+func (p *planner) callerExpiry() *time.Time { return p.existingUsers[p.Caller].FixedExpiry() }
 
 // remarkCallerExpiry says that what the last step creates ends with the caller's access, if it does.
 func (p *planner) remarkCallerExpiry() {

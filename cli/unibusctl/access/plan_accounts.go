@@ -169,6 +169,7 @@ func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
+		p.lastStep().Changes = true // a terminal shows ~, and a pipe keeps its +
 		p.predictFor(h, subjectDefault, func(u *holdings) { u.setDefaultAccount("") })
 	case want != u.DefaultAccount && !isGranted: // no refusal: a default outlasts its grant, so an export can have this
 		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account%s", h, want,

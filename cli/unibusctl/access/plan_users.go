@@ -279,7 +279,7 @@ func (p *planner) suggestRename(old, name bus.Handle, key bus.UserKey) string {
 func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *time.Time) bool {
 	if end != nil && !end.After(p.Now) {
 		switch {
-		case endsBy(fixedExpiry(have), p.Now), have.Status != bus.Active && want.Status != bus.Active:
+		case endsBy(have.FixedExpiry(), p.Now), have.Status != bus.Active && want.Status != bus.Active:
 			return true // access has already ended
 		case want.Status == bus.Active:
 			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", h, end.Format(time.RFC3339))
@@ -289,8 +289,8 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 		}
 		return false
 	}
-	isEarlier := endsBefore(end, fixedExpiry(have))
-	isLater := endsBefore(fixedExpiry(have), end)
+	isEarlier := endsBefore(end, have.FixedExpiry())
+	isLater := endsBefore(have.FixedExpiry(), end)
 	if !isEarlier && !isLater {
 		return true
 	}
