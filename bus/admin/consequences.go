@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -152,4 +153,22 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 		return detail
 	}
 	return strings.TrimPrefix(detail+"; ended tokens "+strings.Join(ids, " "), "; ")
+}
+
+// describeExpiredGrants returns what u has in these accounts at now, when a grant for each has expired, and which tokens that has ended.
+func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
+	var ended []bus.LoginTokenInfo
+	for _, account := range accounts {
+		if g, ok := u.GrantFor(account, now); ok {
+			text += fmt.Sprintf("; now in %s: %s", account, g.AccountRights)
+			continue
+		}
+		for _, t := range u.LoginTokens() {
+			if wasValid := t.Ended == "" && (t.ExpiresAt == nil || t.ExpiresAt.After(now)); wasValid && t.Account == account {
+				ended = append(ended, bus.LoginTokenInfo{ID: t.ID})
+			}
+		}
+	}
+	return withEndedTokens(text, ended)
 }

@@ -82,7 +82,9 @@ func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user s
 
 // ExpireGrants records the expiry of a user's grants for these accounts: see change.Store.ExpiredGrants.
 func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.AppAccount) (bus.Change, error) {
-	detail := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
+	state := l.View.State()
+	u, _, _ := state.User(k)
+	detail := describeExpiredGrants(u, accounts, state.Now)
 	return l.changeLogins(ctx, AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.ExpireGrants(ctx, k)
 	})

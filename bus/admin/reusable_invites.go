@@ -102,6 +102,12 @@ func (l *Live) Enroll(ctx context.Context, p *change.EnrollmentPlan) (bus.Change
 		action = InviteReclaim
 		entry.User = replaces.NKey()
 		entry.Detail += ", the key of the absent host is revoked"
+		state := l.View.State()
+		former, _, _ := state.User(replaces)
+		before := access.UserAccess(state, former)
+		after := before
+		after.User.SignPub = l.caller.Key
+		entry.Detail = withEndedTokens(entry.Detail, bus.ConsequencesOf(before, after, state.Now).Ended.Tokens)
 	}
 	return l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(l.Store.Enroll(ctx, p)) })
 }
