@@ -207,6 +207,9 @@ func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 		if g.Default {
 			notes = append(notes, "default")
 		}
+		if g.Afterwards != nil {
+			notes = append(notes, "then "+g.Afterwards.String())
+		}
 		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width, and gets one line for each user
 			notes = append(notes, g.String())
 		}

@@ -154,7 +154,11 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		return err
 	}
 	if o.account != "" || x.User.DefaultAccount != "" {
-		return reportCanI(a, decideInAccount(x, o))
+		answer := decideInAccount(x, o)
+		if account := cmp.Or(o.account, x.User.DefaultAccount); answer.Allowed && isUndeclared(ctx, a, account) {
+			answer = canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, x.User.Handle)}
+		}
+		return reportCanI(a, answer)
 	}
 	rules := x.Subscribe
 	use := o.use()
@@ -189,6 +193,18 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		suggestOtherSubject(a, x, o)
 	}
 	return reportCanI(a, answer)
+}
+
+// isUndeclared reports whether the servers say that they lack an account. If they cannot be asked, it warns and returns false.
+func isUndeclared(ctx context.Context, a *app, account bus.AppAccount) bool {
+	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+	})
+	if err != nil {
+		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
+		return false
+	}
+	return slices.ContainsFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == account && !x.Declared })
 }
 
 func checkCanI(verb, subject string) error {

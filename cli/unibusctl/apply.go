@@ -58,6 +58,9 @@ func applyCommand(a *app) *cli.Command {
 			if o.PruneQueues && !o.Prune {
 				return term.Usagef("--prune-queues needs --prune")
 			}
+			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune {
+				return term.Usagef("there is no file %s: a limit is written as --prune=%s", files[i], files[i])
+			}
 			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
 				return term.Usagef("--secrets-out needs a file, or -")
 			}
@@ -100,6 +103,12 @@ func applyCommand(a *app) *cli.Command {
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
 	}
+}
+
+// isStrayNumber reports whether an argument is a number, and no file has that name.
+func isStrayNumber(arg string) bool {
+	_, err := strconv.ParseUint(arg, 10, 0)
+	return err == nil && !term.Exists(arg)
 }
 
 // pruneFlag is the value of --prune and --prune=N.

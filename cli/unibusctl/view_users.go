@@ -55,6 +55,8 @@ func expiresIn(a *app, t *time.Time) string {
 	switch {
 	case t == nil:
 		return ""
+	case t.After(clusterNow(a)) && t.Sub(clusterNow(a)) < time.Minute:
+		return "in " + term.FormatDuration(max(t.Sub(clusterNow(a)).Round(time.Second), time.Second))
 	case t.After(clusterNow(a)):
 		return "in " + term.FormatDuration(t.Sub(clusterNow(a)).Round(time.Minute))
 	}

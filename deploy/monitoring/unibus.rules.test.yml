@@ -512,7 +512,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "machines in c1, or their grants or login tokens, expire within a week"
+              summary: "machines in c1, or their grants or login tokens, expire within a week: see unibusctl token list"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # A machine or its grant is in its last week, and is then extended.
@@ -529,7 +529,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "machines in c1, or their grants or login tokens, expire within a week"
+              summary: "machines in c1, or their grants or login tokens, expire within a week: see unibusctl token list"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # Clients that push each other out; not a program that was started again beside itself.

@@ -355,7 +355,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "machines in {{ $labels.cluster }}, or their grants or login tokens, expire within a week"
+          summary: "machines in {{ $labels.cluster }}, or their grants or login tokens, expire within a week: see unibusctl token list"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Clients prolong access after a third of its time. At three thirds people are out.

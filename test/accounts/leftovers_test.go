@@ -166,11 +166,14 @@ func (w loginWorld) checkLeftovers() {
 		t.Errorf("a declared account has leftovers: %s", r.Stderr)
 	}
 
+	w.waitForOutput(0, "acl can-i ann publish x --account shop", "yes")
+
 	w.RenderAccounts("billing")
 	rollout("reload", append(all, "a new account with the name shop would inherit")...)
 	rollout("reload --yes", all...)
 	w.waitForOutput(0, "account list", append(all, "no server has the account shop")...)
 	w.waitForOutput(0, "--direct account show shop", all...)
+	w.waitForOutput(1, "acl can-i ann publish x --account shop", "no server has the account shop")
 	var list bus.AppAccountList
 	decode(t, w.admin("account", "list", "--json"), &list)
 	want := []bus.AppAccountLeftovers{{
