@@ -2,6 +2,7 @@ package bus
 
 import (
 	"slices"
+	"strings"
 
 	"unibus.internal/bus/internal/wildcard"
 )
@@ -30,10 +31,20 @@ const maxAddedDenyBytes = 32 << 10
 func (r AccountRights) CredentialPermissions() SubjectPermissions {
 	publish, subscribe := r.Permissions()
 	if r.Mode != AccountFull {
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.lengthDenies())
-		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ownTrafficDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().lengthDenies())
+		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().ownTrafficDenies())
 	}
-	return SubjectPermissions{Publish: publish, Subscribe: subscribe}
+	p := SubjectPermissions{Publish: publish, Subscribe: subscribe}
+	if r.Mode == AccountPatterns {
+		p.Responses = r.Responses
+	}
+	return p
+}
+
+// mayLeak reports whether a pattern for subscribing ends in *. Most rights have none, which spares each login the search for leaks.
+func (r AccountRights) mayLeak() bool {
+	endsInStar := func(p Preset) bool { return strings.HasSuffix(string(p), "*") }
+	return len(r.Subscribe.inAnyQueue().allowsEndingInStar()) > 0 || slices.ContainsFunc(r.Presets, endsInStar)
 }
 
 // lengthDenies returns the denies that keep a subscription to orders.> from receiving more than the pattern orders.* names.
@@ -74,13 +85,20 @@ func (p SubjectPatterns) ownTrafficDenies() (added []string) {
 // deniesLeakOf reports whether p denies a subject that one of other's patterns leaks. So to remove an allowed pattern can widen
 // access: with a.b.* goes the deny of a.b.*.>, which has kept a.b.c.d from leaking through a.*.
 func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
-	isDelivered := func(subjects string) bool { return !coverTogether(other.Subscribe.Deny, subjects) }
-	for _, leak := range other.Leaks() {
-		for _, subjects := range leak.Subjects {
-			if slices.ContainsFunc(intersectEach(p.Subscribe.Deny, subjects), isDelivered) {
-				return true
+	_, subjects := other.firstLeakInto(p.Subscribe.inAnyQueue().Deny)
+	return len(subjects) > 0
+}
+
+// firstLeakInto returns a leak that delivers subjects which match one of patterns, and those subjects. They are nil if none does.
+func (p SubjectPermissions) firstLeakInto(patterns []string) (_ PatternLeak, subjects []string) {
+	denied := p.Subscribe.inAnyQueue().Deny
+	isDelivered := func(subjects string) bool { return !coverTogether(denied, subjects) }
+	for _, leak := range p.Leaks() {
+		for _, leaked := range leak.Subjects {
+			if subjects = selectWhere(intersectEach(patterns, leaked), isDelivered); len(subjects) > 0 {
+				return leak, subjects
 			}
 		}
 	}
-	return false
+	return PatternLeak{}, nil
 }

@@ -26,6 +26,12 @@ func (a AccountAccess) Validate() error {
 	return cmp.Or(err, a.AccountRights.Validate())
 }
 
+// storedSize returns the most bytes that a takes in a user's record.
+func (a AccountAccess) storedSize() int {
+	encoded, _ := json.Marshal(a)
+	return len(withLongestHandle(string(encoded)))
+}
+
 // ValidateAccountAccess checks each entry of a list, that no account is in it twice, and that it fits into a user's record.
 func ValidateAccountAccess(list []AccountAccess) error {
 	seen := map[AppAccount]bool{}
@@ -41,7 +47,7 @@ func ValidateAccountAccess(list []AccountAccess) error {
 	if len(list) > MaxAccountsPerUser {
 		return E(Invalid, "a user may have at most %d application accounts", MaxAccountsPerUser)
 	}
-	if encoded, _ := json.Marshal(list); len(encoded) > maxAccountAccessBytes {
+	if encoded, _ := json.Marshal(list); len(withLongestHandle(string(encoded))) > maxAccountAccessBytes {
 		return E(Invalid, "the patterns of all accounts of a user may take at most %d KiB", maxAccountAccessBytes>>10)
 	}
 	return nil
@@ -209,7 +215,7 @@ type GrantChange struct {
 	Default   bool       // make it the user's default account: see User.DefaultAccount
 
 	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list takes the place
-	// of that direction's, and a deny list is added.
+	// of that direction's, and a deny list is added. Presets, responses and an inbox replace the present ones if Rights has any.
 	Amend bool
 
 	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.

@@ -1,9 +1,14 @@
 package bus
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+
+	"unibus.internal/bus/internal/wildcard"
+)
 
 // Intersect returns rights that allow only what both r and other allow. Two allow patterns that overlap without one covering the
-// other are both left out.
+// other are both left out. A preset keeps its name if both allow all of its subjects.
 func (r AccountRights) Intersect(other AccountRights) AccountRights {
 	switch {
 	case other.Includes(r):
@@ -13,27 +18,108 @@ func (r AccountRights) Intersect(other AccountRights) AccountRights {
 	}
 	publish, subscribe := r.Permissions()
 	otherPublish, otherSubscribe := other.Permissions()
-	return AccountRights{Mode: AccountPatterns, Publish: publish.intersect(otherPublish), Subscribe: subscribe.intersect(otherSubscribe)}
+	both := AccountRights{
+		Mode: AccountPatterns, Publish: publish.intersect(otherPublish), Subscribe: subscribe.intersect(otherSubscribe),
+	}
+	if !r.Responses.IsZero() || !other.Responses.IsZero() {
+		both.Responses = r.possibleResponses().intersect(other.possibleResponses())
+	}
+	if both.mayLeak() {
+		denied := slices.Concat(r.CredentialPermissions().Subscribe.Deny, other.CredentialPermissions().Subscribe.Deny)
+		both.Subscribe = both.Subscribe.withoutLeaksOf(slices.DeleteFunc(denied, hasQueue))
+	}
+	return both.withPresets(slices.Concat(r.Presets, other.Presets), cmp.Or(r.Inbox, other.Inbox))
 }
 
-func (p SubjectPatterns) intersect(other SubjectPatterns) (both SubjectPatterns) {
-	addCovered := func(patterns, by []string) {
+func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
+	both := SubjectPatterns{Deny: withoutRepetitions(slices.Concat(p.Deny, other.Deny))}
+	if len(p.Allow) == 0 && len(other.Allow) == 0 {
+		return both
+	}
+	candidates := slices.Concat(p.Allow, other.Allow, inQueuesOf(p.Allow, other.Allow), inQueuesOf(other.Allow, p.Allow))
+	both.Allow = withoutRepetitions(candidates)
+	ours, theirs := indexAllowed(p.allowed()), indexAllowed(other.allowed())
+	for { // a plain pattern allows every queue group again once the pattern that named some for it has gone
+		queued := selectWhere(both.Allow, hasQueue)
+		both.Allow = selectWhere(both.Allow, func(pattern string) bool { return ours.admits(pattern, queued) && theirs.admits(pattern, queued) })
+		if len(selectWhere(both.Allow, hasQueue)) == len(queued) {
+			break
+		}
+	}
+	if len(both.Allow) == 0 { // an empty list would allow everything
+		return noSubjects()
+	}
+	return both
+}
+
+// inQueuesOf returns the plain patterns with each queue group that a wider pattern in others names.
+func inQueuesOf(patterns, others []string) (queued []string) {
+	for _, other := range selectWhere(others, hasQueue) {
+		subject, queue := splitQueue(other)
 		for _, pattern := range patterns {
-			isCovered := len(by) == 0 || anyPatternCovers(by, pattern)
-			if isCovered && !slices.Contains(both.Allow, pattern) {
-				both.Allow = append(both.Allow, pattern)
+			if !hasQueue(pattern) && wildcard.Covers(subject, pattern) {
+				queued = append(queued, pattern+" "+queue)
 			}
 		}
 	}
-	addCovered(p.Allow, other.Allow)
-	addCovered(other.Allow, p.Allow)
-	if hasNoneInCommon := len(both.Allow) == 0 && len(p.Allow) > 0; hasNoneInCommon { // an empty list would allow everything
-		return SubjectPatterns{Deny: []string{">"}}
-	}
-	for _, pattern := range slices.Concat(p.Deny, other.Deny) {
-		if !slices.Contains(both.Deny, pattern) {
-			both.Deny = append(both.Deny, pattern)
+	return queued
+}
+
+// withoutLeaksOf returns p such that no pattern leaks a denied subject. A pattern that an intersection has dropped takes along the deny
+// that a credential had for it, and that deny may have held back what another pattern leaks.
+func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
+	for {
+		leak, subjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakInto(denied)
+		if len(subjects) == 0 {
+			return p
+		}
+		if !slices.ContainsFunc(subjects, func(s string) bool { return !isGrantPattern(s) }) {
+			p.Deny = slices.Concat(p.Deny, subjects)
+			continue
+		}
+		p.Allow = selectWhere(p.Allow, func(pattern string) bool { // the deny is too long to be stored
+			subject, queue := splitQueue(pattern)
+			return subject != leak.Pattern && (queue != "" || !slices.ContainsFunc(p.Allow, hasQueue))
+		})
+		if len(p.Allow) == 0 {
+			return noSubjects()
 		}
 	}
-	return both
+}
+
+// withPresets returns r, which has only patterns, with those that make up the private inbox or a whole preset replaced by it.
+func (r AccountRights) withPresets(presets []Preset, inbox string) AccountRights {
+	named := r
+	mayPublish, maySubscribe := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)
+	if inbox != "" && maySubscribe.has[inbox+".>"] {
+		named.Inbox = inbox
+	}
+	hasAll := func(x allowIndex, subjects []string) bool {
+		return !slices.ContainsFunc(subjects, func(subject string) bool { return !x.has[subject] })
+	}
+	named.Presets = selectWhere(withoutRepetitions(presets), func(p Preset) bool {
+		publish, subscribe := p.Subjects(named.Inboxes())
+		return hasAll(mayPublish, publish) && hasAll(maySubscribe, subscribe)
+	})
+	publish, subscribe := named.impliedSubjects()
+	without := func(patterns, implied []string) []string {
+		isImplied := indexAllowed(implied).has
+		return selectWhere(patterns, func(pattern string) bool { return !isImplied[pattern] })
+	}
+	named.Publish.Allow = without(r.Publish.Allow, publish)
+	named.Subscribe.Allow = without(r.Subscribe.Allow, subscribe)
+	if len(named.Presets) > MaxPresets || named.validateInbox() != nil {
+		return r
+	}
+	return named
+}
+
+// withoutRepetitions returns the first of each value in list, in their order.
+func withoutRepetitions[T comparable](list []T) []T {
+	seen := make(map[T]bool, len(list))
+	return selectWhere(list, func(value T) bool {
+		isNew := !seen[value]
+		seen[value] = true
+		return isNew
+	})
 }

@@ -61,7 +61,8 @@ type GrantDiff struct {
 	After   *GrantInfo `json:"after,omitempty" doc:"absent if the grant ends"`
 
 	// Added and Removed have the terms that come and go, one to an entry: "full", "subscribe-only", "allow publish orders.>",
-	// "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group", "default" and "then subscribe-only".
+	// the others of AccountRights.Terms, "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group",
+	// "default" and "then subscribe-only".
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 
@@ -290,6 +291,10 @@ func diffGrants(before, after UserAccess, now time.Time) (diffs []GrantDiff) {
 		d.Account = account
 		d.Added = selectWhere(has, func(term string) bool { return !slices.Contains(had, term) })
 		d.Removed = selectWhere(had, func(term string) bool { return !slices.Contains(has, term) })
+		if d.Before != nil && d.After != nil {
+			d.Removed = append(d.Removed, d.Before.closedTerms(d.After.AccountRights)...)
+			d.Added = append(d.Added, d.After.closedTerms(d.Before.AccountRights)...)
+		}
 		d.Widens = grantExceeds(d.After, d.Before)
 		d.Narrows = grantExceeds(d.Before, d.After)
 		if d.Widens || d.Narrows || len(d.Added)+len(d.Removed) > 0 {
@@ -346,16 +351,9 @@ func grantTerms(g *GrantInfo) (terms []string) {
 			terms = append(terms, term)
 		}
 	}
-	addPatterns := func(words string, patterns []string) {
-		for _, pattern := range patterns {
-			add(true, words+" "+pattern)
-		}
+	for _, term := range g.Terms() {
+		add(true, term)
 	}
-	add(g.Mode != AccountPatterns, string(g.Mode))
-	addPatterns("allow publish", g.Publish.Allow)
-	addPatterns("deny publish", g.Publish.Deny)
-	addPatterns("allow subscribe", g.Subscribe.Allow)
-	addPatterns("deny subscribe", g.Subscribe.Deny)
 	add(g.MaxConnections != 0, g.MaxConnections.String())
 	if g.ExpiresAt != nil {
 		add(true, "until "+g.ExpiresAt.UTC().Format(time.RFC3339))

@@ -129,7 +129,7 @@ func (s SSOSettings) validateAccounts() error {
 			return err
 		}
 		for _, a := range g.Accounts {
-			if len(a.String()) >= len(longest[a.Account].String()) {
+			if a.storedSize() >= longest[a.Account].storedSize() {
 				longest[a.Account] = a
 			}
 		}

@@ -18,17 +18,22 @@ import (
 type SubjectPermissions struct {
 	Publish   SubjectPatterns `json:"publish"`
 	Subscribe SubjectPatterns `json:"subscribe"`
+	Responses Responses       `json:"responses,omitzero"`
 }
 
 // SubjectUse is what a client wants to do.
 type SubjectUse struct {
 	Publish bool   // false: subscribe
 	Subject string // valid; only a subscription may have wildcards
+	Queue   string // the queue group of a subscription, if it has one
 }
 
-// SubjectDecision is what nats-server 2.15.3 does with a [SubjectUse]. All fields but Allowed are about subscriptions.
+// SubjectDecision is what nats-server 2.15.3 does with a [SubjectUse]. All fields but Allowed and AsResponse are about subscriptions.
 type SubjectDecision struct {
 	Allowed bool `json:"allowed"` // the server accepts the message or the subscription
+
+	// AsResponse is set for a refused message if the server accepts it as the response to a request with this reply subject.
+	AsResponse bool `json:"as_response,omitempty"`
 
 	// LeftOut has the subjects that an accepted subscription matches, and on which it receives nothing.
 	LeftOut []string `json:"left_out,omitempty"`
@@ -36,6 +41,8 @@ type SubjectDecision struct {
 	Unnamed []string `json:"unnamed,omitempty"`
 	// ReceivedThrough is set for a refused subscription if the server accepts this wider one, which gets some of the same messages.
 	ReceivedThrough string `json:"received_through,omitempty"`
+	// ThroughQueue is set if ReceivedThrough, which may then be the same subject, needs this queue group, and the use names none.
+	ThroughQueue string `json:"through_queue,omitempty"`
 	// NewerServersDiffer is set if Allowed is the opposite from nats-server 2.15.4 on.
 	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
 }
@@ -44,20 +51,35 @@ type SubjectDecision struct {
 // JetStream delivers a stored message under its stored subject, and no permission applies to a reply subject.
 func (p SubjectPermissions) Decide(use SubjectUse) SubjectDecision {
 	if use.Publish {
-		return SubjectDecision{Allowed: p.Publish.accept(use.Subject, wildcard.Matches) && !isReservedByServer(use.Subject)}
+		return p.decideMessage(use.Subject)
 	}
-	d := SubjectDecision{Allowed: p.Subscribe.accept(use.Subject, wildcard.Matches)}
-	isCovered := p.Subscribe.accept(use.Subject, wildcard.Covers)
+	d := SubjectDecision{Allowed: p.Subscribe.acceptInQueue(use.Subject, use.Queue, wildcard.Matches)}
+	isCovered := p.Subscribe.acceptInQueue(use.Subject, use.Queue, wildcard.Covers)
 	d.NewerServersDiffer = d.Allowed != isCovered
 	if !d.Allowed {
-		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject)
+		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject, use.Queue)
+		if d.ReceivedThrough == "" && use.Queue == "" {
+			d.ReceivedThrough, d.ThroughQueue = p.Subscribe.queueSubscription(use.Subject)
+		}
 		return d
 	}
-	d.LeftOut = intersectEach(p.Subscribe.Deny, use.Subject)
-	if !isCovered {
-		d.Unnamed = p.Subscribe.unnamedSubjects(replaceLastToken(use.Subject, "*"))
+	applying := p.Subscribe.inQueue(use.Queue)
+	d.LeftOut = intersectEach(applying.Deny, use.Subject)
+	if !applying.accept(use.Subject, wildcard.Covers) {
+		d.Unnamed = applying.unnamedSubjects(replaceLastToken(use.Subject, "*"))
 	}
 	return d
+}
+
+func (p SubjectPermissions) decideMessage(subject string) SubjectDecision {
+	if isReservedByServer(subject) {
+		return SubjectDecision{}
+	}
+	isAllowed := p.Publish.accept(subject, wildcard.Matches)
+	// No client may name a reply subject below $JS. The server itself does, for the acks and the flow control of what it delivers.
+	canBeReply := !wildcard.Matches("$JS.>", subject) || anyPatternMatches([]string{"$JS.ACK.>", "$JS.FC.>"}, subject, wildcard.Matches)
+	mayRespond := !p.Responses.IsZero() && canBeReply
+	return SubjectDecision{Allowed: isAllowed, AsResponse: !isAllowed && mayRespond}
 }
 
 // Remarks returns a clause for each thing that Allowed alone does not say.
@@ -68,7 +90,12 @@ func (d SubjectDecision) Remarks() (clauses []string) {
 	if len(d.Unnamed) > 0 {
 		clauses = append(clauses, "it also receives subjects that no pattern names: "+strings.Join(d.Unnamed, " "))
 	}
-	if d.ReceivedThrough != "" {
+	switch {
+	case d.AsResponse:
+		clauses = append(clauses, "but it is accepted as the response to a request that names it")
+	case d.ThroughQueue != "":
+		clauses = append(clauses, fmt.Sprintf("but a subscription to %s in queue group %s receives such messages", d.ReceivedThrough, d.ThroughQueue))
+	case d.ReceivedThrough != "":
 		clauses = append(clauses, fmt.Sprintf("but a subscription to %s receives such messages", d.ReceivedThrough))
 	}
 	switch {
@@ -95,12 +122,26 @@ func (l PatternLeak) String() string {
 
 // Leaks returns the patterns that deliver more than the allow list names.
 func (p SubjectPermissions) Leaks() (leaks []PatternLeak) {
-	for _, pattern := range p.Subscribe.allowsEndingInStar() {
+	for _, queue := range p.Subscribe.queueGroups() {
+		for _, leak := range p.Subscribe.inQueue(queue).leaks() {
+			isKnown := func(known PatternLeak) bool {
+				return known.Pattern == leak.Pattern && slices.Equal(known.Subjects, leak.Subjects)
+			}
+			if queue == "" || !slices.ContainsFunc(leaks, isKnown) {
+				leaks = append(leaks, leak)
+			}
+		}
+	}
+	return leaks
+}
+
+func (p SubjectPatterns) leaks() (leaks []PatternLeak) {
+	for _, pattern := range p.allowsEndingInStar() {
 		subscription := widestSubscription(pattern)
-		if anyPatternMatches(p.Subscribe.Deny, subscription, wildcard.Matches) {
+		if anyPatternMatches(p.Deny, subscription, wildcard.Matches) {
 			continue
 		}
-		if subjects := p.Subscribe.unnamedSubjects(pattern); len(subjects) > 0 {
+		if subjects := p.unnamedSubjects(pattern); len(subjects) > 0 {
 			leaks = append(leaks, PatternLeak{pattern, subscription, subjects})
 		}
 	}
@@ -118,17 +159,37 @@ func (p SubjectPatterns) accept(subject string, match func(pattern, subject stri
 	return isAllowed && !anyPatternMatches(p.Deny, subject, match)
 }
 
-// widerSubscription returns an accepted subscription that includes filter and receives some of its messages, or "".
-func (p SubjectPatterns) widerSubscription(filter string) string {
-	if coverTogether(p.Deny, filter) {
+// acceptInQueue is accept for a subscription in a queue group, or in none.
+func (p SubjectPatterns) acceptInQueue(filter, queue string, match func(pattern, subject string) bool) bool {
+	return p.inQueue(queue).accept(filter, match) && !p.keepsOut(filter, queue, match)
+}
+
+// widerSubscription returns an accepted subscription in the queue group that includes filter and receives some of its messages, or "".
+func (p SubjectPatterns) widerSubscription(filter, queue string) string {
+	applying := p.inQueue(queue)
+	if coverTogether(applying.Deny, filter) {
 		return ""
 	}
-	for _, pattern := range p.allowed() {
-		if wider := widestSubscription(pattern); wildcard.Covers(wider, filter) && p.accept(wider, wildcard.Matches) {
+	for _, pattern := range applying.allowed() {
+		if wider := widestSubscription(pattern); wildcard.Covers(wider, filter) && p.acceptInQueue(wider, queue, wildcard.Matches) {
 			return wider
 		}
 	}
 	return ""
+}
+
+// queueSubscription is like widerSubscription for the queue groups that p names, and prefers filter itself.
+func (p SubjectPatterns) queueSubscription(filter string) (subscription, queue string) {
+	for _, queue := range p.queueGroups()[1:] {
+		wider := p.widerSubscription(filter, queue)
+		switch {
+		case wider != "" && p.acceptInQueue(filter, queue, wildcard.Matches):
+			return filter, queue
+		case wider != "":
+			return wider, queue
+		}
+	}
+	return "", ""
 }
 
 // allowed returns the allow list, in which no pattern means every subject.
@@ -222,8 +283,8 @@ func intersectEach(patterns []string, filter string) (parts []string) {
 }
 
 // patternSet returns a sorted copy of patterns without repetitions.
-func patternSet(patterns []string) []string {
+func patternSet[T ~string](patterns []T) []T {
 	return slices.Compact(slices.Sorted(slices.Values(patterns)))
 }
 
-func areSamePatterns(a, b []string) bool { return slices.Equal(patternSet(a), patternSet(b)) }
+func areSamePatterns[T ~string](a, b []T) bool { return slices.Equal(patternSet(a), patternSet(b)) }

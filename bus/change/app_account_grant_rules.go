@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -18,6 +19,9 @@ import (
 // maxGrantsInSequence bounds the grants that follow each other in one account. Each takes space in the user's record.
 const maxGrantsInSequence = 4
 
+// extendedRightsNeed begins the refusal of rights that a service of level 9 would take for their plain patterns, which may allow more.
+const extendedRightsNeed = "presets, responses, private inboxes, queue groups and {handle} in a grant need"
+
 // grantAccount returns u with the grant that the admin by asks for.
 func grantAccount(state access.State, by string, u bus.User, account bus.AppAccount, c bus.GrantChange) (bus.User, error) {
 	if err := cmp.Or(requireLevel(state, stream.Level9, "application accounts need"), checkUserMutable(u)); err != nil {
@@ -25,6 +29,11 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	}
 	if c.FollowGroups {
 		return returnToGroups(state, by, u, account)
+	}
+	if c.Rights != nil && c.Rights.IsExtended() {
+		if err := requireLevel(state, stream.Level10, extendedRightsNeed); err != nil {
+			return u, err
+		}
 	}
 	c.ExpiresAt = truncateTime(c.ExpiresAt)
 	next := transition.New(by, state.Now, state.Level).Grant(u, account, c)
@@ -64,6 +73,19 @@ func checkGrantLevel(state access.State, u bus.User, account bus.AppAccount) err
 		return requireLevel(state, transition.LaterGrantsLevel, what)
 	}
 	return nil
+}
+
+// checkGivenAccounts returns an error if a group or a reusable invite cannot give these accounts.
+func checkGivenAccounts(state access.State, accounts []bus.AccountAccess) error {
+	for _, given := range accounts {
+		if given.Inbox != "" && given.Inbox != bus.PrivateInbox {
+			return bus.E(bus.Invalid, "the private inbox of a group or an invite must be %s", bus.PrivateInbox)
+		}
+	}
+	if slices.ContainsFunc(accounts, bus.AccountAccess.IsExtended) {
+		return requireLevel(state, stream.Level10, extendedRightsNeed)
+	}
+	return requireLevel(state, stream.Level9, "application accounts need")
 }
 
 // returnToGroups returns u with only what their groups give in an account.
@@ -113,17 +135,27 @@ func followGroups(state access.State, u bus.User, by string) bus.User {
 
 // checkGrantsFit returns an error if u has too many grants or patterns. Those of groups have a limit of their own.
 func checkGrantsFit(u bus.User) error {
+	const maxStandInLength = 128 // of a pattern that only takes the space of a preset
 	var own []bus.AccountAccess
 	for _, g := range u.AccountGrants() {
 		if g.IsByGroup() {
 			continue
 		}
-		all := g.AccountAccess // the patterns of later grants take space too
+		if err := g.Validate(); err != nil { // what a command names may contradict what it leaves
+			return bus.E(bus.Conflict, "%s cannot have this grant: %w", u.Handle, err).WithHint("name all rights anew, together with --full")
+		}
+		all := g.AccountAccess // the patterns and presets of later grants take space too
 		for _, later := range transition.Sequence(g)[1:] {
-			if later.Mode == bus.AccountPatterns {
-				all.Mode = bus.AccountPatterns
-				all.Publish.Deny = slices.Concat(all.Publish.Deny, later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
+			if err := later.Validate(); err != nil {
+				return bus.E(bus.Conflict, "%s cannot have this grant after its expiry: %w", u.Handle, err)
 			}
+			for _, p := range later.Presets {
+				all.Subscribe.Deny = append(slices.Clip(all.Subscribe.Deny), strings.Repeat("x", min(len(p), maxStandInLength)))
+			}
+			all.Subscribe.Deny = slices.Concat(all.Subscribe.Deny, later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
+		}
+		if len(all.Subscribe.Deny) > 0 {
+			all.Mode = bus.AccountPatterns
 		}
 		own = append(own, all)
 	}

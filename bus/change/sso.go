@@ -292,9 +292,13 @@ func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 
 // checkSSOLevel returns an error if an older service may run, and would misread the new settings to.
 func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
+	var accounts []bus.AccountAccess
+	for _, g := range to.Groups {
+		accounts = append(accounts, g.Accounts...)
+	}
 	switch {
-	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return len(g.Accounts) > 0 }):
-		return requireLevel(state, stream.Level9, "application accounts need")
+	case len(accounts) > 0:
+		return checkGivenAccounts(state, accounts)
 	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
 		return checkRoleLevel(state, bus.Auditor)
 	case to.Previous != nil:

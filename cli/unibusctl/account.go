@@ -31,6 +31,9 @@ func accountCommand(a *app) *cli.Command {
 type rightsFlags struct {
 	full, subscribeOnly bool
 	publish, subscribe  bus.SubjectPatterns
+	presets             []bus.Preset
+	responses           bus.Responses
+	privateInbox        bool
 }
 
 func (r *rightsFlags) flags() []cli.Flag {
@@ -40,9 +43,17 @@ func (r *rightsFlags) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.BoolFlag{Name: "full", Usage: "every subject, with JetStream", Destination: &r.full},
 		&cli.BoolFlag{Name: "subscribe-only", Usage: "no publishing, and so no requests and no JetStream", Destination: &r.subscribeOnly},
+		&cli.StringSliceFlag{
+			Name: "preset", Usage: "only the job `KIND:TARGET`, such as read-bucket:carts (repeat)", Action: parseIntoList(&r.presets, bus.ParsePreset),
+		},
+		&cli.BoolFlag{Name: "private-inbox", Usage: "replies only below _INBOX.<handle>, which programs must set", Destination: &r.privateInbox},
+		&cli.StringFlag{
+			Name: "allow-responses", Usage: "respond to any subject that a caller names: `COUNT/TIME`, as 1/2m",
+			Action: parseInto(&r.responses, bus.ParseResponses),
+		},
 		patterns("allow-publish", "publish only to `PATTERN`", &r.publish.Allow),
 		patterns("deny-publish", "never publish to `PATTERN`", &r.publish.Deny),
-		patterns("allow-subscribe", "subscribe only to `PATTERN`", &r.subscribe.Allow),
+		patterns("allow-subscribe", "subscribe only to `PATTERN`, or 'PATTERN QUEUE'", &r.subscribe.Allow),
 		patterns("deny-subscribe", "never subscribe to `PATTERN`", &r.subscribe.Deny),
 	}
 }
@@ -50,7 +61,11 @@ func (r *rightsFlags) flags() []cli.Flag {
 // rights returns nil if no flag was given.
 func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	var named []bus.AccountRights
-	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero()
+	limited := bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe, Presets: r.presets, Responses: r.responses}
+	if r.privateInbox {
+		limited.Inbox = bus.PrivateInbox
+	}
+	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || limited.IsExtended()
 	if r.full && !hasPatterns { // with patterns it only drops the earlier ones
 		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
 	}
@@ -58,7 +73,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 		named = append(named, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
 	}
 	if hasPatterns {
-		named = append(named, bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe})
+		named = append(named, limited)
 	}
 	switch len(named) {
 	case 0:
@@ -66,7 +81,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--subscribe-only excludes --full and patterns")
+	return nil, term.Usagef("--subscribe-only excludes --full and patterns, and so presets, responses and a private inbox")
 }
 
 // change returns what the flags do to an existing grant.
@@ -92,7 +107,13 @@ func accountGrantCommand(a *app) *cli.Command {
 			"ones. They prevent mistakes, and do not isolate users. Beyond --max-connections, new logins are\n" +
 			"closed; open connections stay. Wider rights with --expires are an exception, after which the\n" +
 			"earlier grant applies again. A group's member who is only limited still loses the account with it.\n\n" +
+			"A preset allows one job of a program. The presets that you name replace the earlier ones:\n" +
+			"   publish:SUBJECT       consume:STREAM/CONSUMER\n" +
+			"   read-bucket:BUCKET    write-bucket:BUCKET\n" +
+			"   read-objects:STORE    write-objects:STORE\n" +
+			"   serve:NAME[/SUBJECT]  call:NAME[/SUBJECT]\n\n" +
 			"   unibusctl account grant shop alice\n" +
+			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
 		Flags: append(o.rights.flags(),
@@ -192,7 +213,8 @@ func runAccountContext(ctx context.Context, a *app, o accountContextOptions) err
 	if err != nil {
 		return err
 	}
-	if _, ok := findGrant(me.Grants, o.account); !ok {
+	grant, ok := findGrant(me.Grants, o.account)
+	if !ok {
 		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
 			WithHint("unibusctl account list shows yours; an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
 	}
@@ -200,7 +222,9 @@ func runAccountContext(ctx context.Context, a *app, o accountContextOptions) err
 	if label == string(me.Handle) || label == "ops" || label == "sys" { // the names of user context
 		label += "-account"
 	}
-	n := join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca, NKey: a.settings.identity, Token: o.account.NATSAccount()}
+	n := join.NATSContext{
+		URL: a.settings.natsURL, CA: a.settings.ca, NKey: a.settings.identity, Token: o.account.NATSAccount(), InboxPrefix: grant.Inbox,
+	}
 	if o.name == "" && n.WouldChangeUser(&a.Console, label) {
 		label += "-" + string(me.Handle)
 	}

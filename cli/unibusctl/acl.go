@@ -66,7 +66,7 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 				p.Allow = []string{">"}
 			}
 			for _, subject := range p.Allow {
-				rows = append(rows, table.Row{verb, subject, grantReason(g)})
+				rows = append(rows, table.Row{verb, subject, grantReason(g) + presetReason(g.AccountRights, verb, subject)})
 			}
 			for _, subject := range p.Deny {
 				rows = append(rows, table.Row{"not " + verb, subject, grantReason(g)})
@@ -74,6 +74,9 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 		}
 		permissions := g.CredentialPermissions()
 		add("publish", permissions.Publish)
+		if !g.Responses.IsZero() {
+			rows = append(rows, table.Row{"respond", ">", fmt.Sprintf("account %s: %s, also a denied one", g.Account, g.Responses)})
+		}
 		add("subscribe", permissions.Subscribe)
 		for _, leak := range permissions.Leaks() {
 			for _, subject := range leak.Subjects {
@@ -90,6 +93,29 @@ func grantReason(g bus.GrantInfo) string {
 		g.AccountRights = bus.AccountRights{Mode: "limited"}
 	}
 	return fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))
+}
+
+// presetReason returns a clause that names the presets or the inbox behind an allowed pattern, or "".
+func presetReason(r bus.AccountRights, verb, pattern string) string {
+	if verb == "subscribe" && pattern == r.Inboxes() {
+		switch {
+		case r.UsesDefaultInbox():
+			return "; " + bus.DefaultInboxTerm
+		case r.Inbox != "":
+			return "; private inbox"
+		}
+	}
+	var names []string
+	for _, p := range r.Presets {
+		publish, subscribe := p.Subjects(r.Inboxes())
+		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
+			names = append(names, string(p))
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "; preset " + strings.Join(names, " ")
 }
 
 func readAccess(ctx context.Context, a *app, user string) (bus.AccessInfo, error) {
@@ -110,10 +136,11 @@ type aclCanIOptions struct {
 	user, verb, subject string
 	topic               string // if it is set, subject is a room
 	account             bus.AppAccount
+	queue               string
 }
 
 func (o aclCanIOptions) use() bus.SubjectUse {
-	return bus.SubjectUse{Publish: o.verb == "publish", Subject: o.subject}
+	return bus.SubjectUse{Publish: o.verb == "publish", Subject: o.subject, Queue: o.queue}
 }
 
 // canIAnswer is the result of acl can-i.
@@ -131,12 +158,18 @@ func aclCanICommand(a *app) *cli.Command {
 			"In an account it also names what a subscription does not receive, or receives beyond the patterns.\n" +
 			"With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n   unibusctl acl can-i web-1 publish fleet status.web-1.load",
-		Flags: []cli.Flag{&cli.StringFlag{
-			Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
-			Action: parseInto(&o.account, bus.ParseAppAccount),
-		}},
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
+				Action: parseInto(&o.account, bus.ParseAppAccount),
+			},
+			&cli.StringFlag{Name: "queue", Usage: "subscribe in the queue `GROUP`; only in an account", Destination: &o.queue},
+		},
 		Before: parseArgs(parseInto(&o.user, parseUserName), stringArg(&o.verb), stringArg(&o.subject), stringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
+			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true)) {
+				return term.Usagef("--queue needs subscribe, no TOPIC, and the name of one queue group")
+			}
 			if c.NArg() > 3 {
 				return runACLCanIInRoom(c.Context, a, o)
 			}
@@ -159,6 +192,9 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 			answer = canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, x.User.Handle)}
 		}
 		return reportCanI(a, answer)
+	}
+	if o.queue != "" {
+		return term.Usagef("--queue asks about an application account: add --account ACCOUNT")
 	}
 	rules := x.Subscribe
 	use := o.use()

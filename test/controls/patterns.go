@@ -6,7 +6,7 @@ const credentialRules = "bus/app_account_credential.go"
 var patternControls = []Control{
 	{
 		"pattern-length", "orders.* delivers orders.eu.card",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.lengthDenies())", ""}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().lengthDenies())", ""}},
 		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
 	},
 	{
@@ -29,12 +29,12 @@ var patternControls = []Control{
 	},
 	{
 		"pattern-leak-widens", "a change that lets a pattern deliver more does not count as widening",
-		[]Edit{{"bus/app_account_rights.go", " && !r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())", ""}},
+		[]Edit{{"bus/app_account_rights.go", "!r.CredentialPermissions().deniesLeakOf(other.CredentialPermissions())", "true"}},
 		[]Test{{Dir: "bus", Name: "TestIncludesFollowsDelivery"}},
 	},
 	{
 		"own-traffic", "a limited grant reads the account's streams while they are backed up or restored",
-		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.ownTrafficDenies())", ""}},
+		[]Edit{{credentialRules, "subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().ownTrafficDenies())", ""}},
 		[]Test{{Dir: "bus", Name: "TestCredentialPermissions"}},
 	},
 	{

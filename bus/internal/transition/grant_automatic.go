@@ -27,6 +27,7 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 // or zero. A rebuilt host gets no more than that user had, so that a reclaim does not undo what an admin has narrowed or revoked.
 func (c Change) GrantToHost(host bus.User, accounts []bus.AccountAccess, former bus.User) bus.User {
 	for _, given := range accounts {
+		given.AccountRights = given.For(host.Handle)
 		g := bus.AccountGrant{AccountAccess: given, GrantedAt: c.At, GrantedBy: c.By}
 		if old, had := former.OwnGrant(given.Account, c.At); had {
 			var isDecided bool

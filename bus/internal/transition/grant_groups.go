@@ -13,6 +13,7 @@ import (
 func (c Change) SetGroupGrants(u bus.User, given []bus.AccountAccess) bus.User {
 	grants := slices.Clone(withoutGroups(u).AccountGrants())
 	for _, access := range given {
+		access.AccountRights = access.For(u.Handle)
 		g, had := u.GroupGrant(access.Account)
 		if !had || !g.Equal(access.AccountRights) {
 			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}

@@ -2,7 +2,6 @@ package transition
 
 import (
 	"cmp"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
@@ -19,6 +18,9 @@ const LaterGrantsLevel = stream.Level10
 // and the caller must then refuse it.
 func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange) bus.User {
 	asked.Temporary = asked.Temporary && asked.ExpiresAt != nil && c.Level >= LaterGrantsLevel
+	if asked.Rights != nil {
+		asked.Rights = new(asked.Rights.For(u.Handle))
+	}
 	s := c.grantsOf(u, account)
 	next := c.withNamed(s.start(), asked)
 	keepsTerm := !asked.Expires || asked.Temporary
@@ -41,6 +43,9 @@ func (c Change) limitGroup(u bus.User, s grantState, asked bus.GrantChange) bus.
 		limits = *s.own
 	}
 	next := c.withNamed(limits, asked)
+	if wanted := c.withNamed(*s.current, asked); asked.Rights != nil && takesUnnamed(next.AccountRights, wanted.AccountRights) {
+		next.AccountRights = wanted.AccountRights
+	}
 	next.LimitsGroup = true
 	next = c.withAfterwards(s, next, asked)
 	switch limitsNothing := covers(next, fullGrant(s.account)) && next.Afterwards == nil; {
@@ -73,28 +78,6 @@ func (c Change) withNamed(from bus.AccountGrant, asked bus.GrantChange) bus.Acco
 	return g
 }
 
-// amendRights returns have with the patterns that named has, so that a limit that nobody names stays.
-func amendRights(have, named bus.AccountRights) bus.AccountRights {
-	publish, subscribe := have.Permissions()
-	return bus.AccountRights{
-		Mode: bus.AccountPatterns, Publish: amendPatterns(publish, named.Publish), Subscribe: amendPatterns(subscribe, named.Subscribe),
-	}
-}
-
-func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
-	out := bus.SubjectPatterns{Allow: have.Allow, Deny: slices.Clone(have.Deny)}
-	if len(named.Allow) > 0 {
-		out.Allow = named.Allow
-		out.Deny = slices.DeleteFunc(out.Deny, func(pattern string) bool { return pattern == ">" }) // it would void the list
-	}
-	for _, pattern := range named.Deny {
-		if !slices.Contains(out.Deny, pattern) {
-			out.Deny = append(out.Deny, pattern)
-		}
-	}
-	return out
-}
-
 // withAfterwards returns next with what follows its expiry, such that the expiry lifts no revoke and no limit.
 func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
 	if next.ExpiresAt == nil {
@@ -111,7 +94,7 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 	case asked.Expires:
 		next.Afterwards = s.remainderOf(s.own, next, asked.Temporary || (namesOnlyExpiry && canStore))
 	case canStore:
-		next.Afterwards = s.limitLater(s.own.Afterwards, c.withNamed(fullGrant(s.account), asked))
+		next.Afterwards = c.limitLater(s, s.own.Afterwards, asked)
 	}
 	return next
 }
@@ -143,9 +126,15 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 	return left.Afterwards
 }
 
-// limitLater returns the grant g, and those that follow it, with no more than limits allows. nil stands for what the groups give.
+// limitLater returns the grant g, and those that follow it, with no more than asked names. nil stands for what the groups give.
 // A limit that names no expiry has none.
-func (s grantState) limitLater(g *bus.AccountGrant, limits bus.AccountGrant) *bus.AccountGrant {
+func (c Change) limitLater(s grantState, g *bus.AccountGrant, asked bus.GrantChange) *bus.AccountGrant {
+	limits := c.withNamed(fullGrant(s.account), asked)
+	if from := cmp.Or(g, s.group); from != nil && asked.Rights != nil {
+		if wanted := c.withNamed(*from, asked); takesUnnamed(limits.AccountRights, wanted.AccountRights) {
+			limits.AccountRights = wanted.AccountRights
+		}
+	}
 	if g == nil {
 		if !s.groupExceeds(limits) {
 			return nil
@@ -159,7 +148,7 @@ func (s grantState) limitLater(g *bus.AccountGrant, limits bus.AccountGrant) *bu
 		limited.MaxConnections = limits.MaxConnections
 	}
 	if g.ExpiresAt != nil {
-		limited.Afterwards = s.limitLater(g.Afterwards, limits)
+		limited.Afterwards = c.limitLater(s, g.Afterwards, asked)
 	}
 	return &limited
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 
 	"go.yaml.in/yaml/v3"
@@ -23,7 +24,12 @@ type Grant struct {
 	Access    bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"` // empty if there are patterns
 	Publish   *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
 	Subscribe *Patterns       `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
-	Expires   string          `yaml:"expires,omitempty" json:"expires,omitempty"` // empty: never
+
+	Presets      []bus.Preset `yaml:"presets,omitempty" json:"presets,omitempty"`
+	Responses    string       `yaml:"responses,omitempty" json:"responses,omitempty"` // COUNT/TIME
+	PrivateInbox bool         `yaml:"private_inbox,omitempty" json:"private_inbox,omitempty"`
+
+	Expires string `yaml:"expires,omitempty" json:"expires,omitempty"` // empty: never
 
 	MaxConnections *int `yaml:"max_connections,omitempty" json:"max_connections,omitempty"` // nil: only the account's limit
 
@@ -36,12 +42,18 @@ type LaterGrant struct {
 	Access         bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"`
 	Publish        *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
 	Subscribe      *Patterns       `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
+	Presets        []bus.Preset    `yaml:"presets,omitempty" json:"presets,omitempty"`
+	Responses      string          `yaml:"responses,omitempty" json:"responses,omitempty"` // COUNT/TIME
+	PrivateInbox   bool            `yaml:"private_inbox,omitempty" json:"private_inbox,omitempty"`
 	Expires        string          `yaml:"expires,omitempty" json:"expires,omitempty"`
 	MaxConnections *int            `yaml:"max_connections,omitempty" json:"max_connections,omitempty"`
 }
 
 func (g LaterGrant) grant() Grant {
-	return Grant{Access: g.Access, Publish: g.Publish, Subscribe: g.Subscribe, Expires: g.Expires, MaxConnections: g.MaxConnections}
+	return Grant{
+		Access: g.Access, Publish: g.Publish, Subscribe: g.Subscribe, Presets: g.Presets, Responses: g.Responses, PrivateInbox: g.PrivateInbox,
+		Expires: g.Expires, MaxConnections: g.MaxConnections,
+	}
 }
 
 // Patterns are the NATS permissions of one direction.
@@ -67,7 +79,7 @@ func (g *Grant) UnmarshalYAML(decode func(any) error) error {
 
 // MarshalYAML writes a grant on one line.
 func (g Grant) MarshalYAML() (any, error) {
-	if g == (Grant{Access: g.Access}) {
+	if reflect.DeepEqual(g, Grant{Access: g.Access}) {
 		return g.Access, nil
 	}
 	var n yaml.Node
@@ -78,10 +90,12 @@ func (g Grant) MarshalYAML() (any, error) {
 
 // rights returns what the entry grants. Nothing that is missing or empty stands for full access.
 func (g Grant) rights() (r bus.AccountRights, err error) {
-	hasPatterns := g.Publish != nil || g.Subscribe != nil
+	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
-		return r, errors.New("the entry needs access: full, access: subscribe-only, or patterns under publish or subscribe")
+		return r, errors.New("the entry needs access: full, access: subscribe-only, presets, or patterns under publish or subscribe")
+	case g.Presets != nil && len(g.Presets) == 0:
+		return r, errors.New("an empty list of presets would limit nothing: leave it out")
 	case g.Access == "":
 		r.Mode = bus.AccountPatterns
 	default:
@@ -92,6 +106,15 @@ func (g Grant) rights() (r bus.AccountRights, err error) {
 	}
 	if r.Subscribe, err = g.Subscribe.patterns(); err != nil {
 		return r, err
+	}
+	r.Presets = g.Presets
+	if g.PrivateInbox {
+		r.Inbox = bus.PrivateInbox
+	}
+	if g.Responses != "" {
+		if r.Responses, err = bus.ParseResponses(g.Responses); err != nil {
+			return r, err
+		}
 	}
 	return r, r.Validate()
 }
@@ -119,8 +142,14 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 	return out, nil
 }
 
+// GrantOf returns the entry that gives these rights permanently.
+func GrantOf(r bus.AccountRights) Grant { return exportGrant(r, "") }
+
 func exportGrant(r bus.AccountRights, expires string) Grant {
-	g := Grant{Access: omitDefault(r.Mode, bus.AccountPatterns), Expires: expires}
+	g := Grant{
+		Access: omitDefault(r.Mode, bus.AccountPatterns), Presets: r.Presets, Responses: r.Responses.Text(), PrivateInbox: r.Inbox != "",
+		Expires: expires,
+	}
 	if !r.Publish.IsZero() {
 		g.Publish = new(Patterns(r.Publish))
 	}
@@ -141,7 +170,9 @@ func exportUserGrant(g bus.GrantInfo) Grant {
 	entry.MaxConnections = limit(g.MaxConnections)
 	if next := ownAfterwards(g); next != nil {
 		then := exportGrant(next.AccountRights, formatOptionalTime(next.ExpiresAt))
-		entry.Then = &LaterGrant{then.Access, then.Publish, then.Subscribe, then.Expires, limit(next.MaxConnections)}
+		entry.Then = &LaterGrant{
+			then.Access, then.Publish, then.Subscribe, then.Presets, then.Responses, then.PrivateInbox, then.Expires, limit(next.MaxConnections),
+		}
 	}
 	return entry
 }

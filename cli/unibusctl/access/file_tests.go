@@ -16,7 +16,7 @@ import (
 // This file has the section tests of an access file.
 
 // testSyntax is the form of a test, for error messages.
-const testSyntax = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT in ACCOUNT"
+const testSyntax = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT [queue GROUP] in ACCOUNT"
 
 // Test is an assertion in an access file that a user can, or cannot, publish or subscribe once the file is applied.
 type Test struct {
@@ -29,6 +29,7 @@ type Test struct {
 
 	Account bus.AppAccount // empty in a test of a room
 	Subject string
+	Queue   string // the queue group of a subscription, if it has one
 
 	text string
 	line int
@@ -84,6 +85,10 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
+	if namesQueue := len(w) == 7 && w[1] == "subscribe" && w[3] == "queue"; namesQueue {
+		t.Queue = w[4]
+		w = slices.Delete(w, 3, 5)
+	}
 	if !isTestSentence(w) {
 		return t, fmt.Errorf("invalid test %.80q: expected %s", t.text, testSyntax)
 	}
@@ -125,6 +130,8 @@ func (t Test) checkSubject() error {
 	switch {
 	case !wildcard.IsValid(t.Subject, isLiteral):
 		return fmt.Errorf("invalid test %.80q: it needs one subject, in which a token may be * and the last >", t.text)
+	case t.Queue != "" && !wildcard.IsValid(t.Queue, isLiteral):
+		return fmt.Errorf("invalid test %.80q: it needs the name of one queue group", t.text)
 	case t.Publish && strings.ContainsAny(t.Subject, "*>"):
 		return fmt.Errorf("invalid test %.80q: a message has no wildcards, so name one subject", t.text)
 	}
@@ -175,7 +182,7 @@ func (p *planner) runAccountTest(t Test) {
 		}
 		return
 	}
-	d := rights.CredentialPermissions().Decide(bus.SubjectUse{Publish: t.Publish, Subject: t.Subject})
+	d := rights.CredentialPermissions().Decide(bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
 	isExposed := !t.Allowed && d.ReceivedThrough != ""
 	if d.Allowed != t.Allowed || isExposed {
 		verdict := map[bool]string{true: "accepts", false: "refuses"}[d.Allowed]
@@ -209,7 +216,7 @@ func (p *planner) isLockedOut(h bus.Handle) bool {
 func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
 	if _, isUser := p.users[h]; !isUser { // they get their entry once they have joined
 		entry, isListed := p.file.Accounts[name].Users[h]
-		want, hasEnded, _ := entry.terms(p.Now) // the entry's own plan reports its mistakes
+		want, hasEnded, _ := entry.terms(h, p.Now) // the entry's own plan reports its mistakes
 		return want.AccountRights, isListed && !hasEnded
 	}
 	for _, g := range p.currentHoldings(h).Grants {

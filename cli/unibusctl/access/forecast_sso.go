@@ -97,6 +97,7 @@ func (p *planner) followGroupAccounts(h *holdings, want bus.SSOSettings) {
 	}
 	h.Grants = slices.DeleteFunc(h.Grants, func(g bus.GrantInfo) bool { return g.GrantedBy == bus.SSOActor })
 	for _, given := range want.AccountsOf(h.User.Account.Groups) {
+		given.AccountRights = given.For(h.User.Handle)
 		g, hasGrant := have[given.Account]
 		was, wasGiven := groupRights(p.SSO, h.User, given.Account)
 		switch {
@@ -120,7 +121,7 @@ func groupRights(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccoun
 	}
 	for _, given := range settings.AccountsOf(u.Account.Groups) {
 		if given.Account == account {
-			return given.AccountRights, true
+			return given.For(u.Handle), true
 		}
 	}
 	return bus.AccountRights{}, false

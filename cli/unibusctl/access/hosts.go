@@ -62,7 +62,7 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 // inviteGives reports whether g, a grant of u, is no more than u's reusable invite gives.
 func (s State) inviteGives(u bus.UserInfo, g bus.GrantInfo) bool {
 	gives := func(given bus.AccountAccess) bool {
-		return given.Account == g.Account && given.Includes(g.AccountRights)
+		return given.Account == g.Account && given.For(u.Handle).Includes(g.AccountRights)
 	}
 	return u.Invite != "" && slices.ContainsFunc(s.Invites, func(i bus.InviteInfo) bool {
 		return i.ID == u.Invite && slices.ContainsFunc(i.Accounts, gives)

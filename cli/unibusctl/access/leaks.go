@@ -6,16 +6,16 @@ import (
 	"slices"
 )
 
-// warnOfLeaks notes each pattern of the file that delivers more than it names. It does so also for a grant that the cluster has
-// already, and such a note makes no check fail.
+// warnOfLeaks notes each pattern of the file that delivers more than it names, and each preset that a deny breaks. It does so also
+// for a grant that the cluster has already, and such a note makes no check fail.
 func (p *planner) warnOfLeaks() {
 	warn := func(g Grant, holder string) {
 		rights, err := g.rights()
 		if err != nil { // the entry's own plan reports it
 			return
 		}
-		for _, leak := range rights.CredentialPermissions().Leaks() {
-			p.addNote("WARNING: %s: %s", holder, leak)
+		for _, warning := range rights.Warnings() {
+			p.addNote("WARNING: %s: %s", holder, warning)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {

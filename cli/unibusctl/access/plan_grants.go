@@ -14,17 +14,18 @@ import (
 
 // This file plans the entry of one user for one application account.
 
-// terms returns the grant that the entry describes at now, without its account and its user. hasEnded is set if there is none.
-func (g Grant) terms(now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
+// terms returns the grant that the entry gives the user h at now, without its account and its user. hasEnded is set if there is none.
+func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
 	var rightsErr, endErr, limitErr error
 	want.AccountRights, rightsErr = g.rights()
+	want.AccountRights = want.For(h)
 	want.ExpiresAt, endErr = parseExpiry(g.Expires)
 	want.MaxConnections, limitErr = g.connectionLimit()
 	hasEnded = endsBy(want.ExpiresAt, now)
 	if err := cmp.Or(rightsErr, endErr, limitErr); err != nil || g.Then == nil {
 		return want, hasEnded, err
 	}
-	next, nextHasEnded, err := g.Then.grant().terms(now)
+	next, nextHasEnded, err := g.Then.grant().terms(h, now)
 	switch {
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
@@ -66,7 +67,7 @@ func isSameNextGrant(a, b *bus.NextGrant) bool {
 // planGrant plans one entry. have is zero if the user lacks the account.
 func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 	h := key.user
-	want, hasEnded, err := entry.terms(p.Now)
+	want, hasEnded, err := entry.terms(h, p.Now)
 	if err != nil {
 		p.addProblem("account %s, user %s: %v", key.account, h, err)
 		return
@@ -156,6 +157,7 @@ func (p *planner) onlyLimitsGroup(h bus.Handle, have, want bus.GrantInfo) bool {
 
 // checkGrantTerms records a problem if the cluster would not store want as it is.
 func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
+	p.checkRightsLevel(want.AccountRights, string(key.user))
 	if want.MaxConnections != 0 {
 		p.checkLevel(stream.Level10, "max_connections of "+string(key.user))
 	}
@@ -166,6 +168,13 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 	p.checkLevel(stream.Level10, "then in the grant of "+string(key.user))
 	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
 		p.addProblem("account %s, user %s: then must lack something that the grant before it gives", key.account, key.user)
+	}
+}
+
+// checkRightsLevel records a problem unless the cluster can store the rights of a holder, such as "group ops".
+func (p *planner) checkRightsLevel(rights bus.AccountRights, holder string) {
+	if rights.IsExtended() {
+		p.checkLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
 	}
 }
 

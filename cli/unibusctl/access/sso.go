@@ -201,6 +201,11 @@ func (p *planner) planSSO() {
 	if len(p.file.SSO.Auditors) > 0 {
 		p.checkLevel(stream.Level9, "a group of auditors")
 	}
+	for _, g := range want.Groups {
+		for _, given := range g.Accounts {
+			p.checkRightsLevel(given.AccountRights, "group "+g.Group)
+		}
+	}
 	needsNewRoom := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {

@@ -42,10 +42,14 @@ func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Ac
 
 // encodeAppPermissions is like minter.encodePermissions. Only the limits of the account and of the server apply.
 func encodeAppPermissions(a *access.Access, p bus.SubjectPermissions) ([]byte, error) {
-	raw, err := json.Marshal(jwt.Permissions{
+	permissions := jwt.Permissions{
 		Pub: jwt.Permission{Allow: p.Publish.Allow, Deny: p.Publish.Deny},
 		Sub: jwt.Permission{Allow: p.Subscribe.Allow, Deny: p.Subscribe.Deny},
-	})
+	}
+	if !p.Responses.IsZero() {
+		permissions.Resp = &jwt.ResponsePermission{MaxMsgs: p.Responses.Max, Expires: p.Responses.TTL()}
+	}
+	raw, err := json.Marshal(permissions)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,184 @@
+package bus
+
+import (
+	"slices"
+	"strings"
+)
+
+// Preset names one job of a program in an application account, as KIND:TARGET. A grant stores the name, and each login gets the
+// subjects that the job needs. Presets guard against mistakes, and are no isolation.
+//
+//	publish:SUBJECT           publish to a stream, and get its acknowledgements
+//	consume:STREAM/CONSUMER   take and acknowledge the messages of a consumer that exists
+//	read-bucket:BUCKET        get, list and watch the keys of a key-value bucket
+//	write-bucket:BUCKET       that, and put and delete keys
+//	read-objects:STORE        get, list and watch the objects of an object store
+//	write-objects:STORE       that, and put and delete objects
+//	serve:NAME[/SUBJECT]      respond as the service NAME; without SUBJECT, on NAME and NAME.>
+//	call:NAME[/SUBJECT]       discover that service, and send it requests
+type Preset string
+
+// MaxPresets is the largest number of presets in one grant. It bounds the work of a login.
+const MaxPresets = 32
+
+const (
+	anyInbox      = "_INBOX.>"
+	importReplies = "_R_.>" // the reply subjects of requests that come from another account
+	accountInfo   = "$JS.API.INFO"
+)
+
+// presetKind is the part of a Preset before the colon.
+type presetKind struct {
+	name   string
+	target string // its form, for errors
+	// subjects returns what the job needs, apart from an inbox. ok is false if target does not have the form.
+	subjects func(target string) (publish, subscribe []string, ok bool)
+}
+
+func presetKinds() []presetKind {
+	return []presetKind{
+		{"publish", "SUBJECT", publisherSubjects},
+		{"consume", "STREAM/CONSUMER", consumerSubjects},
+		{"read-bucket", "BUCKET", bucketReaderSubjects},
+		{"write-bucket", "BUCKET", bucketWriterSubjects},
+		{"read-objects", "STORE", objectReaderSubjects},
+		{"write-objects", "STORE", objectWriterSubjects},
+		{"serve", "NAME or NAME/SUBJECT", responderSubjects},
+		{"call", "NAME or NAME/SUBJECT", callerSubjects},
+	}
+}
+
+// ParsePreset checks the kind and the target. A name may contain {handle}, and a subject may have it as a token.
+func ParsePreset(s string) (Preset, error) {
+	name, target, _ := strings.Cut(s, ":")
+	var names []string
+	for _, kind := range presetKinds() {
+		names = append(names, kind.name)
+		if kind.name != name {
+			continue
+		}
+		_, _, hasForm := kind.subjects(target)
+		publish, subscribe, _ := kind.subjects(withLongestHandle(target))
+		if !hasForm {
+			return "", E(Invalid, "preset %s is refused: write %s:%s, where a subject begins with a name that is not reserved by $ or _",
+				quoteInput(s), name, kind.target)
+		}
+		if slices.ContainsFunc(slices.Concat(publish, subscribe), func(subject string) bool { return !isSubjectPattern(subject) }) {
+			return "", E(Invalid, "preset %s is refused: its subjects would be longer than %d characters", quoteInput(s), maxAccountPatternLength)
+		}
+		return Preset(s), nil
+	}
+	return "", E(Invalid, "preset %s is refused: it must be KIND:TARGET, and the kinds are %s", quoteInput(s), strings.Join(names, ", "))
+}
+
+// Subjects returns the patterns that p allows a user whose inboxes match the pattern inboxes. An invalid preset allows none.
+func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
+	name, target, _ := strings.Cut(string(p), ":")
+	kinds := presetKinds()
+	i := slices.IndexFunc(kinds, func(kind presetKind) bool { return kind.name == name })
+	if i < 0 {
+		return nil, nil
+	}
+	publish, subscribe, ok := kinds[i].subjects(target)
+	if !ok {
+		return nil, nil
+	}
+	if p.needsInbox() {
+		subscribe = append(subscribe, inboxes)
+	}
+	return publish, subscribe
+}
+
+// needsInbox reports whether the job gets replies. A responder only sends them.
+func (p Preset) needsInbox() bool { return !strings.HasPrefix(string(p), "serve:") }
+
+func publisherSubjects(subject string) (publish, subscribe []string, ok bool) {
+	return []string{subject}, nil, isProgramSubject(subject)
+}
+
+func consumerSubjects(target string) (publish, subscribe []string, ok bool) {
+	stream, consumer, _ := strings.Cut(target, "/")
+	both := stream + "." + consumer
+	return []string{
+		accountInfo,                     // nats.js asks whether the account has JetStream
+		"$JS.API.STREAM.INFO." + stream, // nats.go and the nats CLI look the stream up first
+		"$JS.API.CONSUMER.INFO." + both,
+		"$JS.API.CONSUMER.MSG.NEXT." + both,
+		"$JS.ACK." + both + ".>", // acks have this form because the servers' configuration pins js_ack_fc_v2
+		"$JS.FC." + both + ".>",
+	}, nil, isJetStreamName(stream) && isJetStreamName(consumer)
+}
+
+// streamReaderSubjects returns the subjects for getting the messages of a stream, and for following it with consumers of one's own.
+func streamReaderSubjects(stream string) []string {
+	return []string{
+		accountInfo,
+		"$JS.API.STREAM.INFO." + stream,
+		"$JS.API.STREAM.MSG.GET." + stream,
+		"$JS.API.DIRECT.GET." + stream,
+		"$JS.API.DIRECT.GET." + stream + ".>",
+		"$JS.API.CONSUMER.CREATE." + stream, // older libraries leave the name to the server
+		"$JS.API.CONSUMER.CREATE." + stream + ".>",
+		"$JS.API.CONSUMER.INFO." + stream + ".*",
+		"$JS.API.CONSUMER.DELETE." + stream + ".*",
+		"$JS.FC." + stream + ".>", // without flow control a watch stalls after some megabytes
+	}
+}
+
+func bucketReaderSubjects(bucket string) (publish, subscribe []string, ok bool) {
+	return streamReaderSubjects("KV_" + bucket), nil, isPlainName(bucket)
+}
+
+func bucketWriterSubjects(bucket string) (publish, subscribe []string, ok bool) {
+	return append(streamReaderSubjects("KV_"+bucket), "$KV."+bucket+".>"), nil, isPlainName(bucket)
+}
+
+func objectReaderSubjects(store string) (publish, subscribe []string, ok bool) {
+	return streamReaderSubjects("OBJ_" + store), nil, isPlainName(store)
+}
+
+// objectWriterSubjects includes the purge, with which clients remove the chunks of an object that they replace or delete.
+func objectWriterSubjects(store string) (publish, subscribe []string, ok bool) {
+	return append(streamReaderSubjects("OBJ_"+store), "$O."+store+".>", "$JS.API.STREAM.PURGE.OBJ_"+store), nil, isPlainName(store)
+}
+
+// responderSubjects allows replies to inboxes, and not Responses, with which a caller could have the reply written into a bucket.
+func responderSubjects(target string) (publish, subscribe []string, ok bool) {
+	subjects, ok := serviceSubjects(target)
+	return []string{anyInbox, importReplies}, append(subjects, "$SRV.PING", "$SRV.INFO", "$SRV.STATS"), ok
+}
+
+func callerSubjects(target string) (publish, subscribe []string, ok bool) {
+	subjects, ok := serviceSubjects(target)
+	return subjects, nil, ok
+}
+
+// serviceSubjects returns the subjects of a service's requests, and those on which it is discovered by its name.
+func serviceSubjects(target string) (subjects []string, ok bool) {
+	name, subject, hasSubject := strings.Cut(target, "/")
+	discovery := []string{"$SRV.*." + name, "$SRV.*." + name + ".>"}
+	if hasSubject {
+		return append([]string{subject}, discovery...), isPlainName(name) && isProgramSubject(subject)
+	}
+	return append([]string{name, name + ".>"}, discovery...), isPlainName(name) && isProgramSubject(withLongestHandle(name))
+}
+
+// isProgramSubject reports whether a pattern stays clear of the subjects of JetStream and of inboxes. Otherwise a preset could give
+// much more than its kind says.
+func isProgramSubject(pattern string) bool {
+	return isGrantPattern(pattern) && !strings.ContainsAny(pattern[:1], "$_*>")
+}
+
+// isPlainName reports whether the client libraries accept name for a bucket, an object store or a service.
+func isPlainName(name string) bool {
+	isOdd := func(r rune) bool {
+		isLetter := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z')
+		isDigit := '0' <= r && r <= '9'
+		return !isLetter && !isDigit && r != '_' && r != '-'
+	}
+	return name != "" && !strings.ContainsFunc(withLongestHandle(name), isOdd)
+}
+
+func isJetStreamName(name string) bool {
+	return name != "" && !strings.ContainsAny(name, "./") && isLiteralToken(withLongestHandle(name))
+}

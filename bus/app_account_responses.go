@@ -1,0 +1,107 @@
+package bus
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Responses is allow_responses of nats-server: a user who receives a message may publish to its reply subject. The sender chooses
+// that subject, and no deny applies to it. The zero value allows none.
+type Responses struct {
+	Max       int   `json:"max" doc:"responses to each request; -1: any number"`
+	TTLMillis int64 `json:"ttl_ms" doc:"for how long after the request, in milliseconds; -1: without a limit"`
+}
+
+// UnlimitedResponses is the value of a field of [Responses] that sets no limit.
+const UnlimitedResponses = -1
+
+const (
+	maxResponses    = 1<<31 - 1
+	maxResponseTime = 365 * 24 * time.Hour
+
+	defaultResponseTime = 2 * time.Minute // that of nats-server
+)
+
+// NewResponses reads its arguments as nats-server does: 0 is the default of 1 response or 2 minutes, and a negative value is no limit.
+func NewResponses(count int, ttl time.Duration) Responses {
+	r := Responses{Max: max(cmp.Or(count, 1), UnlimitedResponses), TTLMillis: UnlimitedResponses}
+	if ttl >= 0 {
+		r.TTLMillis = max(cmp.Or(ttl, defaultResponseTime).Milliseconds(), 1)
+	}
+	return r
+}
+
+// ParseResponses parses COUNT/TIME, such as 1/2m. Either part may be "unlimited".
+func ParseResponses(s string) (Responses, error) {
+	countText, timeText, _ := strings.Cut(s, "/")
+	count, _ := strconv.Atoi(countText)
+	ttl, _ := ParseDuration(timeText)
+	isCountValid := count > 0 || countText == "unlimited"
+	isTimeValid := ttl >= time.Millisecond || timeText == "unlimited"
+	if !isCountValid || !isTimeValid {
+		return Responses{}, E(Invalid, "responses %s are refused: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
+	}
+	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses))
+	return r, r.validate()
+}
+
+// IsZero reports whether r allows no responses.
+func (r Responses) IsZero() bool { return r == Responses{} }
+
+// TTL returns the time for responding. It is negative if there is no limit.
+func (r Responses) TTL() time.Duration { return time.Duration(r.TTLMillis) * time.Millisecond }
+
+// Text returns what ParseResponses reads, or "" for the zero value.
+func (r Responses) Text() string {
+	if r.IsZero() {
+		return ""
+	}
+	count, ttl := "unlimited", "unlimited"
+	if r.Max > 0 {
+		count = strconv.Itoa(r.Max)
+	}
+	if r.TTLMillis > 0 {
+		ttl = BriefDuration(r.TTL())
+	}
+	return count + "/" + ttl
+}
+
+// String returns words such as "1 response within 2m to any subject that a caller names".
+func (r Responses) String() string {
+	text := fmt.Sprintf("%d responses", r.Max)
+	switch r.Max {
+	case 0:
+		return "no responses"
+	case 1:
+		text = "1 response"
+	case UnlimitedResponses:
+		text = "unlimited responses"
+	}
+	if r.TTLMillis > 0 {
+		text += " within " + BriefDuration(r.TTL())
+	}
+	return text + " to any subject that a caller names"
+}
+
+func (r Responses) validate() error {
+	isWithin := func(n, most int64) bool { return n == UnlimitedResponses || (n >= 1 && n <= most) }
+	if r.IsZero() || (isWithin(int64(r.Max), maxResponses) && isWithin(r.TTLMillis, maxResponseTime.Milliseconds())) {
+		return nil
+	}
+	return E(Invalid, "responses need a count from 1 to %d and a time from 1 ms to 365 days, or no limit for either", maxResponses)
+}
+
+// intersect returns the responses that both r and other allow.
+func (r Responses) intersect(other Responses) Responses {
+	return Responses{Max: lowerLimit(r.Max, other.Max), TTLMillis: lowerLimit(r.TTLMillis, other.TTLMillis)}
+}
+
+func lowerLimit[T int | int64](a, b T) T {
+	if a == UnlimitedResponses || b == UnlimitedResponses {
+		return max(a, b)
+	}
+	return min(a, b)
+}
