@@ -9,6 +9,7 @@ import "time"
 type AppFiguresQuery struct {
 	Account AppAccount // empty: all that the caller may see
 	Stream  string     // only this stream, or its consumers
+	Name    string     // only those whose name contains this, in any case
 	Offset  int        // skip this many; the order changes with the figures
 	Limit   int        // at most MaxAppFigures; 0 means 100
 }
@@ -110,9 +111,20 @@ type AppStreamInfo struct {
 	LosingConsumers  int    `json:"losing_consumers"`
 	StalledConsumers int    `json:"stalled_consumers" doc:"also those that are losing messages"`
 	BehindConsumers  int    `json:"behind_consumers"`
-	MaxPending       uint64 `json:"max_pending" doc:"of the consumer that has the most"`
+	MaxPending       uint64 `json:"max_pending" doc:"of the durable consumer that has the most"`
 
 	MeasuredAt time.Time `json:"measured_at"`
+
+	History []AppStreamSample `json:"history,omitempty" doc:"one for each of up to 60 minutes, oldest first; only if the query names the stream"`
+}
+
+// AppStreamSample has figures of a stream at one time.
+type AppStreamSample struct {
+	At         time.Time `json:"at"`
+	Messages   uint64    `json:"messages"`
+	Bytes      uint64    `json:"bytes"`
+	LastSeq    uint64    `json:"last_seq"`
+	MaxPending uint64    `json:"max_pending"`
 }
 
 // AppConsumerInfo has the figures of a consumer.

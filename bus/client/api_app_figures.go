@@ -23,5 +23,5 @@ func (c *Client) Attention(ctx context.Context) (bus.Attention, error) {
 }
 
 func figuresPath(route apiPath, q bus.AppFiguresQuery) apiPath {
-	return route.withQuery("app_account", q.Account, "stream", q.Stream, "offset", q.Offset, "limit", q.Limit)
+	return route.withQuery("app_account", q.Account, "stream", q.Stream, "name", q.Name, "offset", q.Offset, "limit", q.Limit)
 }

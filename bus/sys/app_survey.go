@@ -22,6 +22,8 @@ type AppSurvey struct {
 	Nodes    []string // whose servers are asked
 	// Includes selects the accounts; nil: all.
 	Includes func(bus.AppAccount) bool
+	// SkipsConsumers leaves the numbers of consumers at 0, which spares the servers listing them.
+	SkipsConsumers bool
 }
 
 // appSubjects are the subjects of the requests to all servers.
@@ -135,7 +137,7 @@ func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []s
 	stores := map[string]appJsz{}
 	connections := map[string]int{}
 	err = requestAll(ctx, s.Conn, map[string]string{
-		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"raft":true}`, account),
+		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":%t,"raft":true}`, account, !s.SkipsConsumers),
 		s.subjects().connz: fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account),
 	}, func(r serverResponse[data]) (enough bool) {
 		switch {

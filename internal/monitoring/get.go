@@ -16,6 +16,11 @@ const maxResponseBytes = 256 << 20
 
 // Get decodes the server's response to path, which may have a query. A truncated response is an error.
 func Get(ctx context.Context, server *sys.Monitor, path string, into any) error {
+	return GetAtMost(ctx, server, path, maxResponseBytes, into)
+}
+
+// GetAtMost is like [Get], but returns an [*http.MaxBytesError] if the response has more than maxBytes.
+func GetAtMost(ctx context.Context, server *sys.Monitor, path string, maxBytes int64, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+server.Address()+path, nil)
 	if err != nil {
 		return err
@@ -28,7 +33,7 @@ func Get(ctx context.Context, server *sys.Monitor, path string, into any) error 
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s responded with status %d", path, resp.StatusCode)
 	}
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxResponseBytes)).Decode(into); err != nil {
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxBytes)).Decode(into); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil

@@ -46,6 +46,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/backuplogin"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
@@ -237,6 +238,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Rate: rate.Limit(c.roomRate.PerSecond), Burst: c.roomRate.Burst, Changed: roomsChanged,
 		SenderRate: rate.Limit(c.senderRate.PerSecond * 1024), SenderBurst: c.senderRate.Burst * 1024,
 	})
+	figures := appwatch.New(appwatch.Config{
+		Node: c.node, Conn: nc, Monitor: c.monitor, Cluster: self.Cluster, Reservations: self.AppReservations, Log: log, Now: time.Now,
+	})
+	registry.MustRegister(figures)
 	server := api.NewServer(api.Config{
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
@@ -245,7 +250,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
-		AppReservations: self.AppReservations,
+		AppReservations: self.AppReservations, AppFigures: figures,
 	})
 	ln, err := net.Listen("tcp", c.listen)
 	if err != nil {
@@ -257,7 +262,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	}
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, presence: tracker, health: health, node: self, certs: certs, registry: registry,
+		queues: workQueues, presence: tracker, health: health, node: self, figures: figures, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
 	})
 }

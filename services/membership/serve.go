@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
@@ -60,6 +61,7 @@ type components struct {
 	audit         *audit.Writer
 	health        *api.Health
 	node          *node.Node
+	figures       *appwatch.Watcher
 	certs         *api.Certificates
 	registry      *prometheus.Registry
 	server        *api.Server
@@ -121,6 +123,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
 	background.Go(func() { watchStateBackups(workCtx, p) })
 	background.Go(func() { measureAppAccounts(workCtx, p) })
+	background.Go(func() { p.figures.Run(workCtx) })
 	auditWG.Go(func() { p.audit.Run(auditCtx) })
 	log.Info("serving", "node", c.node, "api", p.apiListener.Addr(), "admin", p.adminListener.Addr(), "version", version)
 

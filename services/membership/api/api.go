@@ -41,6 +41,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
@@ -66,6 +67,7 @@ type Config struct {
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
 
 	AppReservations func(bus.AppAccount) *bus.AppReservations // returns nil if they are unknown
+	AppFigures      *appwatch.Watcher
 
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
@@ -135,6 +137,7 @@ func NewServer(cfg Config) *Server {
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
 		reservations:   cfg.AppReservations,
+		figures:        cfg.AppFigures,
 		changeTimeout:  cfg.Lease + ProofMargin,
 		auditVerifySem: make(chan struct{}, 1), metrics: m,
 		quotas: &quotaManager{

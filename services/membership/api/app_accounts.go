@@ -24,14 +24,13 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 	if err != nil || c.mayInspect() {
 		return list, err
 	}
-	u, _, err := c.state.Find(c.key.NKey())
+	isVisible := c.figuresVisibility()
 	for i := range list.Accounts {
-		// Only with full rights could the caller ask the servers for the names of the streams.
-		if g, _ := u.GrantFor(list.Accounts[i].Name, c.state.Now); g.Mode != bus.AccountFull {
+		if !isVisible(list.Accounts[i].Name) {
 			list.Accounts[i].Streams = []bus.AppStream{}
 		}
 	}
-	return list, err
+	return list, nil
 }
 
 // appAccountOperations returns the route for the state of application accounts.

@@ -15,7 +15,8 @@ const (
 	userList          action = "user.list"
 	userShow          action = "user.show"
 	userAccess        action = "user.access"
-	loginList         action = "login.list" // grants and login tokens
+	loginList         action = "login.list"   // grants and login tokens
+	figuresList       action = "figures.list" // of the streams and consumers of application accounts
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
 	inviteRedeem      action = admin.InviteRedeem
@@ -76,6 +77,8 @@ type target struct {
 	topics      *bus.TopicPermissions
 	obeysTopics bool
 	reads       []string
+
+	hidesFigures bool // the request names an application account whose figures the caller may not see
 }
 
 // checkRoomStatus returns an error if act is an action that the room no longer allows because it is missing,
@@ -123,6 +126,8 @@ func may(s subject, act action, t target) error {
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke: // the Store checks that it is a machine
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
+	case figuresList:
+		return forbidUnless(!t.hidesFigures, "only admins, auditors and users with full rights in an account see its streams and consumers")
 	case admin.RoomCreate:
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may make a room for somebody else")
 	case roomShow, memberList, forwardList, roomKeys:

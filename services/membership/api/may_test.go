@@ -18,6 +18,7 @@ var mayTable = map[action]string{
 	meConsent:            "y     y     y      y      y      y        y",
 	publishStreamOpen:    "y     y     y      y      y      y        y", // the recorder decides about each message
 	userShow:             "y     y     y      y      y      y        y",
+	figuresList:          "y     y     y      y      y      y        y", // see TestMaySeeFigures
 	roomList:             "y     y     y      y      y      y        y",
 	userList:             "y     f     f      f      f      f        f",
 	admin.UserAdd:        "y     f     f      f      f      f        f",

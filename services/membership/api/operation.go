@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
@@ -66,6 +67,7 @@ type api struct {
 	cluster  func() bus.Cluster
 
 	reservations func(bus.AppAccount) *bus.AppReservations
+	figures      *appwatch.Watcher
 
 	forecaster *capacityForecaster
 	presence   *presence.Tracker

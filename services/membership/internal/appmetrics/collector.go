@@ -18,10 +18,11 @@ import (
 // Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because asking the servers takes seconds
 // while one is down.
 type Collector struct {
-	view         *lease.View
-	reservations func(bus.AppAccount) *bus.AppReservations
+	view          *lease.View
+	reservations  func(bus.AppAccount) *bus.AppReservations
+	mostConsumers func() map[bus.AppAccount]int
 
-	usage, limit, singles, bounded *prometheus.Desc
+	usage, limit, reserved, singles, bounded *prometheus.Desc
 
 	mu         sync.Mutex
 	accounts   []bus.AppAccountInfo
@@ -29,10 +30,14 @@ type Collector struct {
 	isUnread   bool // no scrape has read accounts yet
 }
 
-// New returns a Collector that asks the servers over the connection of view. reservations returns nil if they are unknown.
-func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservations) *Collector {
+// New returns a Collector that asks the servers over the connection of view. reservations and mostConsumers return nil if they
+// do not know.
+func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservations, mostConsumers func() map[bus.AppAccount]int) *Collector {
 	return &Collector{
-		view: view, reservations: reservations,
+		view: view, reservations: reservations, mostConsumers: mostConsumers,
+		reserved: prometheus.NewDesc("unibus_app_account_reserved_bytes",
+			"What the max_bytes of its streams take of an application account's limit of disk or memory, even while they are empty.",
+			[]string{"app_account", "resource"}, nil),
 		usage: prometheus.NewDesc("unibus_app_account_usage",
 			"What an application account uses of a limit: bytes of disk or memory, streams, consumers of its busiest stream, or connections.",
 			[]string{"app_account", "resource"}, nil),
@@ -58,12 +63,16 @@ func (c *Collector) Refresh(ctx context.Context) {
 		return
 	}
 	var list bus.AppAccountList
+	mostConsumers := c.mostConsumers() // listing them is the dearest part of a survey
 	nodes, err := c.view.Nodes(ctx)
 	if err == nil {
-		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes}.Run(ctx)
+		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes, SkipsConsumers: mostConsumers != nil}.Run(ctx)
 	}
 	if err != nil {
 		list.Accounts = nil
+	}
+	for i, a := range list.Accounts {
+		list.Accounts[i].Usage.Consumers = max(a.Usage.Consumers, mostConsumers[a.Name])
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,6 +85,7 @@ func (c *Collector) Refresh(ctx context.Context) {
 func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 	to <- c.usage
 	to <- c.limit
+	to <- c.reserved
 	to <- c.singles
 	to <- c.bounded
 }
@@ -100,6 +110,8 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 		}
 		to <- prometheus.MustNewConstMetric(c.singles, prometheus.GaugeValue, float64(singles), name)
 		if r := c.reservations(a.Name); r != nil {
+			to <- prometheus.MustNewConstMetric(c.reserved, prometheus.GaugeValue, float64(r.Disk.Reserved), name, "disk")
+			to <- prometheus.MustNewConstMetric(c.reserved, prometheus.GaugeValue, float64(r.Memory.Reserved), name, "memory")
 			to <- c.boundedMetric(r.Disk.IsBounded(a.Limits.Disk), name, "disk")
 			to <- c.boundedMetric(r.Memory.IsBounded(a.Limits.Memory), name, "memory")
 		}

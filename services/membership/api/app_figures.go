@@ -1,0 +1,101 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/appwatch"
+)
+
+// maxAttentionItems is the most that a response has.
+const maxAttentionItems = 100
+
+type appFiguresQuery struct {
+	Account bus.AppAccount `query:"app_account" doc:"if absent, all accounts whose figures the caller may see"`
+	Stream  string         `query:"stream" doc:"only this stream; that of a bucket is KV_ and the bucket's name"`
+	Name    string         `query:"name" doc:"only those whose name contains this, in any case"`
+	Offset  int            `query:"offset" minimum:"0" doc:"the order changes with the figures, so pages may overlap"`
+	Limit   int            `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+}
+
+func (q *appFiguresQuery) target(c *caller) target {
+	return target{hidesFigures: q.Account != "" && !c.figuresVisibility()(q.Account)}
+}
+
+// maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. Only
+// with full rights could they ask the servers for those. Admins and auditors need no grant, so the figures must have no content.
+func maySeeFigures(role bus.Role, u bus.User, account bus.AppAccount, now time.Time) bool {
+	grant, isGranted := u.GrantFor(account, now)
+	return role.MayInspect() || (isGranted && grant.Mode == bus.AccountFull)
+}
+
+func (c *caller) figuresVisibility() appwatch.Visibility {
+	role := c.subject().role
+	u, _, _ := c.state.Find(c.key.NKey()) // an unknown user has no grant
+	return func(account bus.AppAccount) bool { return maySeeFigures(role, u, account, c.state.Now) }
+}
+
+func (a *api) listAppStreams(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppStreamList, error) {
+	return a.figures.Streams(bus.AppFiguresQuery(*in), c.figuresVisibility())
+}
+
+func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppConsumerList, error) {
+	return a.figures.Consumers(bus.AppFiguresQuery(*in), c.figuresVisibility())
+}
+
+func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
+	items, coverage := a.figures.Attention(c.figuresVisibility())
+	return urgentFirst(items, coverage), ctx.Err()
+}
+
+// urgentFirst keeps the order of the items otherwise.
+func urgentFirst(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Attention {
+	urgent := slices.DeleteFunc(slices.Clone(items), func(i bus.AttentionItem) bool { return !i.Urgent })
+	others := slices.DeleteFunc(items, func(i bus.AttentionItem) bool { return i.Urgent })
+	all := append(append([]bus.AttentionItem{}, urgent...), others...)
+	return bus.Attention{Items: all[:min(len(all), maxAttentionItems)], Total: len(all), AppCoverage: coverage}
+}
+
+// appFiguresOperations returns the routes for the figures of the streams and consumers of application accounts.
+func appFiguresOperations() []operation {
+	const whoAndHowOld = "Admins and auditors see every account, and others those in which they have full rights. " +
+		"The figures are a copy from measured_at, and have no subject, key, header or payload."
+	at := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+	coverage := bus.AppCoverage{MeasuredAt: at, Missing: []string{}, Incomplete: []bus.AppAccount{}}
+	orders := bus.AppStreamInfo{
+		Account: "shop", Name: "ORDERS", Kind: bus.AppPlainStream, Condition: bus.AppOK, CreatedAt: at.Add(-time.Hour), MeasuredAt: at,
+		Retention: "limits", Discard: "old", MaxBytes: 100 << 20, Reserved: 300 << 20,
+		Messages: 4096, Bytes: 1 << 20, PercentFull: 1, Subjects: 3, FirstSeq: 1, LastSeq: 4096, LastAt: at,
+		Replicas: 3, CurrentReplicas: 3, Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Consumers: 1, StalledConsumers: 1, MaxPending: 96,
+	}
+	billing := bus.AppConsumerInfo{
+		Account: "shop", Stream: "ORDERS", Name: "billing", Condition: bus.AppStalled, CreatedAt: at.Add(-time.Hour), MeasuredAt: at,
+		Durable: true, Leader: "n1", Pending: 96, MaxUnacked: 1000, Deliveries: 4000, StalledSince: at.Add(-5 * time.Minute),
+	}
+	stalled := bus.AttentionItem{
+		Kind: bus.AttentionConsumerStalled, Urgent: true, Account: "shop", Stream: "ORDERS", Consumer: "billing",
+		What: "Consumer billing of shop/ORDERS is stalled: 96 pending, 0 unacknowledged, and no progress for 5 min.",
+		Next: "unibusctl stream show shop/ORDERS",
+	}
+	refusals := []int{http.StatusForbidden, http.StatusNotFound}
+	return []operation{
+		readOperation(operationSpec{
+			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
+			summary: "List the streams and buckets of application accounts, the worst first", detail: whoAndHowOld,
+			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: refusals,
+		}, figuresList, (*api).listAppStreams),
+		readOperation(operationSpec{
+			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
+			summary: "List the consumers of application accounts, the worst first", detail: whoAndHowOld,
+			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: refusals,
+		}, figuresList, (*api).listAppConsumers),
+		queryOperation(operationSpec{
+			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
+			summary: "List what needs attention in application accounts, the worst first", detail: whoAndHowOld,
+			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
+		}, figuresList, (*api).listAttention),
+	}
+}

@@ -1,0 +1,236 @@
+package appwatch
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+type streamKey struct {
+	account bus.AppAccount
+	stream  string
+}
+
+type consumerKey struct {
+	streamKey
+	consumer string
+}
+
+func (r *consumerRecord) key() consumerKey {
+	return consumerKey{streamKey{r.Account, r.Stream}, r.Name}
+}
+
+// nodeReport is the last report of a node, with the readings of earlier ones that still count.
+type nodeReport struct {
+	report
+	node      string
+	isCurrent bool
+}
+
+// figures is the merged copy. It never changes once it is made.
+type figures struct {
+	accounts  map[bus.AppAccount]*accountFigures
+	streams   []*bus.AppStreamInfo // the worst first, as are the consumers
+	consumers []*consumerRecord
+	byKey     map[consumerKey]*consumerRecord
+	missing   []string
+}
+
+type accountFigures struct {
+	limits, usage bus.AppAccountLimits
+	measuredAt    time.Time // of the oldest current reading
+	isIncomplete  bool
+	unreadOn      []string // current nodes whose reading has not arrived
+}
+
+// merge combines the reports of all nodes, which are sorted by name.
+func merge(reports []nodeReport) *figures {
+	f := &figures{accounts: map[bus.AppAccount]*accountFigures{}, byKey: map[consumerKey]*consumerRecord{}}
+	var current, outdated []nodeReport
+	for _, r := range reports {
+		if r.isCurrent {
+			current = append(current, r)
+			f.addAccounts(r)
+		} else {
+			outdated = append(outdated, r)
+			f.missing = append(f.missing, r.node)
+		}
+	}
+	streams := f.mergeStreams(current, outdated)
+	f.mergeConsumers(current, outdated, streams)
+	f.addUp(streams)
+	f.streams = slices.SortedFunc(maps.Values(streams), compareStreams)
+	f.consumers = slices.SortedFunc(maps.Values(f.byKey), compareConsumers)
+	return f
+}
+
+func (f *figures) addAccounts(r nodeReport) {
+	for name, reported := range r.Accounts {
+		a := f.accounts[name]
+		if a == nil {
+			a = &accountFigures{limits: reported.Limits}
+			f.accounts[name] = a
+		}
+		a.usage.Connections += reported.Connections
+		read := reported.Reading
+		if read == nil {
+			a.unreadOn = append(a.unreadOn, r.node)
+			continue
+		}
+		a.usage.Disk = max(a.usage.Disk, read.Disk)
+		a.usage.Memory = max(a.usage.Memory, read.Memory)
+		a.isIncomplete = a.isIncomplete || read.IsIncomplete
+		if a.measuredAt.IsZero() || read.At.Before(a.measuredAt) {
+			a.measuredAt = read.At
+		}
+	}
+}
+
+// eachReading calls do with the readings of those accounts that a current node has.
+func (f *figures) eachReading(reports []nodeReport, do func(node string, r *reading)) {
+	for _, r := range reports {
+		for name, reported := range r.Accounts {
+			if reported.Reading != nil && f.accounts[name] != nil {
+				do(r.node, reported.Reading)
+			}
+		}
+	}
+}
+
+// mergeStreams takes each stream from its leader, or else from another replica. A stream that only outdated reports have is
+// unavailable, unless a current node should have it too: then it was deleted.
+func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*bus.AppStreamInfo {
+	streams := map[streamKey]*bus.AppStreamInfo{}
+	ranks := map[streamKey]int{}
+	f.eachReading(current, func(node string, r *reading) {
+		for _, s := range r.Streams {
+			key := streamKey{s.Account, s.Name}
+			rank := replicaRank(s, node)
+			isNewer := rank == ranks[key] && s.MeasuredAt.After(streams[key].MeasuredAt)
+			if rank > ranks[key] || isNewer {
+				streams[key], ranks[key] = &s, rank
+			}
+		}
+	})
+	isCurrent := func(node string) bool { return !slices.Contains(f.missing, node) }
+	f.eachReading(outdated, func(_ string, r *reading) {
+		for _, s := range r.Streams {
+			if key := (streamKey{s.Account, s.Name}); streams[key] == nil && !slices.ContainsFunc(s.Nodes, isCurrent) {
+				s.Condition = bus.AppUnavailable
+				s.Leader = ""
+				s.CurrentReplicas = 0
+				streams[key] = &s
+			}
+		}
+	})
+	return streams
+}
+
+// replicaRank is above 0, and the higher the more node knows of the stream.
+func replicaRank(s bus.AppStreamInfo, node string) int {
+	switch s.Leader {
+	case node:
+		return 3
+	case "":
+		return 1
+	}
+	return 2
+}
+
+// mergeConsumers takes the newest record of each consumer. Of an outdated report it takes only the durable consumers that no other
+// node can know, and those whose new leader may not have reported yet.
+func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*bus.AppStreamInfo) {
+	f.eachReading(current, func(_ string, r *reading) {
+		for _, c := range r.Consumers {
+			if key := c.key(); streams[key.streamKey] != nil && c.supersedes(f.byKey[key]) {
+				f.byKey[key] = c
+			}
+		}
+	})
+	f.eachReading(outdated, func(_ string, r *reading) {
+		for _, c := range r.Consumers {
+			key := c.key()
+			switch s := streams[key.streamKey]; {
+			case s == nil || !c.Durable || f.byKey[key] != nil:
+			case c.IsSingle || s.Condition == bus.AppUnavailable:
+				f.byKey[key] = c.asUnavailable()
+			case s.MeasuredAt.Sub(c.MeasuredAt) < maxReportAge:
+				f.byKey[key] = c
+			}
+		}
+	})
+}
+
+// supersedes reports whether r is to be shown instead of other, which may be nil. A node that is cut off repeats the last record as
+// unavailable, so at the same time the one with a leader counts.
+func (r *consumerRecord) supersedes(other *consumerRecord) bool {
+	if other == nil || r.MeasuredAt.After(other.MeasuredAt) {
+		return true
+	}
+	return r.MeasuredAt.Equal(other.MeasuredAt) && other.Leader == ""
+}
+
+// addUp counts the consumers of each stream, and the streams of each account.
+func (f *figures) addUp(streams map[streamKey]*bus.AppStreamInfo) {
+	for key, c := range f.byKey {
+		s := streams[key.streamKey]
+		s.Consumers++
+		if c.Durable {
+			s.MaxPending = max(s.MaxPending, c.Pending)
+		}
+		if !c.StalledSince.IsZero() {
+			s.StalledConsumers++
+		}
+		switch c.Condition {
+		case bus.AppLosing:
+			s.LosingConsumers++
+		case bus.AppBehind:
+			s.BehindConsumers++
+		}
+	}
+	for key, s := range streams {
+		if a := f.accounts[key.account]; a != nil {
+			a.usage.Streams++
+			a.usage.Consumers = max(a.usage.Consumers, s.Consumers)
+		}
+	}
+}
+
+// conditionOrder has the worst condition first.
+var conditionOrder = []bus.AppCondition{
+	bus.AppLosing, bus.AppFull, bus.AppUnavailable, bus.AppStalled, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
+}
+
+func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }
+
+// worstCondition returns that of the stream or of its consumers.
+func worstCondition(s *bus.AppStreamInfo) bus.AppCondition {
+	ofConsumers := bus.AppOK
+	switch {
+	case s.LosingConsumers > 0:
+		ofConsumers = bus.AppLosing
+	case s.StalledConsumers > 0:
+		ofConsumers = bus.AppStalled
+	case s.BehindConsumers > 0:
+		ofConsumers = bus.AppBehind
+	}
+	if conditionRank(ofConsumers) < conditionRank(s.Condition) {
+		return ofConsumers
+	}
+	return s.Condition
+}
+
+func compareStreams(a, b *bus.AppStreamInfo) int {
+	return cmp.Or(cmp.Compare(conditionRank(worstCondition(a)), conditionRank(worstCondition(b))),
+		cmp.Compare(a.Account, b.Account), cmp.Compare(a.Name, b.Name))
+}
+
+func compareConsumers(a, b *consumerRecord) int {
+	if order := cmp.Or(cmp.Compare(conditionRank(a.Condition), conditionRank(b.Condition)), cmp.Compare(b.backlog(), a.backlog())); order != 0 {
+		return order
+	}
+	return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Name, b.Name))
+}

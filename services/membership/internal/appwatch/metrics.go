@@ -1,0 +1,147 @@
+package appwatch
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+)
+
+// Programs choose how many streams and consumers they have. So only this many of each account get series: first those with a fault,
+// and then by name, which keeps the choice steady.
+const (
+	maxExportedStreams   = 100
+	maxExportedConsumers = 200
+)
+
+func streamDesc(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(name, help, append([]string{"app_account", "stream"}, labels...), nil)
+}
+
+var (
+	messagesDesc   = streamDesc("unibus_app_stream_messages", "Messages in a stream of an application account.")
+	bytesDesc      = streamDesc("unibus_app_stream_bytes", "Size of one replica of a stream.")
+	storedDesc     = streamDesc("unibus_app_stream_stored_total", "Messages that a stream has ever stored: its last sequence number.")
+	fillDesc       = streamDesc("unibus_app_stream_fill_ratio", "How full a stream is, by max_bytes or max_msgs; 0 without these limits.")
+	maxPendingDesc = streamDesc("unibus_app_stream_max_pending", "Pending messages of that durable consumer of a stream that has the most.")
+	conditionDesc  = streamDesc("unibus_app_stream_condition", "1 if a stream is full, nearly_full or unavailable.", "condition")
+	faultyDesc     = streamDesc("unibus_app_stream_faulty_consumers", "Durable consumers of a stream that are losing, stalled or behind.", "condition")
+
+	pendingDesc     = streamDesc("unibus_app_consumer_pending", "Messages that a durable consumer has not delivered yet.", "consumer")
+	unackedDesc     = streamDesc("unibus_app_consumer_unacked", "Delivered messages that are not acknowledged.", "consumer")
+	redeliveredDesc = streamDesc("unibus_app_consumer_redelivered", "Unacknowledged messages that were delivered more than once.", "consumer")
+	lostDesc        = streamDesc("unibus_app_consumer_lost_total", "At least so many messages were removed by retention before they were read.", "consumer")
+
+	omittedDesc = prometheus.NewDesc("unibus_app_account_omitted",
+		"Streams or durable consumers of an application account that have no series, because it has too many.", []string{"app_account", "kind"}, nil)
+	ageDesc = prometheus.NewDesc("unibus_app_account_figures_age_seconds",
+		"Age of the oldest figures of an account's streams and consumers.", []string{"app_account"}, nil)
+	incompleteDesc = prometheus.NewDesc("unibus_app_account_figures_incomplete",
+		"1 if a node has not reported an account's streams and consumers, or they are too large to read.", []string{"app_account"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{
+		messagesDesc, bytesDesc, storedDesc, fillDesc, maxPendingDesc, conditionDesc, faultyDesc,
+		pendingDesc, unackedDesc, redeliveredDesc, lostDesc, omittedDesc, ageDesc, incompleteDesc,
+	} {
+		to <- desc
+	}
+}
+
+// Collect implements prometheus.Collector. Every node exports the figures of the whole cluster, unless its own server is away.
+func (w *Watcher) Collect(to chan<- prometheus.Metric) {
+	f := w.current()
+	if slices.Contains(f.missing, w.cfg.Node) {
+		return
+	}
+	streams := map[bus.AppAccount][]*bus.AppStreamInfo{}
+	for _, s := range f.streams {
+		streams[s.Account] = append(streams[s.Account], s)
+	}
+	consumers := map[bus.AppAccount][]*consumerRecord{}
+	for _, c := range f.consumers {
+		if c.Durable {
+			consumers[c.Account] = append(consumers[c.Account], c)
+		}
+	}
+	out := exporter(to)
+	for name, a := range f.accounts {
+		out.streams(name, streams[name])
+		out.consumers(name, consumers[name])
+		out.gauge(incompleteDesc, oneIf(a.isIncomplete || len(a.unreadOn) > 0 || len(f.missing) > 0), string(name))
+		if !a.measuredAt.IsZero() {
+			out.gauge(ageDesc, max(0, w.cfg.Now().Sub(a.measuredAt).Seconds()), string(name))
+		}
+	}
+}
+
+type exporter chan<- prometheus.Metric
+
+func (e exporter) gauge(desc *prometheus.Desc, value float64, labels ...string) {
+	e <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+}
+
+func (e exporter) counter(desc *prometheus.Desc, value uint64, labels ...string) {
+	e <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(value), labels...)
+}
+
+func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) {
+	account := string(name)
+	exported := worstFirst[:min(len(worstFirst), maxExportedStreams)]
+	e.gauge(omittedDesc, float64(len(worstFirst)-len(exported)), account, "streams")
+	for _, s := range exported {
+		stream := labelOf(s.Name)
+		e.gauge(messagesDesc, float64(s.Messages), account, stream)
+		e.gauge(bytesDesc, float64(s.Bytes), account, stream)
+		e.counter(storedDesc, s.LastSeq, account, stream)
+		e.gauge(fillDesc, float64(s.PercentFull)/100, account, stream)
+		e.gauge(maxPendingDesc, float64(s.MaxPending), account, stream)
+		for _, condition := range []bus.AppCondition{bus.AppFull, bus.AppNearlyFull, bus.AppUnavailable} {
+			e.gauge(conditionDesc, oneIf(s.Condition == condition), account, stream, string(condition))
+		}
+		e.gauge(faultyDesc, float64(s.LosingConsumers), account, stream, string(bus.AppLosing))
+		e.gauge(faultyDesc, float64(s.StalledConsumers), account, stream, string(bus.AppStalled))
+		e.gauge(faultyDesc, float64(s.BehindConsumers), account, stream, string(bus.AppBehind))
+	}
+}
+
+// consumers reorders durable.
+func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
+	account := string(name)
+	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
+	slices.SortFunc(durable, func(a, b *consumerRecord) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Name, b.Name))
+	})
+	exported := durable[:min(len(durable), maxExportedConsumers)]
+	e.gauge(omittedDesc, float64(len(durable)-len(exported)), account, "consumers")
+	for _, c := range exported {
+		labels := []string{account, labelOf(c.Stream), labelOf(c.Name)}
+		e.gauge(pendingDesc, float64(c.Pending), labels...)
+		e.gauge(unackedDesc, float64(c.Unacked), labels...)
+		e.gauge(redeliveredDesc, float64(c.Redelivered), labels...)
+		e.counter(lostDesc, c.Lost, labels...)
+	}
+}
+
+// labelOf escapes a name that could control a terminal or hide text, because labels end up in alerts. It also escapes a name that
+// looks escaped already: two equal series would fail the whole scrape.
+func labelOf(name string) string {
+	for character, isSafe := range bus.Characters(name) {
+		if !isSafe || character == `\` {
+			return strconv.QuoteToASCII(name)
+		}
+	}
+	return name
+}
+
+func oneIf(isTrue bool) float64 {
+	if isTrue {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,138 @@
+package appwatch
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	readInterval = 10 * time.Second
+	// An account is read less often if reading takes more than one part in restFactor of the time, down to maxReadInterval.
+	restFactor      = 50
+	maxReadInterval = time.Minute
+	readTimeout     = 15 * time.Second
+	// oversizeInterval is how long a response that was too large is not asked for again. The server builds all of it in memory.
+	oversizeInterval = 10 * time.Minute
+
+	// A node reports at most so many streams and consumers of one account.
+	maxStreams   = 5000
+	maxConsumers = 20_000
+)
+
+// reading is what one node has read of one account. It never changes once it is made.
+type reading struct {
+	At           time.Time           `json:"at"`
+	IsIncomplete bool                `json:"incomplete,omitzero"`
+	Disk         int64               `json:"disk"`
+	Memory       int64               `json:"memory"`
+	Streams      []bus.AppStreamInfo `json:"streams"`   // its replicas
+	Consumers    []*consumerRecord   `json:"consumers"` // those that it leads or has just led, and those without a leader
+}
+
+// accountReader reads one account from the node's own server.
+type accountReader struct {
+	account bus.AppAccount
+	node    string
+	server  source
+	now     func() time.Time
+
+	last                     *reading
+	dueAt                    time.Time
+	consumersDueAt, allDueAt time.Time // after a response that was too large
+}
+
+// readIfDue returns nil if the last reading still counts. history has the newest record of each consumer.
+func (a *accountReader) readIfDue(ctx context.Context, history map[consumerKey]*consumerRecord) *reading {
+	began := a.now()
+	if began.Before(a.dueAt) {
+		return nil
+	}
+	held, isComplete, err := a.fetch(ctx)
+	// Half an interval less, so that the round at the end of the rest finds it due.
+	a.dueAt = began.Add(min(restFactor*a.now().Sub(began), maxReadInterval) - readInterval/2)
+	switch {
+	case err == nil:
+		a.last = a.interpret(held, history, began)
+		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
+	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // its time shows that it is old
+		return nil
+	default:
+		a.last = &reading{At: began, IsIncomplete: true}
+	}
+	return a.last
+}
+
+// fetch leaves out the consumers, and then the streams, if the response is too large with them.
+func (a *accountReader) fetch(ctx context.Context) (held serverAccount, isComplete bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	for _, attempt := range []struct {
+		withConsumers bool
+		dueAt         *time.Time
+	}{{true, &a.consumersDueAt}, {false, &a.allDueAt}} {
+		if a.now().Before(*attempt.dueAt) {
+			continue
+		}
+		held, err = a.server.account(ctx, a.account, attempt.withConsumers)
+		if !errors.Is(err, errTooLarge) {
+			return held, attempt.withConsumers, err
+		}
+		*attempt.dueAt = a.now().Add(oversizeInterval)
+	}
+	return serverAccount{}, false, nil
+}
+
+func (a *accountReader) interpret(held serverAccount, history map[consumerKey]*consumerRecord, now time.Time) *reading {
+	r := &reading{At: now, Disk: held.Disk, Memory: held.Memory, IsIncomplete: len(held.Streams) > maxStreams}
+	wasLeaderless := map[string]bool{}
+	if a.last != nil {
+		for _, s := range a.last.Streams {
+			wasLeaderless[s.Name] = s.Leader == ""
+		}
+	}
+	for i := range min(len(held.Streams), maxStreams) {
+		s := &held.Streams[i]
+		r.Streams = append(r.Streams, describeStream(a.account, s, a.node, wasLeaderless[s.Name], now))
+		for j := range s.Consumers {
+			c := &s.Consumers[j]
+			record := a.recordOf(s, c, history[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)
+			switch {
+			case record == nil:
+			case len(r.Consumers) == maxConsumers:
+				r.IsIncomplete = true
+			default:
+				r.Consumers = append(r.Consumers, record)
+			}
+		}
+	}
+	return r
+}
+
+// recordOf returns what this node reports of a consumer, or nil if that is up to another node.
+func (a *accountReader) recordOf(s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
+	switch c.Group.Leader {
+	case a.node:
+		return judgeConsumer(a.account, s, c, last, now)
+	case "":
+		if last == nil {
+			last = describeConsumer(a.account, s.Name, c, now)
+		}
+		return last.asUnavailable()
+	}
+	// The new leader may have read its server before the election. Until it reports, the consumer must not seem deleted.
+	if last != nil && now.Sub(last.MeasuredAt) < maxHistoryGap && last.Leader != c.Group.Leader {
+		return last
+	}
+	return nil
+}
+
+func (r *consumerRecord) asUnavailable() *consumerRecord {
+	unavailable := *r
+	unavailable.Condition = bus.AppUnavailable
+	unavailable.Leader = ""
+	unavailable.StalledSince = time.Time{}
+	return &unavailable
+}

@@ -1,0 +1,160 @@
+package appwatch
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/monitoring"
+)
+
+// maxResponseBytes bounds what a node reads of one account. It suffices for about 40,000 consumers with ordinary settings.
+const maxResponseBytes = 64 << 20
+
+// serverAccount is what a server has of one account.
+type serverAccount struct {
+	Name    string         `json:"name"`
+	Disk    int64          `json:"storage"` // on all servers, as far as this one has heard
+	Memory  int64          `json:"memory"`
+	Streams []serverStream `json:"stream_detail"`
+}
+
+type serverStream struct {
+	Name    string      `json:"name"`
+	Created time.Time   `json:"created"`
+	Group   serverGroup `json:"cluster"`
+	Config  struct {
+		Storage       string        `json:"storage"`
+		Retention     string        `json:"retention"`
+		Discard       string        `json:"discard"`
+		MaxBytes      int64         `json:"max_bytes"`
+		MaxMessages   int64         `json:"max_msgs"`
+		MaxPerSubject int64         `json:"max_msgs_per_subject"`
+		MaxAge        time.Duration `json:"max_age"`
+		Replicas      int           `json:"num_replicas"`
+		Sealed        bool          `json:"sealed"`
+	} `json:"config"`
+	State struct {
+		Messages uint64    `json:"messages"`
+		Bytes    uint64    `json:"bytes"`
+		FirstSeq uint64    `json:"first_seq"`
+		FirstAt  time.Time `json:"first_ts"`
+		LastSeq  uint64    `json:"last_seq"`
+		LastAt   time.Time `json:"last_ts"`
+		Subjects int       `json:"num_subjects"`
+	} `json:"state"`
+	Consumers []serverConsumer `json:"consumer_detail"`
+}
+
+// serverGroup is a Raft group as one member sees it. With one replica, that member is the leader.
+type serverGroup struct {
+	Leader string `json:"leader"`
+	Peers  []struct {
+		Name    string `json:"name"`
+		Current bool   `json:"current"`
+	} `json:"replicas"`
+}
+
+type serverConsumer struct {
+	Name    string      `json:"name"`
+	Created time.Time   `json:"created"`
+	Group   serverGroup `json:"cluster"`
+	Config  struct {
+		Durable           isPresent       `json:"durable_name"`
+		Push              isPresent       `json:"deliver_subject"`
+		InactiveThreshold time.Duration   `json:"inactive_threshold"`
+		AckWait           time.Duration   `json:"ack_wait"`
+		Backoff           []time.Duration `json:"backoff"`
+		MaxUnacked        int             `json:"max_ack_pending"`
+	} `json:"config"`
+	Delivered   serverPosition `json:"delivered"`
+	AckFloor    serverPosition `json:"ack_floor"`
+	Unacked     int            `json:"num_ack_pending"`
+	Redelivered int            `json:"num_redelivered"`
+	Pulls       int            `json:"num_waiting"`
+	Pending     uint64         `json:"num_pending"` // only the leader counts it
+	IsBound     bool           `json:"push_bound"`
+	IsPaused    bool           `json:"paused"`
+}
+
+type serverPosition struct {
+	Deliveries uint64    `json:"consumer_seq"`
+	StreamSeq  uint64    `json:"stream_seq"`
+	At         time.Time `json:"last_active"` // by this server's clock, and forgotten when it restarts
+}
+
+// isPresent decodes whether a JSON string has any text, and drops that text.
+type isPresent bool
+
+func (p *isPresent) UnmarshalJSON(text []byte) error {
+	*p = len(text) > len(`""`) && text[0] == '"'
+	return nil
+}
+
+// isDurable reports whether the consumer stays while nobody uses it, or was given a durable name.
+func (c *serverConsumer) isDurable() bool {
+	return bool(c.Config.Durable) || c.Config.InactiveThreshold <= 0
+}
+
+// source is a node's own nats-server.
+type source interface {
+	// accounts returns the limits of each application account, and the number of its connections to this server.
+	accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error)
+	// account returns errTooLarge if the response exceeds maxResponseBytes.
+	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
+}
+
+var errTooLarge = errors.New("the server's response is too large")
+
+type monitorSource struct{ monitor *sys.Monitor }
+
+func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error) {
+	var varz struct {
+		Metadata map[string]string `json:"metadata"`
+	}
+	if err := monitoring.Get(ctx, m.monitor, "/varz", &varz); err != nil {
+		return nil, nil, err
+	}
+	limits := sys.AppAccountsIn(varz.Metadata)
+	if len(limits) == 0 {
+		return nil, nil, nil
+	}
+	var statz struct {
+		Accounts []struct {
+			Name        string `json:"acc"`
+			Connections int    `json:"conns"`
+		} `json:"account_statz"`
+	}
+	if err := monitoring.Get(ctx, m.monitor, "/accstatz", &statz); err != nil {
+		return nil, nil, err
+	}
+	connections := map[bus.AppAccount]int{}
+	for _, a := range statz.Accounts {
+		if name, isApp := bus.AppAccountOf(a.Name); isApp {
+			connections[name] = a.Connections
+		}
+	}
+	return limits, connections, nil
+}
+
+func (m monitorSource) account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error) {
+	path := "/jsz?streams=true&config=true&acc=" + url.QueryEscape(name.NATSAccount())
+	if withConsumers {
+		path += "&consumers=true"
+	}
+	var jsz struct {
+		Accounts []serverAccount `json:"account_details"`
+	}
+	err := monitoring.GetAtMost(ctx, m.monitor, path, maxResponseBytes, &jsz)
+	if errors.As(err, new(*http.MaxBytesError)) {
+		return serverAccount{}, errTooLarge
+	}
+	if err != nil || len(jsz.Accounts) != 1 {
+		return serverAccount{}, err
+	}
+	return jsz.Accounts[0], nil
+}

@@ -1,0 +1,97 @@
+package appwatch
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// nearlyFullPercent is where the alerts about other limits begin too.
+const nearlyFullPercent = 80
+
+// describeStream returns the figures of node's replica of a stream, without those of its consumers. wasLeaderless says that the
+// previous reading found no leader either: a single reading may have met an election.
+func describeStream(account bus.AppAccount, s *serverStream, node string, wasLeaderless bool, now time.Time) bus.AppStreamInfo {
+	info := bus.AppStreamInfo{
+		Account: account, Name: s.Name, Kind: streamKind(s.Name), CreatedAt: s.Created, MeasuredAt: now,
+		Memory: s.Config.Storage == "memory", Retention: s.Config.Retention, Discard: s.Config.Discard,
+		MaxBytes: max(s.Config.MaxBytes, 0), MaxMessages: max(s.Config.MaxMessages, 0), MaxAgeSeconds: int64(s.Config.MaxAge / time.Second),
+		Messages: s.State.Messages, Bytes: s.State.Bytes, PercentFull: int(s.percentFull()), Subjects: s.State.Subjects,
+		FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
+		Replicas: max(s.Config.Replicas, 1), Leader: s.Group.Leader, Condition: s.condition(),
+	}
+	info.Reserved = info.MaxBytes * int64(info.Replicas)
+	if s.State.Messages > 0 {
+		info.LastAt = s.State.LastAt
+	}
+	info.Nodes, info.CurrentReplicas = s.Group.members(node)
+	if info.Leader == "" && wasLeaderless {
+		info.Condition = bus.AppUnavailable
+	}
+	return info
+}
+
+func streamKind(name string) bus.AppStreamKind {
+	switch {
+	case strings.HasPrefix(name, "KV_"):
+		return bus.AppBucket
+	case strings.HasPrefix(name, "OBJ_"):
+		return bus.AppObjectStore
+	}
+	return bus.AppPlainStream
+}
+
+// members returns the names of all members, and how many are current, as node sees them.
+func (g serverGroup) members(node string) (names []string, current int) {
+	names = []string{node}
+	current = 1
+	for _, p := range g.Peers {
+		if p.Name == node {
+			continue
+		}
+		if !strings.Contains(p.Name, " ") { // the server writes a sentence for a peer that it has not met since its start
+			names = append(names, p.Name)
+		}
+		if p.Current {
+			current++
+		}
+	}
+	slices.Sort(names)
+	return names, current
+}
+
+func (s *serverStream) percentFull() float64 {
+	return max(percentOf(float64(s.State.Bytes), s.Config.MaxBytes), percentOf(float64(s.State.Messages), s.Config.MaxMessages))
+}
+
+// percentOf returns 0 if there is no limit.
+func percentOf(used float64, limit int64) float64 {
+	if limit <= 0 {
+		return 0
+	}
+	return 100 * used / float64(limit)
+}
+
+// isAtLimit reports whether one more message of the usual size would exceed a limit of the stream.
+func (s *serverStream) isAtLimit() bool {
+	if s.State.Messages == 0 {
+		return false
+	}
+	withOneMore := s.State.Bytes + s.State.Bytes/s.State.Messages
+	return percentOf(float64(s.State.Messages), s.Config.MaxMessages) >= 100 || percentOf(float64(withOneMore), s.Config.MaxBytes) >= 100
+}
+
+func (s *serverStream) condition() bus.AppCondition {
+	isMeantToBeFull := s.Config.Sealed || (s.Config.Retention == "limits" && s.Config.Discard == "old")
+	switch {
+	case isMeantToBeFull:
+		return bus.AppOK
+	case s.Config.Discard == "new" && s.isAtLimit():
+		return bus.AppFull
+	case s.percentFull() > nearlyFullPercent:
+		return bus.AppNearlyFull
+	}
+	return bus.AppOK
+}

@@ -1,0 +1,186 @@
+package appwatch
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+const (
+	// maxReportAge lets a node miss two rounds.
+	maxReportAge = 3*readInterval + readInterval/2
+	// maxMergeAge is how long a merged copy is used if no report arrives. The reports in it get old meanwhile.
+	maxMergeAge = 2 * time.Second
+)
+
+// Config configures a Watcher.
+type Config struct {
+	Node    string
+	Conn    *nats.Conn // in CTRL
+	Monitor *sys.Monitor
+	// Cluster returns all nodes with their status, without a request.
+	Cluster func() bus.Cluster
+	// Reservations returns nil if they are unknown.
+	Reservations func(bus.AppAccount) *bus.AppReservations
+	Log          *slog.Logger
+	Now          func() time.Time
+}
+
+// Watcher has the copy of one node. Its methods make no requests, apart from Run, and may be called concurrently.
+type Watcher struct {
+	cfg    Config
+	server source
+
+	// Only Run uses these.
+	readers map[bus.AppAccount]*accountReader
+	records map[consumerKey]*consumerRecord
+
+	samples atomic.Pointer[samples]
+
+	mu       sync.Mutex
+	received map[string]receivedReport // by node
+	merged   *figures                  // nil if a report has arrived since
+	mergedAt time.Time
+}
+
+type receivedReport struct {
+	report
+	at time.Time
+}
+
+// New returns a Watcher without figures.
+func New(cfg Config) *Watcher {
+	w := &Watcher{
+		cfg: cfg, server: monitorSource{cfg.Monitor},
+		readers: map[bus.AppAccount]*accountReader{}, received: map[string]receivedReport{},
+		records: map[consumerKey]*consumerRecord{},
+	}
+	w.samples.Store(&samples{})
+	return w
+}
+
+// Run keeps the copy current until ctx ends.
+func (w *Watcher) Run(ctx context.Context) {
+	assemblies := map[string]*assembly{}
+	sub, err := w.cfg.Conn.Subscribe(reportPrefix+"*", func(m *nats.Msg) {
+		node := strings.TrimPrefix(m.Subject, reportPrefix)
+		if node == w.cfg.Node {
+			return
+		}
+		if assemblies[node] == nil {
+			assemblies[node] = &assembly{}
+		}
+		if r, isWhole := assemblies[node].add(m.Data); isWhole {
+			w.receive(node, r)
+		}
+	})
+	if err != nil {
+		w.cfg.Log.Error("cannot receive the figures of application accounts", "err", err)
+		return
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	for {
+		if r, err := w.readServer(ctx); err == nil { // the node's health tells of a server that does not answer
+			w.send(r)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextTick(time.Now(), readInterval):
+		}
+	}
+}
+
+// readServer reads the accounts that are due, adds them to the copy, and returns the report for the other nodes.
+func (w *Watcher) readServer(ctx context.Context) (report, error) {
+	listing, cancel := context.WithTimeout(ctx, readInterval/2)
+	defer cancel()
+	limits, connections, err := w.server.accounts(listing)
+	if err != nil {
+		return report{}, err
+	}
+	maps.DeleteFunc(w.readers, func(name bus.AppAccount, _ *accountReader) bool {
+		_, isDeclared := limits[name]
+		return !isDeclared
+	})
+	w.remember(w.current())
+	r := report{Accounts: map[bus.AppAccount]accountReport{}}
+	for name, limit := range limits {
+		if w.readers[name] == nil {
+			w.readers[name] = &accountReader{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now}
+		}
+		r.Accounts[name] = accountReport{limit, connections[name], w.readers[name].readIfDue(ctx, w.records)}
+	}
+	w.receive(w.cfg.Node, r)
+	return r, nil
+}
+
+func (w *Watcher) send(r report) {
+	messages, err := encodeReport(r)
+	if err != nil {
+		w.cfg.Log.Warn("cannot encode the figures of application accounts", "err", err)
+	}
+	if !w.cfg.Conn.IsConnected() { // the buffer for a reconnect is for messages that still matter then
+		return
+	}
+	for _, message := range messages {
+		_ = w.cfg.Conn.Publish(reportPrefix+w.cfg.Node, message) // the others then list this node as missing
+	}
+}
+
+func (w *Watcher) receive(node string, r report) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	whole := report{Accounts: map[bus.AppAccount]accountReport{}}
+	for name, account := range r.Accounts {
+		if account.Reading == nil {
+			account.Reading = w.received[node].Accounts[name].Reading
+		}
+		whole.Accounts[name] = account
+	}
+	w.received[node] = receivedReport{whole, w.cfg.Now()}
+	w.merged = nil
+}
+
+// current returns the merged copy. It leaves out the nodes that are no longer part of the cluster.
+func (w *Watcher) current() *figures {
+	isSilent := map[string]bool{}
+	for _, n := range w.cfg.Cluster().Nodes {
+		isSilent[n.Node] = n.Status == bus.NodeUnresponsive
+	}
+	isSilent[w.cfg.Node] = false
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := w.cfg.Now()
+	if w.merged != nil && now.Sub(w.mergedAt).Abs() < maxMergeAge {
+		return w.merged
+	}
+	var reports []nodeReport
+	for _, node := range slices.Sorted(maps.Keys(isSilent)) {
+		r := w.received[node]
+		reports = append(reports, nodeReport{r.report, node, !isSilent[node] && now.Sub(r.at) < maxReportAge})
+	}
+	w.merged, w.mergedAt = merge(reports), now
+	return w.merged
+}
+
+// remember updates the records with which the next readings are compared. One that f lacks is kept for a while, because its
+// leader may just have died.
+func (w *Watcher) remember(f *figures) {
+	now := w.cfg.Now()
+	maps.DeleteFunc(w.records, func(_ consumerKey, r *consumerRecord) bool {
+		return !r.Durable || now.Sub(r.MeasuredAt) > maxHistoryGap
+	})
+	maps.Copy(w.records, f.byKey)
+	w.samples.Store(w.samples.Load().with(f, now))
+}
