@@ -153,8 +153,9 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 	var d struct {
 		Action    string `json:"action"` // GitHub
 		Heartbeat struct {
-			Status *int   `json:"status"`
-			Msg    string `json:"msg"`
+			Status    *int            `json:"status"`
+			Msg       string          `json:"msg"`
+			Important json.RawMessage `json:"important"` // true or 1 for a change of state, but not for a reminder
 		} `json:"heartbeat"` // Uptime Kuma
 		Monitor struct {
 			ID   json.Number `json:"id"`
@@ -174,10 +175,12 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 	const down, up = 0, 1 // other statuses mean pending or maintenance
 	switch beat := d.Heartbeat; {
 	case beat.Status != nil && (*beat.Status == down || *beat.Status == up):
+		// Kuma does not report that a monitor has come up during maintenance, so the next change to down is the only sign.
+		isChange := slices.Contains([]string{"true", "1"}, string(beat.Important))
 		return Alert{
 			ID: "monitor " + d.Monitor.ID.String(), Says: singleLine(d.Monitor.Name + ": " + beat.Msg),
-			Firing: *beat.Status == down,
-			About:  About{Name: singleLine(d.Monitor.Name), Summary: singleLine(beat.Msg)},
+			Firing: *beat.Status == down, Restarts: *beat.Status == down && isChange,
+			About: About{Name: singleLine(d.Monitor.Name), Summary: singleLine(beat.Msg)},
 		}, true
 	case d.Alert.URL != "":
 		isResolved := slices.Contains([]string{"fixed", "dismissed", "auto_dismissed", statusResolved}, cmp.Or(d.Alert.State, d.Action))

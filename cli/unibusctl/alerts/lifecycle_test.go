@@ -434,3 +434,18 @@ func TestWhereAndLink(t *testing.T) {
 		t.Errorf("the link is %q", a.Link())
 	}
 }
+
+// Uptime Kuma reports no end of an outage during maintenance. Its next outage pages all the same, and its reminders do not.
+func TestKumaOutageAfterMaintenance(t *testing.T) {
+	for _, c := range []struct{ change, reminder string }{{"true", "false"}, {"1", "0"}} {
+		r := newTestRoom(t)
+		down := func(important, why string) []Event {
+			const document = `{"heartbeat":{"status":0,"important":%s,"msg":%q},"monitor":{"id":3,"name":"db1"},"msg":"[db1] down"}`
+			return r.post(otherHookKey, "kuma", fmt.Sprintf(document, important, why))
+		}
+		r.want(down(c.change, "timeout"), "db1 fired", "db1 firing")
+		r.want(r.act(Ack, time.Hour), "db1 acknowledged bob", "db1 acknowledged")
+		r.want(down(c.reminder, "timeout"), "", "db1 acknowledged")
+		r.want(down(c.change, "certificate has expired"), "db1 fired", "db1 firing")
+	}
+}
