@@ -26,6 +26,7 @@ const (
 type process struct {
 	pid, parent, group, session int
 	isZombie                    bool
+	waitsForTerminal            bool // the kernel has stopped it, because it has used the terminal from the background
 }
 
 // listProcesses returns all processes. ok is false if there is no /proc, or if it shows the pids of another namespace.
@@ -51,7 +52,7 @@ func listProcesses() (all []process, ok bool) {
 }
 
 func parseStat(pid int, stat []byte) (p process, ok bool) {
-	const state, parent, group, session, threads = 0, 1, 2, 3, 17
+	const state, parent, group, session, threads, exitCode = 0, 1, 2, 3, 17, 49
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // the name before it may contain anything
 	if len(fields) <= threads {
 		return p, false
@@ -61,6 +62,11 @@ func parseStat(pid int, stat []byte) (p process, ok bool) {
 	p.group, _ = strconv.Atoi(fields[group])
 	p.session, _ = strconv.Atoi(fields[session])
 	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // the state is that of the first thread
+	if fields[state] == "T" && len(fields) > exitCode {
+		// The code is the signal that has stopped the process, or 0 if its parent has asked for that, or it is another user's.
+		code, _ := strconv.Atoi(fields[exitCode])
+		p.waitsForTerminal = syscall.Signal(code) != syscall.SIGSTOP && syscall.Signal(code) != syscall.SIGTSTP
+	}
 	return p, true
 }
 
@@ -70,6 +76,8 @@ type processSet struct {
 	// members has the pids of the processes, and of those former ones whose group or session still exists. The kernel gives none
 	// of these numbers to another process.
 	members map[int]bool
+	// waitsForTerminal is true if a member did so at the last refresh.
+	waitsForTerminal bool
 }
 
 func newProcessSet(root int) *processSet {
@@ -96,6 +104,7 @@ func (s *processSet) refresh() (running []int) {
 		}
 	}
 	isInUse := map[int]bool{}
+	s.waitsForTerminal = false
 	for _, p := range all {
 		if !s.members[p.pid] {
 			continue
@@ -103,6 +112,7 @@ func (s *processSet) refresh() (running []int) {
 		for _, id := range []int{p.pid, p.group, p.session} {
 			isInUse[id] = true
 		}
+		s.waitsForTerminal = s.waitsForTerminal || p.waitsForTerminal
 		if !p.isZombie {
 			running = append(running, p.pid)
 		}

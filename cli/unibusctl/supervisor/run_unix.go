@@ -47,6 +47,11 @@ func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err
 	stderr.startCopy()
 
 	processes := newProcessSet(cmd.Process.Pid)
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
+	if sharesTerminal := cmd.SysProcAttr.Setpgid; sharesTerminal {
+		go watchForPrompt(ctx, cmd.Process.Pid, giveUp)
+	}
 	hasExited, err := waitForExit(ctx, exited)
 	if !hasExited {
 		processes.end(c.KillDelay, c.OnSurvivors)

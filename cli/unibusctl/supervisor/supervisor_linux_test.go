@@ -307,9 +307,9 @@ func TestSurvivorIsAwaited(t *testing.T) {
 // No name of a process can pass for other fields.
 func TestParseStat(t *testing.T) {
 	for stat, want := range map[string]process{
-		"7 (a) Z 1 1\n) S 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0": {7, 2, 3, 4, false},
-		"7 (done) Z 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0":       {7, 2, 3, 4, true},
-		"7 (threads) Z 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 5 0":    {7, 2, 3, 4, false},
+		"7 (a) Z 1 1\n) S 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0": {7, 2, 3, 4, false, false},
+		"7 (done) Z 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0":       {7, 2, 3, 4, true, false},
+		"7 (threads) Z 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 5 0":    {7, 2, 3, 4, false, false},
 		"": {},
 	} {
 		if got, _ := parseStat(7, []byte(stat)); got != want {
