@@ -16,6 +16,9 @@ type QueueStatus struct {
 	Delayed  int        `json:"delayed"`   // jobs that have failed, and whose retry is not due yet
 
 	IdleWorkers int `json:"idle_workers"` // open requests for jobs
+
+	// AtMaxPending is true if new jobs wait because as many are running or delayed as the queue allows.
+	AtMaxPending bool `json:"at_max_pending,omitempty"`
 	DeadLetters int `json:"dead_letters"` // those that nobody has retried or discarded
 
 	Deliveries uint64     `json:"deliveries"` // of all its jobs so far, with every attempt; 0 from a node of an earlier release
@@ -102,6 +105,8 @@ func (s DeadLetterSelection) Validate() error {
 // dealt with that before.
 type DeadLetterResult struct {
 	Done []uint64 `json:"done"` // the jobs that this call has retried or discarded
+	// Undelayed jobs were named in a retry while they waited for their next attempt, which is now due.
+	Undelayed []uint64 `json:"undelayed,omitempty"`
 	// Unconfirmed jobs are retried only with DeadLetterSelection.Confirm: their sender is revoked, or their headers are lost.
 	Unconfirmed []SkippedJob `json:"unconfirmed"`
 	// Refused jobs cannot be retried: their payload is lost, or somebody has deleted them.

@@ -62,7 +62,7 @@ func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) 
 
 // RetryDeadLetters gives dead letters to their queue again, and to no other. Queue.Consume and Queue.Next return each with its
 // original topic, headers, sender and sequence number. It makes as many requests as it takes, and is safe to repeat. With an error
-// it returns what it has done so far. It needs a cluster of level 9.
+// it returns what it has done so far. A named job that is delayed, and so has no dead letter, runs now. It needs a cluster of level 9.
 func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
 }
@@ -88,6 +88,7 @@ func (c *Client) closeDeadLetters(ctx context.Context, to apiPath, which bus.Dea
 				return all, err
 			}
 			all.Done = append(all.Done, out.Done...)
+			all.Undelayed = append(all.Undelayed, out.Undelayed...)
 			all.Unconfirmed = append(all.Unconfirmed, out.Unconfirmed...)
 			all.Refused = append(all.Refused, out.Refused...)
 			all.Through = out.Through

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -22,6 +23,11 @@ type ConsumeOptions struct {
 	Concurrency int
 	// Grace is the time that running jobs have to finish after the context of Consume has ended: see Job.Context.
 	Grace time.Duration
+	// MaxJobs makes Consume return when it has handled that many deliveries, whatever their results. 0 means no limit.
+	MaxJobs int
+	// UntilEmpty makes Consume return when the queue has no unfinished job. It waits for delayed jobs, and for those of other
+	// workers, which may come back. It notices that within about 5 s.
+	UntilEmpty bool
 	// Callbacks may be nil.
 	Callbacks *ConsumeCallbacks
 }
@@ -59,9 +65,9 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 	return job, nil
 }
 
-// Consume calls handler for each job until ctx ends, and then returns nil once all handlers have returned. It takes a
-// job only when a handler is free, and reports it as in progress while the handler runs. The handler must finish the
-// job, for example with Job.Ack. It should use Job.Context for its work, so that a deploy causes no dead letter.
+// Consume calls handler for each job until ctx ends or opts say that it is done, and then returns nil once all handlers have
+// returned. It takes a job only when a handler is free, and reports it as in progress while the handler runs. The handler must
+// finish the job, for example with Job.Ack. It should use Job.Context for its work, so that a deploy causes no dead letter.
 //
 // One call of Consume never runs a job twice at once. A result that cannot be reported is kept after its method has
 // returned bus.Unavailable, and is reported later; if the job is redelivered meanwhile, the handler does not get it again.
@@ -74,6 +80,8 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 		return bus.E(bus.Invalid, "the concurrency of a worker must be 1 to %d", maxConcurrency)
 	case opts.Grace < 0:
 		return bus.E(bus.Invalid, "the grace period of a worker must not be negative")
+	case opts.MaxJobs < 0:
+		return bus.E(bus.Invalid, "the number of jobs of a worker must not be negative")
 	}
 	reporting, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopReporting()
@@ -87,7 +95,7 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 		queue: q, callbacks: cmp.Or(opts.Callbacks, &ConsumeCallbacks{}), handler: handler, running: ctx, grace: grace, reporting: reporting,
 		busy: make(chan struct{}, max(opts.Concurrency, 1)), fetchEnded: make(chan struct{}), claims: map[jobID]*claim{},
 	}
-	err := w.fetchJobs(ctx)
+	err := w.fetchJobs(ctx, cmp.Or(opts.MaxJobs, math.MaxInt), opts.UntilEmpty)
 	close(w.fetchEnded)
 	w.handlers.Wait()
 	if err != nil {
@@ -111,6 +119,7 @@ type worker struct {
 	running, grace, reporting context.Context
 
 	busy       chan struct{} // has an element for each handler that runs
+	accepted   int           // deliveries for which a handler was started; only the goroutine of fetchJobs uses it
 	fetchEnded chan struct{} // closed when no request for jobs is open any more
 	handlers   sync.WaitGroup
 	reporters  sync.WaitGroup // each job, until its result is reported or given up
@@ -127,20 +136,32 @@ type jobID struct {
 
 func idOf(job *Job) jobID { return jobID{job.storedSeq, job.Time.UnixNano()} }
 
-func (w *worker) fetchJobs(ctx context.Context) error {
+func (w *worker) fetchJobs(ctx context.Context, maxJobs int, untilEmpty bool) error {
 	f := &fetcher{queue: w.queue, checkReady: w.callbacks.CheckReady, onStall: w.callbacks.OnStall}
-	for ctx.Err() == nil {
+	for isIdle := true; ctx.Err() == nil && w.accepted < maxJobs; {
+		if untilEmpty && isIdle && w.queue.isEmpty(ctx) {
+			return nil
+		}
 		select {
 		case w.busy <- struct{}{}: // waits for a free handler
 			<-w.busy
 		case <-ctx.Done():
 			return nil
 		}
-		if err := f.fetch(ctx, cap(w.busy)-len(w.busy), w.accept); err != nil {
+		before := w.accepted
+		if err := f.fetch(ctx, min(cap(w.busy)-len(w.busy), maxJobs-w.accepted), w.accept); err != nil {
 			return err
 		}
+		isIdle = w.accepted == before
 	}
 	return nil
+}
+
+// isEmpty reports whether the queue says that it has no unfinished job. After an error it returns false, and leaves it to the
+// next request for jobs to find the cause.
+func (q *Queue) isEmpty(ctx context.Context) bool {
+	info, err := q.consumerInfo(ctx)
+	return err == nil && info.NumPending == 0 && info.NumAckPending == 0
 }
 
 // accept starts a handler for job, unless this worker has the job already.
@@ -155,6 +176,7 @@ func (w *worker) accept(job *Job) {
 	w.claims[idOf(job)] = c
 	w.mu.Unlock()
 
+	w.accepted++
 	w.busy <- struct{}{}
 	w.handlers.Add(1)
 	w.reporters.Go(func() {

@@ -261,6 +261,12 @@ func queueWorkCommand(a *app) *cli.Command {
 				Name: "retry-delay", Value: "5s", Usage: "`DURATION` before the first retry of a job; it doubles up to 10m",
 				Action: parseInto(&o.RetryDelay, bus.ParseDuration),
 			},
+			&cli.BoolFlag{Name: "until-empty", Usage: "end with exit code 0 when the queue has no unfinished job", Destination: &o.UntilEmpty},
+			&cli.StringFlag{
+				Name: "max-jobs", Usage: "end with exit code 0 after `N` runs of the command, whatever their results",
+				Action: parseInto(&o.MaxJobs, numberParser("--max-jobs", 1, 1_000_000_000)),
+			},
+			&cli.BoolFlag{Name: "exit-zero", Usage: "exit with 0 instead of 130 after SIGTERM, if all running jobs were done", Destination: &o.ExitZero},
 		},
 		Before: queueArgs(&o.Room, &o.Queue),
 		Action: func(c *cli.Context) error {

@@ -140,8 +140,9 @@ func parseJobNumber(s string) (uint64, error) {
 func queueRetryCommand(a *app) *cli.Command {
 	var o deadLetterOptions
 	return o.command(&cli.Command{
-		Name: "retry", Usage: "run dead letters again",
-		Description: "JOB is a number from queue dead. Only this queue gets the job, with its original topic, sender and UNIBUS_SEQ.\n" +
+		Name: "retry", Usage: "run dead letters again, or a delayed job now",
+		Description: "JOB is a number from queue dead or queue jobs; --all takes only dead letters.\n" +
+			"Only this queue gets the job, with its original topic, sender and UNIBUS_SEQ.\n" +
 			"Repeating the command is safe. The job of a revoked sender needs a confirmation, or --yes. Owners only.\n\n" +
 			"   unibusctl queue retry builds resize 17\n   unibusctl queue retry builds resize --all",
 	}, func(ctx context.Context) error {
@@ -186,7 +187,7 @@ func jobNumbers(jobs []bus.SkippedJob) (numbers []uint64) {
 
 // absentJobs returns the named jobs that had no dead letter.
 func absentJobs(named []uint64, result bus.DeadLetterResult) []uint64 {
-	found := slices.Concat(result.Done, jobNumbers(result.Unconfirmed), jobNumbers(result.Refused))
+	found := slices.Concat(result.Done, result.Undelayed, jobNumbers(result.Unconfirmed), jobNumbers(result.Refused))
 	return slices.DeleteFunc(slices.Clone(named), func(job uint64) bool { return slices.Contains(found, job) })
 }
 

@@ -32,6 +32,7 @@ func printJobs(a *app, list bus.JobList, limit int) error {
 		return a.Print(list, nil)
 	}
 	defer notePause(a, list.Paused, list.Room, list.Name)
+	defer noteMaxPending(a, list.AtMaxPending, list.Room, list.Name)
 	if list.DeadLetters > 0 {
 		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"), bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
 	}
@@ -51,6 +52,13 @@ func printJobs(a *app, list bus.JobList, limit int) error {
 func notePause(a *app, isPaused bool, room bus.RoomID, name string) {
 	if isPaused {
 		a.Infof("Queue %s is paused. To go on: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
+	}
+}
+
+func noteMaxPending(a *app, isReached bool, room bus.RoomID, name string) {
+	if isReached {
+		a.Infof("New jobs wait, because as many are running or delayed as the queue allows. To raise that: %s",
+			bus.Command("unibusctl queue set %s %s --max-pending N", room, name))
 	}
 }
 
@@ -91,7 +99,15 @@ func printClosedLetters(a *app, o deadLetterOptions, verb string, result bus.Dea
 		a.WarnAlways("job %d has no dead letter, or was retried or discarded before; see %s", job, o.listCommand())
 	}
 	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
-	return a.PrintResult(doc, "%s %s of queue %s", verb, term.Pluralize(len(result.Done), "dead letter"), o.name)
+	var counts []string
+	if len(result.Done) > 0 || len(result.Undelayed) == 0 {
+		counts = append(counts, term.Pluralize(len(result.Done), "dead letter"))
+	}
+	if len(result.Undelayed) > 0 {
+		doc["undelayed"] = result.Undelayed
+		counts = append(counts, term.Pluralize(len(result.Undelayed), "delayed job"))
+	}
+	return a.PrintResult(doc, "%s %s of queue %s", verb, strings.Join(counts, " and "), o.name)
 }
 
 func printPaused(a *app, room bus.RoomID, name string, isPaused, already bool) error {

@@ -52,6 +52,7 @@ func printQueue(a *app, q client.QueueInfo) error {
 	if a.JSON {
 		return a.Print(q, nil)
 	}
+	defer noteMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
 	waiting := fmt.Sprint(q.Waiting)
 	limit := "none"
 	if q.OldestAt != nil {

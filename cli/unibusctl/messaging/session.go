@@ -395,11 +395,18 @@ func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.P
 		s.Infof("WARNING: %v; still trying", err)
 		seq, err = future.Wait(ctx)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	receipt := map[string]any{"room": r.ID(), "seq": seq}
+	if future.WasAlreadyStored() {
+		s.Infof("Already stored: message #%d of room %s has this ID, and stays as it is.", seq, r.ID())
+		receipt["already"] = true
+	}
+	switch {
 	case s.JSON:
-		return s.PrintJSONLine(map[string]any{"room": r.ID(), "seq": seq})
+		return s.PrintJSONLine(receipt)
+	case future.WasAlreadyStored() && s.IsPretty():
 	case r.Durable() && s.IsPretty():
 		return s.Printf("%s", Receipt(r.ID(), seq))
 	case r.Durable():

@@ -47,12 +47,18 @@ type WorkerOptions struct {
 	RetryDelay  time.Duration // before the second delivery of a job that has failed; it doubles with each further one
 	Grace       time.Duration // for running commands, after the worker is told to stop
 	Command     *forward.Forwarder
+
+	MaxJobs    int  // end after this many deliveries; 0: no limit
+	UntilEmpty bool // end when the queue has no unfinished job
+	// ExitZero makes a stop by a signal no error, unless it has cut a job short or left a result unconfirmed.
+	ExitZero bool
 }
 
 // Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to
 // finish; unless they do, their jobs are handed back. A job in its last delivery cannot be, so its command may finish.
 func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
-	return s.retryUntilStarted(ctx, func() (started bool, err error) {
+	var isUnclean atomic.Bool
+	err := s.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 			queue, err := r.Queue(ctx, o.Queue)
 			if err != nil {
@@ -61,12 +67,16 @@ func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
 			started = true
 			ctx, stop := context.WithCancelCause(ctx)
 			defer stop(nil)
-			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r)}
+			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r), isUnclean: &isUnclean}
 			w.health = workerHealth{command: o.Command, now: s.Now}
 			return w.run(ctx)
 		})
 		return started, err
 	})
+	if isStopped := ctx.Err() != nil && errors.Is(err, context.Cause(ctx)); isStopped && o.ExitZero && !isUnclean.Load() {
+		return nil
+	}
+	return err
 }
 
 // worker holds the state of one call to Session.Work, which runs a command for each job in a queue.
@@ -78,6 +88,8 @@ type worker struct {
 	names   *syncMemberCache
 	health  workerHealth
 	running atomic.Int64 // jobs
+
+	isUnclean *atomic.Bool // the stop has cut a job short, or a result is unconfirmed
 }
 
 func (w *worker) run(ctx context.Context) error {
@@ -95,7 +107,7 @@ func (w *worker) run(ctx context.Context) error {
 		}
 	})()
 	err := w.queue.Consume(ctx, client.ConsumeOptions{
-		Concurrency: w.Concurrency, Grace: w.Grace,
+		Concurrency: w.Concurrency, Grace: w.Grace, MaxJobs: w.MaxJobs, UntilEmpty: w.UntilEmpty,
 		Callbacks: &client.ConsumeCallbacks{CheckReady: w.health.checkReady, OnStall: w.reportStall, OnUnreported: w.warnUnreported},
 	}, func(job *client.Job) { w.handle(ctx, job) })
 	return cmp.Or(err, context.Cause(ctx))
@@ -130,6 +142,7 @@ func (w *worker) reportStall(why error) {
 }
 
 func (w *worker) warnUnreported(job *client.Job, why error) {
+	w.isUnclean.Store(true)
 	w.Infof("WARNING: the result of job %d is not confirmed, so it may be delivered again: %v", job.Seq, why)
 }
 
@@ -158,6 +171,9 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	if failure == nil {
 		err = job.Ack(jobCtx)
 	} else {
+		if ctx.Err() != nil {
+			w.isUnclean.Store(true)
+		}
 		err = w.reportFailure(ctx, jobCtx, job, failure)
 	}
 	switch code := bus.CodeOf(err); {

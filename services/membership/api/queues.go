@@ -164,7 +164,7 @@ func closeDeadLetters(act action) handler[deadLettersRequest, bus.DeadLetterResu
 		}
 		err = audited(ctx, c, act, in.auditEntry(), func() (already bool, err error) {
 			out, err = do(ctx, in.Room, in.Queue, in.DeadLetterSelection, a.guard(c))
-			return len(out.Done) == 0, err
+			return len(out.Done)+len(out.Undelayed) == 0, err
 		})
 		return out, err
 	}

@@ -175,10 +175,16 @@ func (r *repair) run(ctx context.Context) (bus.DeadLetterResult, error) {
 			isCut = r.cfg.Now().After(deadline)
 			return !isCut, nil
 		})
-		if err == nil && !isCut {
-			r.result.After = 0
+		if err != nil || isCut {
+			return r.result, err
 		}
-		return r.result, err
+		if r.kind == kindRetry {
+			if err := r.endDelays(ctx, api, info); err != nil {
+				return r.result, err
+			}
+		}
+		r.result.After = 0
+		return r.result, nil
 	})
 }
 

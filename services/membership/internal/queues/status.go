@@ -100,7 +100,8 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 		Room: id.room, Name: id.name, Paused: isPausedByOwner(info), IdleWorkers: info.NumWaiting,
 		Waiting: info.NumPending + uint64(returned), Returned: returned, //nolint:gosec // not negative
 		Running: delivered.counts[bus.JobRunning], Delayed: delivered.counts[bus.JobDelayed],
-		Deliveries: info.Delivered.Consumer,
+		Deliveries:   info.Delivered.Consumer,
+		AtMaxPending: info.NumPending > 0 && info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending,
 	}
 	status.LostJobs, _ = strconv.ParseUint(info.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
 	if at, err := time.Parse(time.RFC3339, info.Config.Metadata[bus.QueueLostAtKey]); err == nil {
