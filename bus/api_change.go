@@ -34,6 +34,9 @@ type Change struct {
 
 	Remains *AccessLossImpact `json:"remains,omitempty"`
 
+	// Workload is the workload login that the request has set.
+	Workload *WorkloadInfo `json:"workload_login,omitempty"`
+
 	// Consequences is set after a change of a user, of their key or of a grant, and after the revoke of a login token. Nodes of
 	// storage level 9 and before do not set it.
 	Consequences *Consequences `json:"consequences,omitempty"`

@@ -200,6 +200,11 @@ func (u User) validateLogins() error {
 			return err
 		}
 	}
+	for _, w := range u.WorkloadLogins() {
+		if err := w.validate(); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -10,6 +10,8 @@ type AppAccountLeftovers struct {
 	Invites  []string   `json:"invites,omitempty" doc:"IDs of the open reusable invites that grant it"`
 	Groups   []string   `json:"groups,omitempty" doc:"groups of single sign-on that grant it"`
 
+	Workloads []string `json:"workload_logins,omitempty" doc:"each as NAME of MACHINE; it ends with that machine's grant"`
+
 	// These give no access by themselves.
 	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"users who would get their former rights back from a grant that names none"`
 	EndedInvites []string `json:"ended_invites,omitempty" doc:"IDs of reusable invites that would grant it after a renewal"`

@@ -17,6 +17,8 @@ type UserAccess struct {
 	Grants []GrantInfo      `json:"grants,omitempty"`
 	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"the user's own login tokens"`
 	Seen   Credentials      `json:"seen" doc:"the credentials of others that the user has made or seen, with any of their keys"`
+
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"the user's own"`
 }
 
 // Credentials lists things that have a secret, without the secrets.
@@ -25,6 +27,10 @@ type Credentials struct {
 	Tokens  []LoginTokenInfo `json:"tokens,omitempty"`
 	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"webhooks and read tokens"`
 	Invites []InviteInfo     `json:"invites,omitempty"`
+
+	// These have no secret, but whoever made them may have named a repository or keys of their own.
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty"`
+	Issuers   []IssuerName   `json:"issuers,omitempty"`
 }
 
 // Consequences is what a change does to one user.
@@ -87,6 +93,7 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 		c.Ended.Keys = []UserInfo{before.User}
 	}
 	c.Ended.Tokens = step.endedTokens()
+	c.Ended.Workloads = step.endedWorkloads()
 	c.Ended.Hooks = selectWhere(before.Seen.Hooks, step.endsHook)
 	c.Ended.Invites = selectWhere(before.Seen.Invites, step.endsInvite)
 	c.Expiring = step.expiring()
@@ -96,6 +103,8 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // the others can be resumed
 		c.Left.Tokens = selectWhere(before.Seen.Tokens, func(t LoginTokenInfo) bool { return t.Ended == "" && !isOver(t.ExpiresAt, now) })
 		c.Left.Invites = selectWhere(before.Seen.Invites, func(i InviteInfo) bool { return step.isOpen(i) && !step.restsOnUser(i) })
+		c.Left.Workloads = selectWhere(before.Seen.Workloads, step.leavesWorkload)
+		c.Left.Issuers = before.Seen.Issuers
 	}
 	return c
 }
@@ -146,13 +155,18 @@ func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
 
 // tokenEnd asks User.TokenEnd, which also decides each login, about a record with what the API shows.
 func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
+	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
+	return a.record(now).TokenEnd(token, now)
+}
+
+// record returns the part of the user's record on which the end of their login tokens and workload logins depends.
+func (a UserAccess) record(now time.Time) User {
 	var grants []AccountGrant
 	for _, g := range a.validGrants(now) {
 		grants = append(grants, AccountGrant{AccountAccess: g.AccountAccess})
 	}
 	u := User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine}
-	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
-	return u.WithAccountGrants(grants).TokenEnd(token, now)
+	return u.WithAccountGrants(grants)
 }
 
 // tokenExpiry returns the earliest of the expiries of t, of its user, and of their access to its account. nil means never.
@@ -205,6 +219,27 @@ func (s userStep) endedTokens() (ended []LoginTokenInfo) {
 		}
 	}
 	return ended
+}
+
+func (s userStep) endedWorkloads() (ended []WorkloadInfo) {
+	for _, w := range s.before.Workloads {
+		if s.before.record(s.now).WorkloadEnd(w.WorkloadLogin, s.now) != "" {
+			continue
+		}
+		if i := slices.IndexFunc(s.after.Workloads, func(next WorkloadInfo) bool { return next.ID == w.ID }); i >= 0 {
+			w.Ended = s.after.Workloads[i].Ended
+		}
+		if w.Ended = s.after.record(s.now).WorkloadEnd(w.WorkloadLogin, s.now); w.Ended != "" {
+			ended = append(ended, w)
+		}
+	}
+	return ended
+}
+
+// leavesWorkload reports whether w, which the user has created, goes on. It may be their own, which outlasts a new key.
+func (s userStep) leavesWorkload(w WorkloadInfo) bool {
+	isOwn := w.NKey == s.before.User.SignPub.NKey()
+	return w.Ended == "" && (!isOwn || s.replacesKey())
 }
 
 // expiresSooner reports whether the user still has access, and the change has brought its end forward.

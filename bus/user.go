@@ -159,6 +159,9 @@ type User struct {
 	Grants *[]AccountGrant `json:"grants,omitempty"`
 	Tokens *[]LoginToken   `json:"tokens,omitempty"`
 
+	// Workloads are a machine's workload logins. They require storage level 10. Read them with WorkloadLogins.
+	Workloads *[]WorkloadLogin `json:"workload_logins,omitempty"`
+
 	// DefaultAccount is the application account to which the user's bare nkey leads, instead of the rooms. It stays when the
 	// grant ends, so that the login is then refused. A user who has one cannot join a room.
 	DefaultAccount AppAccount `json:"default_app_account,omitempty"`

@@ -17,6 +17,8 @@ type Credential struct {
 	NKey    string         // the key whose signature the client has sent
 	Account bus.AppAccount // the account that it names beside that key, or ""
 	Token   string         // a login token, in place of a key
+
+	WorkloadToken string // a platform's token, in place of both
 }
 
 // ReadCredential finds the credential in f. If there is none, or no clear one, reason is a short label for logs and metrics.
@@ -49,7 +51,7 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	case c.Token != "":
 		return c, ""
 	case f.NKey == "" && f.Signature == "":
-		return Credential{}, "anonymous"
+		return withWorkloadToken(c, f)
 	case f.NKey == "": // with a creds file, nats-server passes on the signature, but neither the JWT nor the key
 		c.NKey = keyInURL
 	default:
@@ -57,6 +59,24 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	}
 	if len(c.NKey) != nkeyLength {
 		return Credential{}, "key"
+	}
+	return c, ""
+}
+
+// withWorkloadToken finds a platform's token. It counts only if there is no other credential, beside which it was always ignored. It
+// never counts as the user name, which nats-server logs after a refusal.
+func withWorkloadToken(c Credential, f ConnectFields) (_ Credential, reason string) {
+	for _, text := range []string{f.Token, f.Password} {
+		switch text = strings.TrimSpace(text); {
+		case !bus.IsWorkloadToken(text):
+		case c.WorkloadToken != "" && c.WorkloadToken != text:
+			return Credential{}, "ambiguous"
+		default:
+			c.WorkloadToken = text
+		}
+	}
+	if c.WorkloadToken == "" {
+		return Credential{}, "anonymous"
 	}
 	return c, ""
 }

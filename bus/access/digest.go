@@ -31,6 +31,12 @@ func Digest(s State) string {
 			content = new(e.membership())
 		case e.sso != nil:
 			content = e.sso
+		case e.issuer != nil:
+			issuer := *e.issuer
+			if !issuer.Pasted {
+				issuer.Keys = nil // fetched again after a restore
+			}
+			content = issuer
 		}
 		fmt.Fprintln(hash, key)
 		if out.Encode(content) != nil {

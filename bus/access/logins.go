@@ -15,6 +15,8 @@ import (
 type Login struct {
 	Account bus.AppAccount // empty: the rooms
 	Token   string         // ID of the login token; empty if the client has proven its key
+
+	Workload WorkloadSession // zero unless the client has sent a platform's token
 }
 
 // ForLogin returns the part of a that a connection with this login gets at now. If it gets nothing, reason is a short label for
@@ -47,6 +49,11 @@ func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason stri
 			return nil, "token_ended"
 		}
 		part.endBy(token.ExpiresAt)
+	}
+	if login.Workload != (WorkloadSession{}) {
+		if reason := refuseWorkload(a.User, login, now); reason != "" {
+			return nil, reason
+		}
 	}
 	return part, ""
 }
@@ -128,11 +135,14 @@ func (s State) UsersWithLogins() (users []bus.User) {
 
 // indexLogins adds a user's record to the indexes of grants and login tokens, or removes it.
 func (t *Table) indexLogins(e *entry, add bool) {
-	if e.user.Grants != nil || e.user.Tokens != nil {
+	if e.user.Grants != nil || e.user.Tokens != nil || e.user.Workloads != nil {
 		setIf(t.withLogins, e.key, e, add)
 	}
 	for _, token := range e.user.LoginTokens() {
 		setIf(t.tokens, token.ID, e, add)
+	}
+	for _, w := range e.user.WorkloadLogins() {
+		setIf(t.audiences, w.Audience+" "+e.key, e, add)
 	}
 }
 

@@ -59,7 +59,7 @@ func (a *Access) CredentialExpiry() (end int64) {
 // storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
 // marks the right to use the gateway. The right v is to a writer what q is to a reader, and the right of a limited membership
 // is followed by its patterns: see encodeTopics. From level 9 on, "+account:<name>:<digest of the rights>" and "+token:<ID>" may
-// stand before "+gateway".
+// stand before "+gateway", and from level 10 on "+workload:<ID>:<time of issue>:<longest session>:<pod or run>".
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
@@ -89,6 +89,9 @@ func (a *Access) Tags() []string {
 	if a.login.Token != "" {
 		tags = append(tags, tokenTagPrefix+a.login.Token)
 	}
+	if a.login.Workload.ID != "" {
+		tags = append(tags, a.login.Workload.tag())
+	}
 	if a.Gateway {
 		tags = append(tags, gatewayTag)
 	}
@@ -109,6 +112,10 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	text, begins := strings.CutPrefix(string(tags), `["@`)
 	text, ends := strings.CutSuffix(text, `"]`)
 	text, s.Gateway = strings.CutSuffix(text, `","`+gatewayTag)
+	text, workloadTag, hasWorkload := strings.Cut(text, `","`+workloadTagPrefix)
+	if hasWorkload {
+		s.Login.Workload = readWorkloadTag(workloadTag)
+	}
 	text, s.Login.Token, _ = strings.Cut(text, `","`+tokenTagPrefix)
 	text, accountTag, _ := strings.Cut(text, `","`+accountTagPrefix)
 	account, digest, _ := strings.Cut(accountTag, ":")

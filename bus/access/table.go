@@ -35,6 +35,7 @@ type Table struct {
 	inviteUses     index[int]         // the number of handles that each reusable invite has created
 	withLogins     index[*entry]      // users with grants or login tokens, by key
 	tokens         index[*entry]      // users by the ID of each of their login tokens
+	audiences      index[*entry]      // users by the audience of each of their workload logins, and key
 	terms          *termsCache        // a pointer, so that a Table stays comparable
 	newestUserSeq  uint64             // sequence of the newest record of a user
 	last           *entry             // the most recently written record
@@ -56,8 +57,8 @@ type index[V any] = *btree.Map[string, V]
 // newIndex returns an index with small B-tree nodes, because each change copies the nodes on its path.
 func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
 
-// entry is the newest record of a key, in decoded form. At most one of user, room, member, sso and invite is set. None is set
-// if the record was deleted or is unreadable.
+// entry is the newest record of a key, in decoded form. At most one of user, room, member, sso, invite and issuer is set. None
+// is set if the record was deleted or is unreadable.
 type entry struct {
 	key      string
 	revision uint64
@@ -73,6 +74,7 @@ type rareFields struct {
 	room   *bus.Room
 	sso    *bus.SSO
 	invite *ReusableInvite
+	issuer *bus.Issuer
 	err    error          // why the record is unreadable
 	raw    *stream.Record // only with Keep.Raw
 }
@@ -103,7 +105,7 @@ func NewTable(keep Keep) *Table {
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
 		rotations: newIndex[*entry](), terms: &termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
-		withLogins: newIndex[*entry](), tokens: newIndex[*entry](),
+		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](),
 	}
 }
 
@@ -128,6 +130,7 @@ func (t *Table) Clone() *Table {
 	c.inviteUses = t.inviteUses.Copy()
 	c.withLogins = t.withLogins.Copy()
 	c.tokens = t.tokens.Copy()
+	c.audiences = t.audiences.Copy()
 	return &c
 }
 
@@ -174,6 +177,10 @@ func (t *Table) Put(r stream.Record) {
 		}
 		if IsInviteKey(key) {
 			e.invite, e.err = DecodeInvite(inBucket)
+			break
+		}
+		if IsIssuerRecord(key) {
+			e.issuer, e.err = DecodeIssuer(inBucket)
 			break
 		}
 		if e.user, e.err = DecodeUser(inBucket); e.user != nil && !t.retain.EncryptionKeys {

@@ -17,6 +17,7 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 	for _, t := range u.LoginTokens() {
 		out.Tokens = append(out.Tokens, TokenInfo(u, t, s.Now))
 	}
+	out.Workloads = workloadInfos(u, s.Now)
 	return out
 }
 
@@ -43,6 +44,16 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 			if isTheirs[t.CreatedBy] && !person.HasKey(u.Key) && u.TokenEnd(t, s.Now) == "" {
 				seen.Tokens = append(seen.Tokens, TokenInfo(u, t, s.Now))
 			}
+		}
+	}
+	for _, w := range s.WorkloadLogins() {
+		if isTheirs[w.CreatedBy] && w.Ended == "" {
+			seen.Workloads = append(seen.Workloads, w)
+		}
+	}
+	for _, i := range s.Issuers() {
+		if isTheirs[i.ChangedBy] && !i.Removed {
+			seen.Issuers = append(seen.Issuers, i.Name)
 		}
 	}
 	hooks, _ := s.Hooks(bus.HookQuery{SeenBy: k.NKey()}) // only an unknown handle causes an error, and this is a key

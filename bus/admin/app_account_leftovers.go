@@ -25,6 +25,11 @@ func (l *Live) AppAccountLeftovers() []bus.AppAccountLeftovers {
 	for _, u := range state.UsersWithLogins() {
 		found.addUser(state, u)
 	}
+	for _, w := range state.WorkloadLogins() {
+		if w.Ended == "" {
+			found.of(w.Account).Workloads = append(found.of(w.Account).Workloads, w.Name+" of "+string(w.Handle))
+		}
+	}
 	return found.sorted()
 }
 
@@ -82,7 +87,7 @@ func (s leftoverSet) sorted() (all []bus.AppAccountLeftovers) {
 		for _, handles := range [][]bus.Handle{left.Grants, left.Defaults, left.EndedGrants} {
 			slices.Sort(handles)
 		}
-		for _, names := range [][]string{left.Tokens, left.Invites, left.Groups, left.EndedInvites} {
+		for _, names := range [][]string{left.Tokens, left.Invites, left.Groups, left.EndedInvites, left.Workloads} {
 			slices.Sort(names)
 		}
 		all = append(all, *left)

@@ -60,6 +60,9 @@ func (l *Live) recordChange(
 			entry.Detail = describeGrant(after, account, *c.Consequences, was.Now)
 		}
 		entry.Detail = withEndedTokens(entry.Detail, c.Consequences.Ended.Tokens)
+		for _, w := range c.Consequences.Ended.Workloads {
+			entry.Detail = strings.TrimPrefix(entry.Detail+"; ended workload login "+w.Name, "; ")
+		}
 		return c, nil
 	})
 }
@@ -109,6 +112,7 @@ func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, ac
 			return !isGranted && machine.Role != bus.Admin
 		}),
 		Tokens: slices.DeleteFunc(seen.Tokens, func(t bus.LoginTokenInfo) bool { return t.Account != account }),
+		Workloads: slices.DeleteFunc(seen.Workloads, func(w bus.WorkloadInfo) bool { return w.Account != account }),
 		Invites: slices.DeleteFunc(seen.Invites, func(i bus.InviteInfo) bool {
 			return !slices.ContainsFunc(i.Accounts, func(a bus.AccountAccess) bool { return a.Account == account })
 		}),

@@ -170,7 +170,7 @@ func (l *Live) Close() { l.close() }
 // entries. Otherwise an attacker who stops the audit log could prevent every revoke.
 var accessRemovingActions = []string{
 	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
-	InviteWithdraw, HookRevoke, AccountRevoke, AccountExpire, TokenRevoke,
+	InviteWithdraw, HookRevoke, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke, IssuerRemove,
 }
 
 // ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log

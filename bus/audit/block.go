@@ -162,6 +162,7 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 // length of a text. A member can make only user.rotate succeed, three times a day, so these entries let nobody fill a stream.
 var longDetailActions = []string{
 	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
+	"issuer.set", "issuer.keys", "workload.set",
 }
 
 func hasLongDetail(e bus.AuditEntry) bool {

@@ -159,6 +159,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				continue
 			}
 			t := c.Traffic()
+			workload, _ := u.WorkloadLogin(login.Workload.ID)
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
 				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Machine: u.Machine, Suspended: c.IsSuspended(),
 				Address: net.JoinHostPort(string(c.Host),
@@ -166,7 +167,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
 				Version: truncateClientText(t.Version), Subscriptions: t.Subs,
 				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
-				Account: login.Account, Token: login.Token,
+				Account: login.Account, Token: login.Token, Workload: workload.Name, Instance: login.Workload.Instance,
 			})
 		}
 	}

@@ -108,7 +108,7 @@ func withEndedTokens(was, u bus.User, now time.Time) bus.User {
 			tokens[i].Ended = cmp.Or(was.TokenEnd(t, now), u.TokenEnd(t, now))
 		}
 	}
-	return u.WithLoginTokens(tokens)
+	return withEndedWorkloads(was, u.WithLoginTokens(tokens), now)
 }
 
 func countValidTokens(u bus.User, now time.Time) (n int) {

@@ -44,6 +44,8 @@ type RestoreReport struct {
 	Hooks    []RestoredHook  `json:"hooks"`
 	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
 	Tokens   []RestoredToken `json:"tokens,omitempty"`
+
+	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty"` // they work in the snapshot, and are restored as ended
 }
 
 // RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works
@@ -168,6 +170,7 @@ type restorePlan struct {
 	skippedUsers map[string]bool // users who are not here and are not restored, by hex key
 	hooks        []RestoredHook
 	tokens       []RestoredToken
+	workloads    []bus.WorkloadInfo
 	toRevive     []revival
 	widerAccess  []WiderAccess
 
@@ -178,7 +181,7 @@ type restorePlan struct {
 func (p *restorePlan) report() RestoreReport {
 	r := RestoreReport{
 		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
-		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens,
+		Verified: p.verified, Wider: p.widerAccess, Tokens: p.tokens, Workloads: p.workloads,
 	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if part := p.parts[name]; part != nil {
@@ -243,6 +246,7 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	if err := p.planTokens(snap, live, o); err != nil {
 		return p, err
 	}
+	p.workloads = p.listEndedWorkloads(snap)
 	foreign := p.planRooms(snap, live)
 	p.planMembers(snap, live, foreign)
 	p.planHandles(snap, live)
@@ -354,6 +358,8 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 			p.skip(PartUsers, r.Key, "the provider of accounts is set here, and stays as it is")
 		case access.IsInviteKey(r.Key):
 			p.skip(PartUsers, r.Key, "the invite is here, and stays as it is")
+		case access.IsIssuerRecord(r.Key):
+			p.skip(PartUsers, r.Key, "the issuer is here, and stays as it is")
 		case revokedKeys[r.Key] && err == nil && cur.Status == bus.Revoked:
 			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
 		case err != nil:

@@ -277,6 +277,10 @@ func checkReadable(part string, r stream.Record) (err error) {
 			_, err = access.DecodeInvite(r)
 			return err
 		}
+		if access.IsIssuerRecord(r.Key) {
+			_, err = access.DecodeIssuer(r)
+			return err
+		}
 		_, err = access.DecodeUser(r)
 		return err
 	case PartRooms:
@@ -306,7 +310,7 @@ func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 	case sameValue(a, b):
 		return true
 	case part == PartUsers:
-		return differsOnlyInWithheldTokens(a, b)
+		return differsOnlyInWithheldTokens(a, b) || differsOnlyInFetchedKeys(a, b)
 	case part == PartMembers:
 		x, err1 := access.DecodeMember(a)
 		y, err2 := access.DecodeMember(b)

@@ -37,12 +37,13 @@ type RestoredToken struct {
 }
 
 // WithholdTokens returns a user's record with all login tokens ended that revive does not name, and lists those that worked in it
-// at now. It returns any other record unchanged.
+// at now. It also ends all workload logins. It returns any other record unchanged.
 func WithholdTokens(r stream.Record, revive TokenChoice, now time.Time) (stream.Record, []RestoredToken) {
 	return withholdTokens(r, revive, nil, now)
 }
 
 func withholdTokens(r stream.Record, revive TokenChoice, revoked []access.Person, now time.Time) (stream.Record, []RestoredToken) {
+	r = endWorkloads(r)
 	u, err := valueOrZero(access.DecodeUser(r))
 	if err != nil || len(u.LoginTokens()) == 0 {
 		return r, nil
@@ -79,7 +80,9 @@ func personWithKey(people []access.Person, nkey string) (access.Person, bool) {
 func differsOnlyInWithheldTokens(a, b stream.Record) bool {
 	x, err1 := valueOrZero(access.DecodeUser(a))
 	y, err2 := valueOrZero(access.DecodeUser(b))
-	return err1 == nil && err2 == nil && len(x.LoginTokens()) > 0 && reflect.DeepEqual(withAllRevived(x), withAllRevived(y))
+	hasLogins := len(x.LoginTokens())+len(x.WorkloadLogins()) > 0
+	return err1 == nil && err2 == nil && hasLogins &&
+		reflect.DeepEqual(withoutLiveWorkloads(withAllRevived(x)), withoutLiveWorkloads(withAllRevived(y)))
 }
 
 func withAllRevived(u bus.User) bus.User {
@@ -183,6 +186,7 @@ func reportWiderLogins(saved, live bus.User, now time.Time, add reportFunc) {
 			add(revoke, "%s has more in account %s here than in the backup once a grant has expired", name, here.Account)
 		}
 	}
+	reportWiderWorkloads(saved, live, now, add)
 	for _, here := range live.LoginTokens() {
 		was, existed := saved.LoginToken(here.ID)
 		if live.TokenEnd(here, now) == "" && (!existed || saved.TokenEnd(was, now) != "") {

@@ -41,6 +41,8 @@ func findWiderAccess(snap *Snapshot, live recordSet, p *restorePlan) (out []Wide
 			add("unibusctl access export", "the settings of single sign-on differ from those in the backup")
 		case s.Part == PartUsers && access.IsInviteKey(s.Key):
 			reportWiderInvite(saved, live, add)
+		case s.Part == PartUsers && access.IsIssuerRecord(s.Key):
+			reportWiderIssuer(saved, live, add)
 		case s.Part == PartUsers:
 			reportWiderUser(saved, live, p.now, add)
 		case s.Part == PartRooms:

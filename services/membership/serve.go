@@ -26,6 +26,7 @@ import (
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/node"
@@ -55,6 +56,7 @@ type components struct {
 	gateway       *gateway.Gateway
 	queues        *queues.Service
 	presence      *presence.Tracker
+	issuerKeys    *issuerkeys.Fetcher
 	view          *lease.View
 	store         *change.Store
 	blobs         *files.Store
@@ -112,6 +114,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	})
 	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
 	background.Go(func() { p.presence.Run(workCtx) })
+	background.Go(func() { p.issuerKeys.Run(workCtx) })
 	background.Go(func() { p.recorder.Run(workCtx) })
 	background.Go(func() { p.gateway.Run(workCtx) })
 	background.Go(func() {

@@ -44,6 +44,7 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
@@ -72,6 +73,8 @@ type Config struct {
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
 	Gateway  *gateway.Gateway // creates queues
+
+	IssuerKeys *issuerkeys.Fetcher // may be nil
 
 	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
 	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off

@@ -15,8 +15,10 @@ const (
 	userList          action = "user.list"
 	userShow          action = "user.show"
 	userAccess        action = "user.access"
-	loginList         action = "login.list"   // grants and login tokens
 	figuresList       action = "figures.list" // of the streams and consumers of application accounts
+	loginList         action = "login.list" // grants, login tokens and workload logins
+	issuerList        action = "issuer.list"
+	workloadTest      action = "workload.test"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
 	inviteRedeem      action = admin.InviteRedeem
@@ -122,6 +124,7 @@ func may(s subject, act action, t target) error {
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
 		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
+		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke: // the Store checks that it is a machine
@@ -195,7 +198,7 @@ func may(s subject, act action, t target) error {
 func isInspection(act action) bool {
 	switch act {
 	case userList, userAccess, loginList, connectionList, inviteList, ssoShow, clusterShow, auditList, auditVerify,
-		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings:
+		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings, issuerList:
 		return true
 	}
 	return false

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/recorder"
@@ -73,6 +74,7 @@ type api struct {
 	presence   *presence.Tracker
 	queues     *queues.Service
 	gateway    *gateway.Gateway
+	issuerKeys *issuerkeys.Fetcher
 
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 

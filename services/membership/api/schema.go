@@ -141,6 +141,8 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, ""),
 	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, ""),
 	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an application account"),
+	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an issuer"),
+	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of a workload login, unique for its machine"),
 	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
 	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
 	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),

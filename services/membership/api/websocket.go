@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/internal/workload"
 	"unibus.internal/services/membership/internal/bridge"
 )
 
@@ -76,6 +77,10 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 		if id, isToken := bus.LoginTokenID(c.Token); isToken {
 			u, known := state.TokenHolder(id)
 			return u.Key, known
+		}
+		if c.WorkloadToken != "" {
+			v := workload.Decide(state, c.WorkloadToken)
+			return v.Machine.Key, v.IsOwn
 		}
 		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
 		_, _, known := state.User(key)

@@ -129,6 +129,8 @@ func parseConnect(line []byte, from netip.Addr) (connectOptions, access.Credenti
 	key, err := bus.ParseUserKey(claimed.NKey)
 	hasKey := err == nil && key.NKey() == claimed.NKey && o.Signature != ""
 	switch {
+	case claimed.WorkloadToken != "":
+		o.Token = claimed.WorkloadToken
 	case reason != "" || (claimed.Token == "" && !hasKey):
 		return connectOptions{}, access.Credential{}, refusal(refusedLogin)
 	case claimed.Token != "":

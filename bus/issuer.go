@@ -1,0 +1,124 @@
+package bus
+
+import (
+	"cmp"
+	"crypto/x509"
+	"slices"
+	"time"
+)
+
+// IssuerName is the name under which an admin has registered an issuer. The URL cannot serve as one, because many Kubernetes
+// clusters have the same.
+type IssuerName string
+
+// ParseIssuerName accepts the names that ParseHandle accepts.
+func ParseIssuerName(s string) (IssuerName, error) {
+	if !isHandle(s) || resemblesSecret(s) {
+		return "", E(Invalid, "issuer name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(s))
+	}
+	return IssuerName(s), nil
+}
+
+// The limits of issuers. With them a record stays below the largest size of a message.
+const (
+	MaxIssuers      = 100
+	MaxIssuerCASize = 16 << 10
+)
+
+// IssuerVersion is the only version of an Issuer record that this build reads and writes.
+const IssuerVersion = 1
+
+// Issuer is the record of a platform that signs tokens for its pods or jobs. It gives no access by itself: see WorkloadLogin. It
+// requires storage level 10.
+type Issuer struct {
+	V    int        `json:"v"`
+	Name IssuerName `json:"name"`
+	URL  string     `json:"url" doc:"the claim iss of its tokens"`
+	CA   string     `json:"ca,omitempty" doc:"PEM; if absent, the nodes fetch with the roots of their system"`
+
+	Pasted bool        `json:"pasted" doc:"an admin has given the keys, and the nodes never fetch them"`
+	Keys   []IssuerKey `json:"keys,omitempty" doc:"sorted by ID; absent until the first fetch"`
+
+	// Cluster is a random ID that the first issuer of a cluster gets, and the later ones copy. Each audience contains it, so that a
+	// token for staging is useless in production, even if both have the same access file.
+	Cluster string `json:"cluster" doc:"the part of each audience that names this unibus cluster"`
+
+	ChangedAt time.Time `json:"changed_at" doc:"when an admin last changed it; a fetch does not count"`
+	ChangedBy string    `json:"changed_by"` // nkey of the admin, or "direct"
+	Removed   bool      `json:"removed,omitempty"`
+}
+
+// Validate checks every field that a login depends on. An invalid record admits no token.
+func (i Issuer) Validate() error {
+	if i.V != IssuerVersion {
+		return E(Invalid, "issuer record version %d is not %d", i.V, IssuerVersion)
+	}
+	_, err := ParseIssuerName(string(i.Name))
+	return cmp.Or(err, checkIssuerURL(i.URL))
+}
+
+// Settings returns what an admin has set.
+func (i Issuer) Settings() IssuerSettings {
+	s := IssuerSettings{URL: i.URL, CA: i.CA}
+	if i.Pasted {
+		s.Keys = FormatIssuerKeys(i.Keys)
+	}
+	return s
+}
+
+// HasSettings reports whether s would change nothing. The order and the spelling of pasted keys do not count.
+func (i Issuer) HasSettings(s IssuerSettings) bool {
+	if i.URL != s.URL || i.CA != s.CA || i.Pasted != (s.Keys != "") {
+		return false
+	}
+	keys, _ := ParseIssuerKeys([]byte(s.Keys)) // a pasted issuer has a key, and so differs from an unreadable set
+	return !i.Pasted || i.HasKeys(keys)
+}
+
+// HasKeys reports whether the issuer has exactly these keys, which must be sorted by ID.
+func (i Issuer) HasKeys(keys []IssuerKey) bool { return slices.EqualFunc(i.Keys, keys, IssuerKey.equal) }
+
+// IssuerSettings is what an admin says about an issuer.
+type IssuerSettings struct {
+	URL  string
+	CA   string // the text of a PEM file; only for keys that are fetched
+	Keys string // the text of a JSON Web Key Set; empty: the nodes fetch the keys
+}
+
+// Validate checks every field.
+func (s IssuerSettings) Validate() error {
+	if err := checkIssuerURL(s.URL); err != nil {
+		return err
+	}
+	switch {
+	case s.CA != "" && s.Keys != "":
+		return E(Invalid, "an issuer with pasted keys needs no CA, because nothing is fetched")
+	case len(s.CA) > MaxIssuerCASize:
+		return E(Invalid, "the CA of an issuer may have at most %d KiB", MaxIssuerCASize>>10)
+	case ContainsSecret(s.CA):
+		return E(Invalid, "the CA of an issuer contains a private key: give only the certificate")
+	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
+		return E(Invalid, "the CA of an issuer has no certificate: it must be the text of a PEM file")
+	case s.Keys == "":
+		return nil
+	}
+	_, err := ParseIssuerKeys([]byte(s.Keys))
+	return err
+}
+
+func checkIssuerURL(s string) error {
+	if !isSecureURL(s) {
+		return E(Invalid, "issuer URL %s is refused: it must be the https:// address in the claim iss of its tokens", quoteInput(s))
+	}
+	return nil
+}
+
+// IssuerInfo describes an issuer.
+type IssuerInfo struct {
+	Issuer
+	Logins int `json:"workload_logins" doc:"the number of its workload logins that have not ended"`
+
+	// Only the membership services know these, so they are absent with --direct.
+	FetchedAt  *time.Time `json:"fetched_at,omitempty" doc:"the last successful fetch that the node knows of"`
+	FetchError string     `json:"fetch_error,omitempty" doc:"why the last fetch has failed; the former keys stay"`
+}

@@ -1,0 +1,103 @@
+package bus
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/json"
+	"slices"
+
+	"github.com/go-jose/go-jose/v4"
+)
+
+// The limits of an issuer's keys. Anybody can make a node verify a signature, so a key may not be slow.
+const (
+	MaxIssuerKeys  = 32
+	maxKeyIDLength = 200
+	minRSABits     = 2048
+	maxRSABits     = 4096
+)
+
+// IssuerKey is a public key with which an issuer signs tokens.
+type IssuerKey struct {
+	ID        string `json:"kid"`
+	Algorithm string `json:"alg,omitempty" doc:"if present, the only one with which the key may sign"`
+	Public    []byte `json:"public" doc:"PKIX, DER"`
+}
+
+func (k IssuerKey) equal(other IssuerKey) bool {
+	return k.ID == other.ID && k.Algorithm == other.Algorithm && bytes.Equal(k.Public, other.Public)
+}
+
+// ParseIssuerKeys returns the signing keys of a JSON Web Key Set, sorted by ID. It leaves out those that it cannot use, as RFC 7517,
+// section 5 asks, and fails if none remains. Its errors never quote the text.
+func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
+	var doc struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
+	if err := json.Unmarshal(keySet, &doc); err != nil || doc.Keys == nil {
+		return nil, E(Invalid, `the keys are no JSON Web Key Set, which begins with {"keys":[`)
+	}
+	var keys []IssuerKey
+	for _, raw := range doc.Keys {
+		var jwk jose.JSONWebKey
+		if jwk.UnmarshalJSON(raw) != nil {
+			continue
+		}
+		if !jwk.IsPublic() {
+			return nil, E(Invalid, "the key set contains a private or shared key: give only public keys")
+		}
+		if key, isUsable := signingKeyOf(jwk); isUsable && !slices.ContainsFunc(keys, key.equal) {
+			keys = append(keys, key)
+		}
+		if len(keys) > MaxIssuerKeys {
+			return nil, E(Invalid, "the key set has more than %d keys", MaxIssuerKeys)
+		}
+	}
+	if len(keys) == 0 {
+		return nil, E(Invalid, "the key set has no signing key: RSA of %d to %d bits, ECDSA or Ed25519", minRSABits, maxRSABits)
+	}
+	slices.SortFunc(keys, func(a, b IssuerKey) int { return cmp.Compare(a.ID, b.ID) })
+	for i := 1; i < len(keys); i++ {
+		if keys[i].ID == keys[i-1].ID {
+			return nil, E(Invalid, "the key set has two keys with the same kid")
+		}
+	}
+	return keys, nil
+}
+
+func signingKeyOf(jwk jose.JSONWebKey) (_ IssuerKey, isUsable bool) {
+	switch public := jwk.Key.(type) {
+	case *rsa.PublicKey:
+		isUsable = minRSABits <= public.N.BitLen() && public.N.BitLen() <= maxRSABits
+	case *ecdsa.PublicKey, ed25519.PublicKey:
+		isUsable = true
+	}
+	signs := jwk.Use == "" || jwk.Use == "sig"
+	hasPlainNames := len(jwk.KeyID) <= maxKeyIDLength && len(jwk.Algorithm) <= maxNameLength && isPrintableLine(jwk.KeyID+jwk.Algorithm)
+	der, err := x509.MarshalPKIXPublicKey(jwk.Key)
+	return IssuerKey{ID: jwk.KeyID, Algorithm: jwk.Algorithm, Public: der}, isUsable && signs && hasPlainNames && err == nil
+}
+
+// FormatIssuerKeys returns keys as a JSON Web Key Set on one line, from which ParseIssuerKeys reads the same.
+func FormatIssuerKeys(keys []IssuerKey) string {
+	set := jose.JSONWebKeySet{Keys: []jose.JSONWebKey{}}
+	for _, k := range keys {
+		if public, err := x509.ParsePKIXPublicKey(k.Public); err == nil {
+			set.Keys = append(set.Keys, jose.JSONWebKey{Key: public, KeyID: k.ID, Algorithm: k.Algorithm})
+		}
+	}
+	text, _ := json.Marshal(set) // ParseIssuerKeys stores only keys that have this form
+	return string(text)
+}
+
+// IssuerKeyIDs returns the ID of each key.
+func IssuerKeyIDs(keys []IssuerKey) (ids []string) {
+	for _, k := range keys {
+		ids = append(ids, k.ID)
+	}
+	return ids
+}

@@ -1,0 +1,196 @@
+package bus
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The limits of workload logins, and of the tokens that they admit.
+const (
+	// MaxWorkloadLogins is the number of workload logins that a machine may have.
+	MaxWorkloadLogins = 20
+	// MaxWorkloadTokenSize, in bytes, leaves room for the rest of a client's CONNECT in the 4 KB that a server reads.
+	MaxWorkloadTokenSize = 3700
+	// MaxWorkloadTokenLifetime limits how long a stolen token works. Each reconnect may send the same one, so none counts as used.
+	MaxWorkloadTokenLifetime = 24 * time.Hour
+	// IssuerClockTolerance is how far an issuer's clock may differ from that of the nodes.
+	IssuerClockTolerance = 5 * time.Second
+
+	minWorkloadSession = 10 * time.Second
+	maxWorkloadSession = 24 * time.Hour
+)
+
+// WorkloadRule says which tokens of a platform log in as a machine, and where they lead.
+type WorkloadRule struct {
+	Issuer  IssuerName `json:"issuer"`
+	Account AppAccount `json:"app_account"`
+	Claims  []Claim    `json:"claims" doc:"a token must have each of them, with exactly this value"`
+
+	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"a connection is closed after this time, and needs a valid token again; if absent, as for any other"`
+}
+
+// Validate checks every field. CheckFor checks more, with the issuer.
+func (r WorkloadRule) Validate() error {
+	_, issuer := ParseIssuerName(string(r.Issuer))
+	_, account := ParseAppAccount(string(r.Account))
+	if err := cmp.Or(issuer, account, validateClaims(r.Claims)); err != nil {
+		return err
+	}
+	isInRange := int64(minWorkloadSession/time.Second) <= r.MaxSessionSeconds && r.MaxSessionSeconds <= int64(maxWorkloadSession/time.Second)
+	if r.MaxSessionSeconds != 0 && !isInRange {
+		return E(Invalid, "the longest session of a workload login must be 10s to 24h")
+	}
+	return nil
+}
+
+// Equal reports whether two rules say the same. The order of the claims does not count.
+func (r WorkloadRule) Equal(other WorkloadRule) bool {
+	return r.Issuer == other.Issuer && r.Account == other.Account && r.MaxSessionSeconds == other.MaxSessionSeconds &&
+		slices.Equal(SortedClaims(r.Claims), SortedClaims(other.Claims))
+}
+
+// Terms returns all that the rule says, one thing to an entry, such as "issuer prod" and "claim sub=system:serviceaccount:shop:web".
+func (r WorkloadRule) Terms() []string {
+	terms := []string{"issuer " + string(r.Issuer), "account " + string(r.Account)}
+	for _, c := range SortedClaims(r.Claims) {
+		terms = append(terms, "claim "+c.String())
+	}
+	if r.MaxSessionSeconds != 0 {
+		terms = append(terms, "sessions of at most "+(time.Duration(r.MaxSessionSeconds)*time.Second).String())
+	}
+	return terms
+}
+
+// WorkloadLogin is the part of a machine's record that lets pods or jobs connect as that machine, with their platform's token in
+// place of a secret. It requires storage level 10.
+type WorkloadLogin struct {
+	// ID is in each of its sessions. A changed rule gets a new one, which closes the connections that the former has admitted.
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	WorkloadRule
+
+	// Audience selects the login. It is stored, because the handle in it can change.
+	Audience string `json:"audience" doc:"the only audience that a token may have"`
+
+	NotBefore time.Time  `json:"not_before" doc:"a token that was issued earlier never works"`
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
+	Ended     TokenEnd   `json:"ended,omitempty" doc:"absent unless it has ended for good"`
+	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"when the end was recorded; absent after a restore"`
+}
+
+func (w WorkloadLogin) validate() error {
+	_, id := ParseLoginTokenID(w.ID)
+	_, name := ParseWorkloadName(w.Name)
+	return cmp.Or(id, name, w.Validate())
+}
+
+// ParseWorkloadName accepts the name of a workload login, which is unique among those of its machine.
+func ParseWorkloadName(s string) (string, error) {
+	if !isHandle(s) || resemblesSecret(s) {
+		return "", E(Invalid, "name %s is refused: a workload login's is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(s))
+	}
+	return s, nil
+}
+
+// Audience returns the audience of a new workload login with this issuer.
+func (i Issuer) Audience(machine Handle, name string) string {
+	return fmt.Sprintf("unibus://%s/%s/%s", i.Cluster, machine, name)
+}
+
+// IsWorkloadToken reports whether text has the form of a JSON Web Token. That proves nothing.
+func IsWorkloadToken(text string) bool {
+	return strings.HasPrefix(text, "ey") && strings.Count(text, ".") == 2
+}
+
+// WorkloadLogins returns the workload logins in the user's record, sorted by name, also those that have ended. The caller must not
+// modify the list.
+func (u User) WorkloadLogins() []WorkloadLogin {
+	if u.Workloads == nil {
+		return nil
+	}
+	return *u.Workloads
+}
+
+// WithWorkloadLogins returns u with these workload logins in place of the former ones.
+func (u User) WithWorkloadLogins(logins []WorkloadLogin) User {
+	u.Workloads = nil
+	if len(logins) > 0 {
+		u.Workloads = &logins
+	}
+	return u
+}
+
+// WorkloadLogin returns the user's workload login with this ID, which may have ended.
+func (u User) WorkloadLogin(id string) (WorkloadLogin, bool) {
+	for _, w := range u.WorkloadLogins() {
+		if w.ID == id {
+			return w, true
+		}
+	}
+	return WorkloadLogin{}, false
+}
+
+// WorkloadEnd returns why w, a workload login of u, has ended for good at now, or "" if it has not. Unlike a login token it outlasts
+// a suspension, the user's expiry and a new key, because it has no secret that could have been stolen: see OldestWorkloadToken.
+func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
+	_, hasGrant := u.GrantFor(w.Account, now)
+	switch {
+	case w.Ended != "":
+		return w.Ended
+	case u.Status == Revoked:
+		return TokenInterrupted
+	case !hasGrant:
+		return TokenGrantEnded
+	case !u.Kind().IsMachine():
+		return TokenNoMachine
+	}
+	return ""
+}
+
+// OldestWorkloadToken returns the earliest time of issue with which a token works for w, a workload login of u. A token from before
+// a suspension may bear a later time, if its issuer's clock is ahead.
+func (u User) OldestWorkloadToken(w WorkloadLogin) time.Time {
+	if u.InterruptedAt != nil && u.InterruptedAt.Add(IssuerClockTolerance).After(w.NotBefore) {
+		return u.InterruptedAt.Add(IssuerClockTolerance)
+	}
+	return w.NotBefore
+}
+
+// WorkloadInfo describes a workload login. Its Ended and NotBefore also reflect what has happened to its machine.
+type WorkloadInfo struct {
+	WorkloadLogin
+	NKey   string `json:"nkey"` // of its machine
+	Handle Handle `json:"handle"`
+}
+
+// WorkloadInfo returns the description of w, a workload login of u.
+func (u User) WorkloadInfo(w WorkloadLogin, now time.Time) WorkloadInfo {
+	w.Ended = u.WorkloadEnd(w, now)
+	w.NotBefore = u.OldestWorkloadToken(w)
+	return WorkloadInfo{WorkloadLogin: w, NKey: u.Key.NKey(), Handle: u.Handle}
+}
+
+// String returns words such as "workload login k8s of billing for account shop".
+func (w WorkloadInfo) String() string {
+	return fmt.Sprintf("workload login %s of %s for account %s", w.Name, w.Handle, w.Account)
+}
+
+// WorkloadTest says what the auth service would do with a token.
+type WorkloadTest struct {
+	Admitted bool     `json:"admitted"`
+	Passed   []string `json:"passed" doc:"the checks that the token passes, in their order"`
+	Failed   string   `json:"failed,omitempty" doc:"the first check that it fails"`
+	Reason   string   `json:"reason,omitempty" doc:"as in the audit log and the metrics"`
+	Detail   string   `json:"detail,omitempty" doc:"what is wrong, in a sentence"`
+	Hint     string   `json:"hint,omitempty"`
+
+	Temporary bool `json:"temporary,omitempty" doc:"the login is closed and not refused, so that its client tries again"`
+
+	Login    *WorkloadInfo `json:"workload_login,omitempty" doc:"the one that the audience selects"`
+	Instance string        `json:"instance,omitempty" doc:"the pod or run, as the token names it"`
+	Claims   []Claim       `json:"claims,omitempty" doc:"those of the token that a rule can name"`
+}

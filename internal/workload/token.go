@@ -1,0 +1,126 @@
+package workload
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+
+	"unibus.internal/bus"
+)
+
+// algorithms has neither "none" nor one with a shared key, for which a public key could be passed off as the secret.
+var algorithms = []jose.SignatureAlgorithm{
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+}
+
+// token is a JSON Web Token. Nothing in it is verified.
+type token struct {
+	signed    *jose.JSONWebSignature
+	claims    map[string]any
+	issuer    string
+	audiences []string
+
+	issuedAt, notBefore, expiresAt time.Time
+}
+
+// parseToken returns errors of its own, because those of the libraries may quote the text.
+func parseToken(text string) (t token, err error) {
+	if len(text) > bus.MaxWorkloadTokenSize {
+		return t, fmt.Errorf("the token has %d bytes, and may have at most %d", len(text), bus.MaxWorkloadTokenSize)
+	}
+	if t.signed, err = jose.ParseSignedCompact(text, algorithms); err != nil || !bus.IsWorkloadToken(text) {
+		return t, errors.New("the text is no JSON Web Token that is signed with RSA, ECDSA or Ed25519")
+	}
+	d := json.NewDecoder(bytes.NewReader(t.signed.UnsafePayloadWithoutVerification()))
+	d.UseNumber() // an ID may have more digits than a float
+	if d.Decode(&t.claims) != nil {
+		return t, errors.New("the claims of the token are no JSON object")
+	}
+	t.issuer, _ = t.claims["iss"].(string)
+	audiences, isList := t.claims["aud"].([]any)
+	if !isList && t.claims["aud"] != nil {
+		audiences = []any{t.claims["aud"]}
+	}
+	for _, entry := range audiences {
+		audience, _ := entry.(string)
+		t.audiences = append(t.audiences, audience)
+	}
+	t.issuedAt = t.time("iat")
+	t.notBefore = t.time("nbf")
+	t.expiresAt = t.time("exp")
+	if t.issuedAt.IsZero() || t.expiresAt.IsZero() {
+		return t, errors.New("the token must have the times iat and exp")
+	}
+	return t, nil
+}
+
+// time returns the zero time for a claim that is missing or no number.
+func (t token) time(name string) time.Time {
+	const maxSeconds = 1 << 40 // far enough to be refused, and no overflow
+	number, _ := t.claims[name].(json.Number)
+	seconds, err := number.Float64()
+	if err != nil {
+		return time.Time{}
+	}
+	return time.Unix(int64(min(max(seconds, 0), maxSeconds)), 0)
+}
+
+// claim returns the text, number or truth value of a claim as text, or "".
+func (t token) claim(name string) string { return findClaim(t.claims, name) }
+
+// findClaim tries each slash in name as the step into an object, because some names contain one.
+func findClaim(object map[string]any, name string) string {
+	if value, exists := object[name]; exists {
+		return scalarText(value)
+	}
+	for i := range len(name) {
+		if inner, isObject := object[name[:i]].(map[string]any); name[i] == '/' && isObject {
+			return findClaim(inner, name[i+1:])
+		}
+	}
+	return ""
+}
+
+func scalarText(value any) string {
+	switch v := value.(type) {
+	case string:
+		return v
+	case json.Number:
+		return v.String()
+	case bool:
+		return strconv.FormatBool(v)
+	}
+	return ""
+}
+
+// maxInstanceLength leaves room for the account and the login in an audit entry.
+const maxInstanceLength = 100
+
+// instance names the pod, run or job, or else the subject. It goes into a credential's tags without escaping, so it keeps only
+// plain characters.
+func (t token) instance() string {
+	name := cmp.Or(t.claim("sub"), "unknown")
+	switch pod, run := t.claim("kubernetes.io/pod/name"), t.claim("run_id"); {
+	case pod != "":
+		name = "pod " + t.claim("kubernetes.io/namespace") + "/" + pod
+	case run != "":
+		name = "run " + run + " of " + t.claim("repository")
+	case t.claim("job_id") != "":
+		name = "job " + t.claim("job_id") + " of " + t.claim("project_path")
+	}
+	name = strings.Map(func(r rune) rune {
+		isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')
+		if isAlphanumeric || strings.ContainsRune(" ._-/:@", r) {
+			return r
+		}
+		return '?'
+	}, strings.TrimSuffix(name, " of "))
+	return name[:min(len(name), maxInstanceLength)]
+}

@@ -1,0 +1,140 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/internal/workload"
+)
+
+// workloadName is the name of a workload login.
+type workloadName string
+
+type issuerPath struct {
+	Issuer bus.IssuerName `path:"issuer" json:"-"`
+}
+
+type setIssuerRequest struct {
+	issuerPath
+	URL     string `json:"url" doc:"the claim iss of its tokens"`
+	CA      string `json:"ca,omitempty" maxLength:"16384" doc:"PEM; only for keys that are fetched"`
+	Keys    string `json:"keys,omitempty" maxLength:"60000" doc:"the text of a JSON Web Key Set; if absent, the nodes fetch the keys"`
+	Replace bool   `json:"replace,omitempty" doc:"an issuer of that name may have other settings, which these replace"`
+}
+
+func (a *api) setIssuer(ctx context.Context, c *caller, in *setIssuerRequest) (bus.Change, error) {
+	return c.admin.SetIssuer(ctx, in.Issuer, bus.IssuerSettings{URL: in.URL, CA: in.CA, Keys: in.Keys}, in.Replace)
+}
+
+func (a *api) removeIssuer(ctx context.Context, c *caller, in *issuerPath) (bus.Change, error) {
+	return c.admin.RemoveIssuer(ctx, in.Issuer)
+}
+
+type issuersAnswer struct {
+	Issuers []bus.IssuerInfo `json:"issuers"`
+}
+
+func (a *api) listIssuers(ctx context.Context, c *caller, _ *struct{}) (issuersAnswer, error) {
+	all, err := c.admin.Issuers(ctx)
+	a.issuerKeys.FillStatus(all)
+	return issuersAnswer{all}, err
+}
+
+type workloadPath struct {
+	userPath
+	Name workloadName `path:"name" json:"-"`
+}
+
+type setWorkloadRequest struct {
+	workloadPath
+	bus.WorkloadRule
+	Replace bool `json:"replace,omitempty" doc:"a login of that name may have another rule, which this replaces"`
+}
+
+func (a *api) setWorkloadLogin(ctx context.Context, c *caller, in *setWorkloadRequest) (bus.Change, error) {
+	return c.admin.SetWorkloadLogin(ctx, string(in.User), string(in.Name), in.WorkloadRule, in.Replace)
+}
+
+func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *workloadPath) (bus.Change, error) {
+	return c.admin.RevokeWorkloadLogin(ctx, string(in.User), string(in.Name))
+}
+
+type workloadsAnswer struct {
+	Logins []bus.WorkloadInfo `json:"workload_logins"`
+	Next   string             `json:"next"`
+}
+
+func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery) (workloadsAnswer, error) {
+	all, err := c.admin.WorkloadLogins(ctx, in.user(c))
+	if err != nil {
+		return workloadsAnswer{}, err
+	}
+	page, next, err := pageByUser(all, in.After, func(w bus.WorkloadInfo) string { return w.NKey })
+	return workloadsAnswer{page, next}, err
+}
+
+type testWorkloadRequest struct {
+	Token string `json:"token" maxLength:"60000" doc:"the platform's token"`
+}
+
+func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRequest) (bus.WorkloadTest, error) {
+	return workload.Explain(c.state, in.Token), nil
+}
+
+// workloadOperations returns the routes for issuers and workload logins.
+func workloadOperations() []operation {
+	issuer := bus.Issuer{
+		V: bus.IssuerVersion, Name: "prod", URL: "https://kubernetes.example.org", Cluster: "5e884898da280471",
+		ChangedAt: exampleTime, ChangedBy: admin.Direct,
+	}
+	rule := bus.WorkloadRule{Issuer: issuer.Name, Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "system:serviceaccount:shop:billing"}}}
+	login := bus.WorkloadInfo{NKey: exampleAlice.NKey(), Handle: "billing", WorkloadLogin: bus.WorkloadLogin{
+		ID: "9f86d081884c7d65", Name: "k8s", WorkloadRule: rule, Audience: issuer.Audience("billing", "k8s"),
+		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: admin.Direct,
+	}}
+	forbidden := []int{http.StatusForbidden}
+	return []operation{
+		readOperation(operationSpec{
+			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the issuers of workload logins",
+			detail:   "Admins and auditors only.",
+			response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, errors: forbidden,
+		}, issuerList, (*api).listIssuers),
+		writeOperation(operationSpec{
+			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Register or change an issuer",
+			detail: "Admins without an expiry only. The URL cannot change while the issuer has workload logins. No connection is closed.",
+			body:   map[string]any{"url": issuer.URL},
+		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
+		writeOperation(operationSpec{
+			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove an issuer",
+			detail: "Admins only. Its workload logins must have ended.",
+		}, http.StatusOK, admin.IssuerRemove, (*api).removeIssuer),
+		readOperation(operationSpec{
+			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
+			detail:   "Admins and auditors see all, and others their own, also those that have ended. For the next page, send next as after.",
+			response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, loginList, (*api).listWorkloadLogins),
+		writeOperation(operationSpec{
+			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
+			summary: "Let pods or jobs log in as a machine",
+			detail: "Admins only. The claims must include sub, or for GitHub repository_id, or for GitLab project_id. " +
+				"A changed rule closes the connections that the former has admitted.",
+			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
+		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
+		writeOperation(operationSpec{
+			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
+			summary: "Revoke a workload login",
+			detail:  "Admins only. Closes its connections. Works even if the audit log cannot be written.",
+		}, http.StatusOK, admin.WorkloadRevoke, (*api).revokeWorkloadLogin),
+		readOperation(operationSpec{
+			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
+			summary: "Find the check that a platform's token fails",
+			detail:  "Admins only. It logs nobody in, and neither stores nor logs the token.",
+			body:    map[string]any{"token": "eyJ..."}, errors: forbidden,
+			response: bus.WorkloadTest{
+				Passed: []string{"form"}, Failed: "audience", Reason: workload.NoLogin, Detail: "the token has 2 audiences, and must have one",
+			},
+		}, workloadTest, (*api).testWorkloadToken),
+	}
+}
