@@ -76,7 +76,9 @@ func (i Issuer) HasSettings(s IssuerSettings) bool {
 }
 
 // HasKeys reports whether the issuer has exactly these keys, which must be sorted by ID.
-func (i Issuer) HasKeys(keys []IssuerKey) bool { return slices.EqualFunc(i.Keys, keys, IssuerKey.equal) }
+func (i Issuer) HasKeys(keys []IssuerKey) bool {
+	return slices.EqualFunc(i.Keys, keys, IssuerKey.equal)
+}
 
 // IssuerSettings is what an admin says about an issuer.
 type IssuerSettings struct {

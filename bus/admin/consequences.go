@@ -111,7 +111,7 @@ func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, ac
 			_, isGranted := machine.GrantFor(account, state.Now)
 			return !isGranted && machine.Role != bus.Admin
 		}),
-		Tokens: slices.DeleteFunc(seen.Tokens, func(t bus.LoginTokenInfo) bool { return t.Account != account }),
+		Tokens:    slices.DeleteFunc(seen.Tokens, func(t bus.LoginTokenInfo) bool { return t.Account != account }),
 		Workloads: slices.DeleteFunc(seen.Workloads, func(w bus.WorkloadInfo) bool { return w.Account != account }),
 		Invites: slices.DeleteFunc(seen.Invites, func(i bus.InviteInfo) bool {
 			return !slices.ContainsFunc(i.Accounts, func(a bus.AccountAccess) bool { return a.Account == account })

@@ -242,11 +242,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Node: c.node, Conn: nc, Monitor: c.monitor, Cluster: self.Cluster, Reservations: self.AppReservations, Log: log, Now: time.Now,
 	})
 	registry.MustRegister(figures)
+	issuerKeys := newIssuerKeys(nc, view, store, auditWriter, log)
+	registry.MustRegister(issuerKeys)
 	server := api.NewServer(api.Config{
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
 		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: self.Cluster,
-		NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
+		IssuerKeys: issuerKeys, NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
@@ -262,7 +264,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	}
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, presence: tracker, health: health, node: self, figures: figures, certs: certs, registry: registry,
+		queues: workQueues, presence: tracker, issuerKeys: issuerKeys, health: health, node: self, figures: figures, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
 	})
 }

@@ -121,6 +121,7 @@ type Service struct {
 
 	dispatch          dispatcher
 	closer            *loginCloser
+	keyRequests       keyRequests
 	lastRestoreNotice atomic.Pointer[time.Time]
 
 	mu     sync.Mutex

@@ -13,12 +13,16 @@ import (
 //	nkey, and APP_<name> as token         to that application account; the user or password field serves too
 //	creds file, and the key in the URL    like an nkey: tls://KEY@host, or tls://KEY:APP_<name>@host
 //	login token, as token or password     to the account or the rooms of that token
+//	a platform's token, likewise          to the account of the workload login that its audience selects: see workload.go
 
 // Request identifies a user who has proven themselves, by a signature in verifyClient or by a login token in verifyLoginToken.
 type Request struct {
 	User    bus.UserKey
 	account bus.AppAccount // the one that the client has named, or that of its token
 	tokenID string         // empty if the client has proven its key
+
+	workload     access.WorkloadSession // zero unless the client has sent a platform's token
+	workloadName string
 }
 
 // credential returns what the client claims. reason is empty unless the client must be denied whatever it can prove.
@@ -86,6 +90,8 @@ func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok boo
 	claimed, reason := c.credential()
 	switch {
 	case reason != "":
+	case claimed.WorkloadToken != "":
+		return s.identifyWorkload(c, claimed)
 	case claimed.Token == "":
 		req, reason = c.verifyClient(claimed)
 	default:
@@ -109,9 +115,14 @@ func decideLogin(req Request, a *access.Access, err error, now time.Time) (*acce
 	}
 	var part *access.Access
 	var reason string
-	if req.tokenID == "" {
+	switch {
+	case req.workload.ID != "":
+		if part, reason = a.ForLogin(access.Login{Account: req.account, Workload: req.workload}, now); part == nil {
+			return a, workloadOutcome(reason)
+		}
+	case req.tokenID == "":
 		part, reason = a.ForKey(req.account, now)
-	} else {
+	default:
 		part, reason = a.ForLogin(access.Login{Account: req.account, Token: req.tokenID}, now)
 	}
 	if part == nil {
@@ -120,13 +131,19 @@ func decideLogin(req Request, a *access.Access, err error, now time.Time) (*acce
 	return part, out
 }
 
-// describeLogin names the account and the login token of a client for the audit log. It is empty for the rooms and a key.
+// describeLogin names the account and the login token or workload of a client for the audit log. It is empty for the rooms and a key.
 func (r Request) describeLogin() (words string) {
 	if r.account != "" {
 		words += ", account " + string(r.account)
 	}
 	if r.tokenID != "" {
 		words += ", token " + r.tokenID
+	}
+	if r.workloadName != "" {
+		words += ", workload login " + r.workloadName
+	}
+	if r.workload.Instance != "" {
+		words += ", " + r.workload.Instance
 	}
 	return words
 }

@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/workload"
 )
 
 // Metrics counts decisions. No label contains a handle, a subject or a key.
@@ -53,6 +54,8 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			m.requests.WithLabelValues(result, reason)
 		}
 	}
+	m.requests.WithLabelValues("deny", workload.Expired)
+	m.requests.WithLabelValues("error", workload.UnknownKey)
 	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins)
 	return m
 }

@@ -65,11 +65,12 @@ func (c *connectLimiter) allow(k bus.UserKey, now time.Time) bool {
 	return true
 }
 
-// rateLimitKey returns whose rate a request uses up. Each login token has a rate of its own, so that a program which keeps trying a
-// revoked one cannot delay its user's other programs.
+// rateLimitKey returns whose rate a request uses up. Each login token and workload login has a rate of its own, so that a program
+// which keeps trying a revoked one cannot delay its user's other programs.
 func (r Request) rateLimitKey() bus.UserKey {
-	if r.tokenID == "" {
+	id := r.tokenID + r.workload.ID
+	if id == "" {
 		return r.User
 	}
-	return sha256.Sum256([]byte(r.tokenID))
+	return sha256.Sum256([]byte(id))
 }

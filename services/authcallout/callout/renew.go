@@ -82,7 +82,7 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 	if e.cfg.TTL == 0 {
 		return
 	}
-	tenth := e.cfg.TTL / 10 // a credential is valid for 9 to 10 tenths of the TTL
+	tenth := c.longestSession(e.cfg.TTL) / 10 // a credential is valid for 9 to 10 tenths of the TTL
 	left := max(c.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
 	c.renewTimer = time.AfterFunc(left-rand.N(min(tenth, left)), func() {
 		e.mu.Lock()

@@ -132,7 +132,7 @@ func NewServer(cfg Config) *Server {
 	auth.runID, _ = sig.NewNonce(rand.Reader)
 	forecaster := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
-		forecaster: forecaster, presence: cfg.Presence, queues: cfg.Queues, gateway: cfg.Gateway,
+		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: denials.onAuditFailure,

@@ -16,7 +16,7 @@ const (
 	userShow          action = "user.show"
 	userAccess        action = "user.access"
 	figuresList       action = "figures.list" // of the streams and consumers of application accounts
-	loginList         action = "login.list" // grants, login tokens and workload logins
+	loginList         action = "login.list"   // grants, login tokens and workload logins
 	issuerList        action = "issuer.list"
 	workloadTest      action = "workload.test"
 	connectionList    action = "connection.list"

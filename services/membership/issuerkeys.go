@@ -1,0 +1,22 @@
+package main
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/lease"
+	"unibus.internal/services/membership/internal/issuerkeys"
+)
+
+func newIssuerKeys(nc *nats.Conn, view *lease.View, store *change.Store, auditWriter *audit.Writer, log *slog.Logger) *issuerkeys.Fetcher {
+	return issuerkeys.New(issuerkeys.Config{
+		Admin:     admin.New(admin.Config{Conn: nc, View: view, Store: store, Audit: auditWriter, Now: time.Now}),
+		IsPrimary: func() bool { return isPrimary(view) },
+		Log:       log,
+	})
+}
