@@ -7,7 +7,7 @@ type AuditKind string
 
 // The kinds of audit log entries. AuditAttempt is written before each change, and AuditOutcome after it. AuditDenial
 // records a refused request. AuditConnect records an auth service's decision on a connection. AuditNode records that
-// another node failed or recovered.
+// another node failed or recovered. A query for AuditDenial also gets the AuditConnect entries that deny.
 const (
 	AuditAttempt AuditKind = "attempt"
 	AuditOutcome AuditKind = "outcome"
@@ -46,6 +46,10 @@ type AuditEntry struct {
 	Code     Code      `json:"code,omitempty"`    // reason if it was refused or failed
 	Revision uint64    `json:"revision,omitempty"`
 	Detail   string    `json:"detail,omitempty"` // one short human-readable line
+
+	// Only the entries about a stream have these. See also IsAboutAccount.
+	Account AppAccount `json:"app_account,omitempty"`
+	Stream  string     `json:"stream,omitempty"` // a program has chosen the name: show it as text
 }
 
 // AuditRecord is an audit log entry with its position. Entries are stored in batches called blocks. Seq is the stream

@@ -336,4 +336,8 @@ type AuditQuery struct {
 	// Access queries the audit log's second stream, which has a longer retention and contains only the access changes that
 	// took effect.
 	Access bool
+
+	// Account selects the entries about an application account: see AuditEntry.IsAboutAccount. Services of earlier releases
+	// reject it with an Invalid error.
+	Account AppAccount
 }

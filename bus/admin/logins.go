@@ -169,7 +169,11 @@ func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, err
 	if !ok {
 		return bus.Change{}, change.TokenNotFoundError(id)
 	}
-	return l.changeLogins(ctx, TokenRevoke, u.Key.NKey(), "token "+id, func(k bus.UserKey) (change.Result, error) {
+	detail := "token " + id
+	if t, _ := u.LoginToken(id); t.Account != "" {
+		detail += ", for account " + string(t.Account)
+	}
+	return l.changeLogins(ctx, TokenRevoke, u.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
 }

@@ -32,6 +32,7 @@ const (
 	maxBlockEntries = 200
 	maxBlockNumber  = 1<<53 - 1 // the largest integer that every JSON reader represents exactly
 	maxTextSize     = 200       // longest text in an entry, in bytes
+	maxStreamName   = 255       // longest name that nats-server allows a stream, in bytes
 	maxLongDetail   = 24 << 10  // longest detail of one of longDetailActions, in bytes of JSON; two fit into a block
 	maxHeadSize     = 140       // longest head in JSON, in bytes, without its name
 )
@@ -143,9 +144,11 @@ func hashOf(data []byte) string {
 func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	for _, s := range []*string{
 		(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request, &e.Result, (*string)(&e.Code),
+		(*string)(&e.Account),
 	} {
 		*s = sanitizeText(*s)
 	}
+	e.Stream = sanitizeUpTo(e.Stream, maxStreamName)
 	if hasLongDetail(e) {
 		e.Detail = sanitizeLongDetail(e.Detail)
 	} else {

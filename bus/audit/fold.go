@@ -60,6 +60,7 @@ type foldKey struct {
 	result              string
 	code                bus.Code
 	detail              string // set for attempts only
+	stream              string
 }
 
 // window returns the period over which entries with this key are collected into one summary. A key that has only an actor
@@ -103,6 +104,7 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		repeats = true
 	case e.Kind == bus.AuditAttempt:
 		k.detail = e.Detail
+		k.stream = e.Stream // Detail may have only the beginning of a long name
 		repeats = true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
 		repeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil

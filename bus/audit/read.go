@@ -89,7 +89,8 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 	switch {
 	case q.users != nil && !slices.Contains(q.users, e.User),
 		q.actors != nil && !slices.Contains(q.actors, e.Actor),
-		q.Kind != "" && e.Kind != q.Kind,
+		q.Kind != "" && !isOfKind(e, q.Kind),
+		q.Account != "" && !e.IsAboutAccount(q.Account),
 		q.Result != "" && e.Result != q.Result,
 		q.Room != "" && e.Room != q.Room,
 		e.At.Before(q.Since),
@@ -100,6 +101,12 @@ func (q *query) matches(e *bus.AuditEntry) bool {
 		return strings.HasPrefix(e.Action, prefix)
 	}
 	return q.Action == "" || e.Action == q.Action
+}
+
+// isOfKind reports whether a query for kind gets e. Whoever asks for denials expects the refused logins among them.
+func isOfKind(e *bus.AuditEntry, kind bus.AuditKind) bool {
+	isRefusedLogin := e.Kind == bus.AuditConnect && e.Result == "deny"
+	return e.Kind == kind || (kind == bus.AuditDenial && isRefusedLogin)
 }
 
 // consumerConfig returns a consumer configuration that starts at the query's cursor or Since time. A block is stored after

@@ -17,7 +17,7 @@ func (c *Client) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.Aud
 		Next    string
 	}](ctx, c, pathOf("/v1/audit").withQuery("user", q.User, "room", q.Room, "action", q.Action, "actor", q.Actor,
 		"kind", q.Kind, "result", q.Result, "since", q.Since, "until", q.Until,
-		"after", q.After, "limit", q.Limit, "access", q.Access, "newest", q.Newest))
+		"after", q.After, "limit", q.Limit, "access", q.Access, "newest", q.Newest, "app_account", q.Account))
 	return out.Records, out.Next, err
 }
 

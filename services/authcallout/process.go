@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"net/url"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
@@ -29,6 +30,8 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/connreport"
+	"unibus.internal/internal/probe"
 	"unibus.internal/services/authcallout/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
 )
@@ -46,6 +49,7 @@ type process struct {
 	busKey         string // nkey of busConn
 	view           *lease.View
 	audit          *audit.Writer
+	reports        connreport.Reporter
 	service        *callout.Service
 	enforcer       *callout.Enforcer
 	ready          atomic.Bool
@@ -165,6 +169,7 @@ func (p *process) connect() (err error) {
 	p.service, err = callout.New(callout.Config{
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
 		Audit: p.audit, Now: time.Now, Places: places,
+		Reports: &p.reports, ProbeKeys: slices.Concat([]string{p.busKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
 		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
 	})
@@ -246,6 +251,7 @@ func (p *process) serve(ctx context.Context) int {
 	state.Go(func() { p.view.Run(deciding) })
 	state.Go(func() { p.audit.Run(deciding) })
 	state.Go(func() { p.enforcer.Run(deciding) })
+	state.Go(func() { p.reports.Run(deciding, p.ctrlConn.Publish) })
 	verified := make(chan error, 1)
 	go func() { verified <- p.verifyCallout(answering) }()
 	p.setStatus("waiting for a lease")
@@ -406,7 +412,7 @@ func (p *process) isListening() bool {
 func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 	common := []nats.Option{
 		nats.ClientTLSConfig(nil, p.rootCAs), nats.NoReconnect(), nats.Timeout(2 * time.Second),
-		nats.Name(callout.ProbeName),
+		nats.Name(p.probeName()),
 	}
 	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(pub, kp.Sign))} {
 		nc, err := nats.Connect(p.cfg.natsURL, opts...)
@@ -417,6 +423,16 @@ func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 		refused = errors.Is(err, nats.ErrAuthorization)
 	}
 	return false, refused
+}
+
+// probeName returns the client name by which every auth service knows a probe from a refused client.
+func (p *process) probeName() string {
+	key, err := bus.ReadSeed(filepath.Join(p.cfg.credsDir, busSeedFile))
+	if err != nil {
+		return callout.ProbeName
+	}
+	defer key.Wipe()
+	return probe.Name(callout.ProbeName, key, time.Now())
 }
 
 // startAdmin serves metrics and profiles on loopback. It tells systemd that the

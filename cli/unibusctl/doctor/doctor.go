@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/probe"
 )
 
 const (
@@ -282,12 +283,19 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 	}
 }
 
+// probeOptions is like natsOptions, for a login that must be refused. The auth service then records no refusal.
+func (c *checker) probeOptions(more ...nats.Option) []nats.Option {
+	return append(c.natsOptions(more...), nats.Name(probe.NameWithSeed(clientName, c.Reach.OpsSeed, c.Now())))
+}
+
+const clientName = "unibus doctor"
+
 // natsOptions returns the options of every connection: one attempt, to one
 // server.
 func (c *checker) natsOptions(more ...nats.Option) []nats.Option {
 	trust, _ := sys.TLSConfig(c.Reach.CA) // the caller has read this file before
 	return append([]nats.Option{
-		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name("unibus doctor"), nats.IgnoreDiscoveredServers(),
+		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name(clientName), nats.IgnoreDiscoveredServers(),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
 	}, more...)
 }

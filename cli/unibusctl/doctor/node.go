@@ -122,7 +122,7 @@ func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
 // too.
 func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with ...nats.Option) {
 	started := c.Now()
-	nc, err := nats.Connect(n.natsURL, c.natsOptions(with...)...)
+	nc, err := nats.Connect(n.natsURL, c.probeOptions(with...)...)
 	took := c.Now().Sub(started).Round(time.Millisecond)
 	why := ""
 	switch {

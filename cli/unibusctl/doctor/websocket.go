@@ -65,7 +65,7 @@ func (c *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
 // refusalProblem tries to connect to url with login. It returns "" if the server rejects the login as expected, and a
 // description of the problem otherwise.
 func (c *checker) refusalProblem(url, who string, login nats.Option) string {
-	nc, err := nats.Connect(url, c.natsOptions(login)...)
+	nc, err := nats.Connect(url, c.probeOptions(login)...)
 	switch {
 	case err == nil:
 		nc.Close()

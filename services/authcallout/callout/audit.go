@@ -13,7 +13,7 @@ type Auditor interface {
 }
 
 // doctorName is the name of the connections with which unibusctl checks that an unknown key is refused. Anybody may use it, so it
-// only explains an entry, and never leaves one out.
+// only explains an entry: it takes a proof to leave one out, which a doctor of an earlier release lacks.
 const doctorName = "unibus doctor"
 
 // auditDecision writes an audit log entry for the decision to admit or deny a client who has proven who they are. It

@@ -52,6 +52,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
+	"unibus.internal/internal/connreport"
+	"unibus.internal/internal/probe"
 	"unibus.internal/services/authcallout/internal/connlimit"
 )
 
@@ -87,6 +89,9 @@ type Config struct {
 	Audit     Auditor // nil: no audit
 	Now       func() time.Time
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
+
+	Reports   *connreport.Reporter // nil: nobody is told of refusals and closings
+	ProbeKeys []string             // nkeys whose proofs mark a login as a probe: see package probe
 
 	BackupKeys BackupKeys
 	Places     *connlimit.Limiter // nil: only nats-server limits the connections of application accounts
@@ -317,6 +322,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		}
 		s.cfg.Metrics.takeovers.Inc()
 	}
+	c.clientName, c.isProbe = probe.Verify(c.clientName, s.cfg.ProbeKeys, now)
 	req, refusal, ok := s.identify(c)
 	switch {
 	case !ok && refusal.noResponse:
@@ -326,6 +332,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		s.deny(j, c, refusal, nil)
 		return
 	}
+	c.request = req
 	c.login = req.describeLogin()
 	s.signalProbe(req.User)
 	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(c.serverName) {
@@ -503,9 +510,14 @@ func (s *Service) deny(j authJob, c *authRequest, out outcome, access *access.Ac
 func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *access.Access) {
 	now := s.cfg.Now()
 	took := now.Sub(j.received)
-	s.cfg.Metrics.requests.WithLabelValues(out.result(), out.reason).Inc()
 	s.cfg.Metrics.duration.Observe(took.Seconds())
+	if c != nil && c.isProbe && !out.allow && !out.logAsError { // a probe is meant to fail
+		s.cfg.Metrics.requests.WithLabelValues("probe", out.reason).Inc()
+		return
+	}
+	s.cfg.Metrics.requests.WithLabelValues(out.result(), out.reason).Inc()
 	s.auditDecision(c, out, now)
+	s.reportRefusal(c, out)
 	args := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
 	if c != nil {
 		args = append(args, "key", truncateForLog(c.nkey), "server", c.serverName, "client", c.clientID, "host", c.host)

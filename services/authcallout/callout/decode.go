@@ -48,9 +48,11 @@ type authRequest struct {
 	nonce                  string
 	nkey, sig              string
 	jwt                    string
-	user, password, token  string // any of them may be a login token: never log them
-	isVerified             bool   // the client has proven that it is the user of nkey
-	login                  string // see Request.describeLogin
+	user, password, token  string  // any of them may be a login token: never log them
+	isVerified             bool    // the client has proven that it is the user of nkey
+	login                  string  // see Request.describeLogin
+	request                Request // what the client has proven and asked for; zero until then
+	isProbe                bool    // the client has proven that it is a probe of unibus
 }
 
 // requestDecoder decrypts requests. It computes the shared key once per server, because

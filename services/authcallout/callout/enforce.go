@@ -466,6 +466,7 @@ func (e *Enforcer) kick(c *connection, reason string) {
 	c.kick = k
 	e.kicks[k.id] = k
 	e.cfg.Metrics.kicks.WithLabelValues(reason).Inc()
+	e.reportClosing(c, reason)
 	k.timer = time.AfterFunc(kickTimeout, func() { e.finishKickByID(k.id, sys.Silent) })
 	todo := &e.afterUnlock
 	if e.delayedKicks != nil {

@@ -36,6 +36,11 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 	if reason != "anonymous" && r.jwt != "" {
 		return access.Credential{}, "jwt"
 	}
+	if reason == "anonymous" {
+		if _, isToken := r.findTokenRemains(); isToken {
+			reason = reasonMalformedToken
+		}
+	}
 	return claimed, reason
 }
 

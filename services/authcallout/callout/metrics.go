@@ -23,7 +23,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_auth_requests_total",
-			Help: "Authorization requests, by result (allow, deny, or error if not answered) and reason.",
+			Help: "Authorization requests, by result (allow, deny, error if not answered, or probe for those of unibus itself) and reason.",
 		}, []string{"result", "reason"}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_auth_duration_seconds", Help: "Time from the receipt of a request to its answer.",
@@ -49,7 +49,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "pace", "no_users", "restoring", "account_full", "grant_full"} {
 		m.closedLogins.WithLabelValues(reason)
 	}
-	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
+	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "anonymous", reasonMalformedToken, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
 		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
 			m.requests.WithLabelValues(result, reason)
 		}

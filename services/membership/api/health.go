@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/probe"
 )
 
 const (
@@ -46,6 +47,7 @@ type HealthConfig struct {
 	Conn               *nats.Conn
 	Monitor            *sys.Monitor                   // monitor of the node's own nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
+	SeedFile           string                         // of membership-ctrl, with which that probe proves that it is one
 	Certs              *Certificates
 	OutOfServiceReason func() string        // the reason why the node has left service; "": it has not
 	DegradedReason     func() string        // a fault with which the node still serves; "": none
@@ -278,7 +280,7 @@ func (h *Health) hasPermissionLimits(ctx context.Context) bool {
 // nobody, so it passes the check. An unreachable server does not pass.
 func (h *Health) rejectsAnonymous() bool {
 	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
-		nats.Timeout(probeTimeout), nats.Name("unibus posture probe"))
+		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", h.cfg.SeedFile, time.Now())))
 	if err == nil {
 		nc.Close()
 		h.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())

@@ -1,0 +1,129 @@
+package bus
+
+import (
+	"cmp"
+	"strings"
+)
+
+// Explanation says in words why a login was refused or a connection has ended.
+type Explanation struct {
+	Summary string `json:"summary" doc:"what has happened"`
+	Advice  string `json:"advice,omitempty" doc:"what to do"`
+	Next    string `json:"next,omitempty" doc:"a command that helps"`
+}
+
+// Explain returns the words for e.Reason. It needs only Kind and Reason; Handle, Account and Token make the words more exact.
+// For a reason that this release does not know, the summary is that reason.
+func (e ConnectionEvent) Explain() Explanation {
+	x, isKnown := accessReasons()[e.Reason]
+	switch {
+	case isKnown:
+	case e.Kind == Disconnect:
+		x, isKnown = disconnectReasons()[e.Reason]
+	case e.Reason == "token" && e.Token != "":
+		x, isKnown = Explanation{"the login token has a wrong secret", adviceCopyToken, nextCreateToken}, true
+	default:
+		x, isKnown = refusalReasons()[e.Reason]
+	}
+	if !isKnown {
+		return Explanation{Summary: strings.ReplaceAll(e.Reason, "_", " ")}
+	}
+	if e.Account == "" && e.Token != "" {
+		x.Next = strings.Replace(x.Next, "--account {account}", "--rooms", 1)
+	}
+	x.Next = strings.NewReplacer(
+		"{user}", Command("%s", cmp.Or(string(e.Handle), e.NKey, "USER")),
+		"{account}", Command("%s", cmp.Or(string(e.Account), "ACCOUNT")),
+	).Replace(x.Next)
+	return x
+}
+
+const (
+	adviceCopyToken = "Copy the whole token again, without quotes, or give the program a new one."
+	adviceRetries   = "The client can try again. If this lasts, look at the cluster."
+	nextCreateToken = "unibusctl token create --user {user} --account {account}"
+	nextStatus      = "unibusctl status"
+)
+
+// accessReasons has the reasons that both refuse a login and end a connection.
+func accessReasons() map[string]Explanation {
+	return map[string]Explanation{
+		"revoked":   {"the key is revoked, or was replaced", "Stop the program, or give it the key or token of an active user.", ""},
+		"suspended": {"the user is suspended", "Its clients wait, and get no messages, until it is resumed.", "unibusctl user resume {user}"},
+		"expired":   {"the user has expired", "Extend the user, and give its programs new tokens.", "unibusctl user set {user} --expires 90d"},
+		"no_grant": {
+			"the user has no grant for the account", "Correct the account's name, or grant it. A token that has lost its grant stays ended.",
+			"unibusctl account grant {account} {user}",
+		},
+		"token_ended": {"the login token has ended", "Give the program a new token.", nextCreateToken},
+		"default_account": {
+			"the credential is for rooms, but the user has a default account", "Use a token for that account, or another user for rooms.", "",
+		},
+		"too_many_rooms": {"the user is in too many rooms", "Remove the user from some rooms.", ""},
+	}
+}
+
+func refusalReasons() map[string]Explanation {
+	unavailable := Explanation{"the auth service could not decide at that moment", adviceRetries, nextStatus}
+	restoring := Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
+	faulty := Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
+	return map[string]Explanation{
+		"anonymous": {"the client sent neither a key nor a login token", "Give it one. A password of plain NATS is neither.", "unibusctl help account-logins"},
+		"unknown":   {"the key belongs to no user", "Register the key, or correct the program's key or cluster address.", "unibusctl user add --help"},
+		"token":     {"no user has this login token", "It is mistyped, from another cluster, or has ended long ago.", "unibusctl token list"},
+
+		"malformed_token": {"the login token is mistyped or cut off", adviceCopyToken, nextCreateToken},
+		"ambiguous":       {"the client sent two credentials, or named two accounts", "Give it either a key or one token.", "unibusctl help account-logins"},
+		"key":             {"the client sent no valid public key", "With a creds file, the key must also be in the URL.", "unibusctl help account-logins"},
+		"signature":       {"the signature does not match the key", "Give the client the seed that belongs to its public key.", ""},
+		"jwt":             {"the client sent the JWT of a NATS operator", "Give it a key or a login token instead.", "unibusctl help account-logins"},
+		"kind":            {"the client is no ordinary NATS client", "unibus admits neither leaf nodes nor MQTT.", ""},
+		"hook":            {"the user is a hook, which cannot connect", "Give the program a user of its own.", "unibusctl credential create --help"},
+		"rooms_and_default_account": {
+			"the user has both rooms and a default account", "Remove the user from its rooms, or let the program name the account.", "",
+		},
+		"too_large": {"the user's rights are too large for a login", "Give the user fewer rooms or patterns.", "unibusctl acl explain {user}"},
+
+		"grant_full": {
+			"the user has as many connections as its grant allows", "Close connections that the program has leaked, or raise the limit.",
+			"unibusctl account grant {account} {user} --max-connections N",
+		},
+		"account_full": {
+			"the account has as many connections as it allows", "Find the user that holds them, or raise the account's limit.",
+			"unibusctl conn list --account {account}",
+		},
+		"pace": {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
+
+		"no_lease": unavailable, "no_barrier": unavailable, "lease_lost": unavailable, "unswept": unavailable,
+		"no_users": restoring, "restoring": restoring,
+		"broken_record": faulty, "unknown_status": faulty,
+	}
+}
+
+func disconnectReasons() map[string]Explanation {
+	return map[string]Explanation{
+		"client_closed":   {Summary: "the client closed the connection, or its process ended"},
+		"session":         {Summary: "the session was renewed, which makes the client reconnect"},
+		"widened":         {Summary: "the user got more rights, which makes the client reconnect"},
+		"resumed":         {Summary: "the user was resumed, which makes the client reconnect"},
+		"server_shutdown": {Summary: "the node was stopped or restarted"},
+
+		"slow_consumer": {
+			"slow consumer: the client read too slowly, and lost the messages that waited for it",
+			"Make its handler faster, share the work in a queue group, or read from a stream with a pull consumer.", "",
+		},
+		"narrowed": {"the user lost a right that the connection had", "The client can reconnect with the rest.", "unibusctl audit list --user {user} --access"},
+		"kicked":   {"the connection was closed on request, as by conn kick", "The client can reconnect.", "unibusctl audit list --user {user} --action connection.kick"},
+		"cap": {
+			"the user had too many connections to rooms, so the oldest was closed", "Stop some clients, or give them users of their own.",
+			"unibusctl conn list --user {user}",
+		},
+		"stale_connection": {"the client did not answer the server's pings", "Look for a hanging process, or a fault of the network.", ""},
+		"network":          {"the network connection broke", "Look for a crash of the program, or a proxy that ends idle connections.", ""},
+		"max_payload":      {"the client sent a message that is larger than the server allows", "Send smaller messages, or use an object store.", ""},
+		"protocol":         {"the client broke the NATS protocol", "Look for a subject with white space in it, or one that is very long.", ""},
+		"account_limit":    {"the server's own limit of connections was reached", "Find the user that holds them.", "unibusctl conn list"},
+		"session_expired":  {"the session expired before it was renewed", "Restart the program if it has not reconnected.", nextStatus},
+		"reloaded":         {"a reload of the server ended the session", "Restart the program if it has not reconnected.", ""},
+	}
+}

@@ -1,0 +1,92 @@
+package callout
+
+import (
+	"regexp"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/internal/connreport"
+)
+
+// This file tells the membership services why a login fails or a connection is closed, so that they can tell the operator.
+
+// reasonMalformedToken is the reason for a client that has sent something like a login token, but none.
+const reasonMalformedToken = "malformed_token"
+
+// tokenRemainsPattern matches what is left of a login token after a typo, a cut or a pair of quotes. A submatch is its ID.
+var tokenRemainsPattern = regexp.MustCompile(`(?i:ubt_)([0-9a-f]{16})?|([0-9a-f]{16})_[a-z2-7]{8}`)
+
+// findTokenRemains reports whether the client has sent a login token, whole or damaged. id is empty if that part is damaged.
+func (r *authRequest) findTokenRemains() (id string, found bool) {
+	const maxSearched = 256 // anybody can send long texts
+	for _, text := range []string{r.token, r.password, r.user} {
+		if match := tokenRemainsPattern.FindStringSubmatch(text[:min(len(text), maxSearched)]); match != nil {
+			return match[1] + match[2], true
+		}
+	}
+	return "", false
+}
+
+// reportRefusal reports a login that was denied, or closed without an answer.
+func (s *Service) reportRefusal(c *authRequest, out outcome) {
+	isUndecided := out.noResponse && !out.closes
+	if s.cfg.Reports == nil || c == nil || out.allow || isUndecided {
+		return
+	}
+	login := c.findRefusedUser(s.view.State())
+	login.Reason = out.reason
+	s.cfg.Reports.NoteRefusal(connreport.Refusal{
+		Login: login, At: s.cfg.Now(), Node: c.serverName, Address: c.host, Client: truncateName([]byte(bus.RedactSecrets(c.clientName))),
+	})
+}
+
+// findRefusedUser returns whom a refused client has claimed to be, if that is a user. It takes nothing from a client that has not
+// proven itself but a key or a token's ID that the records have.
+func (r *authRequest) findRefusedUser(state access.State) connreport.Login {
+	if id, _ := r.findTokenRemains(); id != "" && r.request.tokenID == "" {
+		if holder, ok := state.TokenHolder(id); ok {
+			token, _ := holder.LoginToken(id)
+			isOwn := r.isVerified && r.nkey == holder.Key.NKey()
+			return connreport.Login{User: holder.Key.NKey(), Account: token.Account, Token: id, Unverified: !isOwn}
+		}
+	}
+	key, err := bus.ParseUserKey(r.nkey)
+	u, _, isUser := state.User(key)
+	switch {
+	case err != nil || !isUser:
+		return connreport.Login{}
+	case !r.isVerified:
+		return connreport.Login{User: key.NKey(), Unverified: true}
+	}
+	login := connreport.Login{User: key.NKey(), Account: r.request.account, Token: r.request.tokenID}
+	if login.Account == "" && login.Token == "" {
+		login.Account = u.DefaultAccount
+	}
+	return login
+}
+
+// reportClosing reports why c is about to be closed. reason is that of the kick.
+func (e *Enforcer) reportClosing(c *connection, reason string) {
+	reports := e.cfg.Service.cfg.Reports
+	if reports == nil {
+		return
+	}
+	switch reason {
+	case "narrowed", "connect", "sweep", "expired":
+		reason = e.findLostAccess(c)
+	}
+	reports.NoteClosing(connreport.Closing{Server: c.id.server.id, CID: c.id.cid, Reason: reason})
+}
+
+// findLostAccess returns the reason with which the login of c would be refused now, or "narrowed" if it would only get less.
+func (e *Enforcer) findLostAccess(c *connection) string {
+	now := e.cfg.Now()
+	a, err := e.view.Access(c.owner.key)
+	if out := decide(a, err, now); !out.allow {
+		return out.reason
+	}
+	if part, reason := a.ForLogin(c.Login, now); part == nil {
+		return reason
+	}
+	return "narrowed"
+}
