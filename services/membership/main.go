@@ -47,9 +47,11 @@ import (
 	"unibus.internal/internal/backuplogin"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -152,7 +154,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if c.checkOnly {
 		return 0
 	}
-	tracker, err = presence.New(presence.Config{Conn: nc, View: view, Node: c.node, StateDir: c.stateDir, Log: log, Now: time.Now})
+	connEvents, err := connevents.New(connevents.Config{Conn: nc, View: view, Node: c.node, Now: time.Now})
+	if err != nil {
+		return startupFailure(log, exitUnavailable, err)
+	}
+	tracker, err = presence.New(presence.Config{
+		Conn: nc, View: view, Node: c.node, StateDir: c.stateDir, Log: log, Now: time.Now, OnEvent: connEvents.HandleServerEvent,
+	})
 	if err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
@@ -167,6 +175,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 			u, _, _ := view.State().User(k)
 			return err == nil && u.Role == bus.Admin
 		},
+	})
+	streamAudit := streamaudit.New(streamaudit.Config{
+		Login: connectOptions("membership-ctrl.nk", " stream audit", 0), Conn: nc, View: view, Audit: auditWriter, Node: c.node,
+		Rank: func() int { return nodeRank(view) }, Log: log, Now: time.Now,
 	})
 	// Files use a separate connection, so that they delay no messages or decisions.
 	filesConn, err := sys.Connect(connectOptions("membership-bus.nk", " files", 20*time.Second))
@@ -202,6 +214,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	})
 	health = api.NewHealth(api.HealthConfig{
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
+		SeedFile:           control.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
 		DamagedReplicas: self.DamagedReplicas, Blocker: self.Blocker, MessageLoss: func() string { return rec.MessageLoss() },
 		UnavailableStreams: self.UnavailableStreams,
@@ -209,6 +222,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector(), expiringTokensGauge(view), expiringMachinesGauge(view, tracker.LastSeen))
+	registry.MustRegister(connEvents.Collector())
 	workQueues = queues.New(queues.Config{
 		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },
 		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
@@ -251,6 +265,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		IssuerKeys: issuerKeys, NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
+		ConnEvents: connEvents, StreamAudit: streamAudit,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
 		AppReservations: self.AppReservations, AppFigures: figures,
 	})
@@ -265,6 +280,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
 		queues: workQueues, presence: tracker, issuerKeys: issuerKeys, health: health, node: self, figures: figures, certs: certs, registry: registry,
+		connEvents: connEvents, streamAudit: streamAudit,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
 	})
 }

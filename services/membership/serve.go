@@ -25,10 +25,12 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -57,6 +59,8 @@ type components struct {
 	queues        *queues.Service
 	presence      *presence.Tracker
 	issuerKeys    *issuerkeys.Fetcher
+	connEvents    *connevents.Tracker
+	streamAudit   *streamaudit.Recorder
 	view          *lease.View
 	store         *change.Store
 	blobs         *files.Store
@@ -115,6 +119,8 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
 	background.Go(func() { p.presence.Run(workCtx) })
 	background.Go(func() { p.issuerKeys.Run(workCtx) })
+	background.Go(func() { p.connEvents.Run(workCtx) })
+	background.Go(func() { p.streamAudit.Run(workCtx) })
 	background.Go(func() { p.recorder.Run(workCtx) })
 	background.Go(func() { p.gateway.Run(workCtx) })
 	background.Go(func() {

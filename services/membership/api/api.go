@@ -43,10 +43,12 @@ import (
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/bridge"
+	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/recorder"
 	"unibus.internal/services/membership/sso"
 )
@@ -74,7 +76,9 @@ type Config struct {
 	Queues   *queues.Service
 	Gateway  *gateway.Gateway // creates queues
 
-	IssuerKeys *issuerkeys.Fetcher // may be nil
+	IssuerKeys  *issuerkeys.Fetcher // may be nil
+	ConnEvents  *connevents.Tracker // why logins were refused, and connections have ended
+	StreamAudit *streamaudit.Recorder
 
 	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
 	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off
@@ -133,6 +137,7 @@ func NewServer(cfg Config) *Server {
 	forecaster := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
+		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: denials.onAuditFailure,

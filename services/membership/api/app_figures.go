@@ -48,7 +48,7 @@ func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery
 
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
 	items, coverage := a.figures.Attention(c.figuresVisibility())
-	return urgentFirst(items, coverage), ctx.Err()
+	return urgentFirst(append(items, a.programAttention(ctx, c)...), coverage), ctx.Err()
 }
 
 // urgentFirst keeps the order of the items otherwise.

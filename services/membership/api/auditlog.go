@@ -23,7 +23,7 @@ type auditQuery struct {
 	Room   bus.RoomID         `query:"room"`
 	Action auditActionPattern `query:"action" doc:"the exact name, or a prefix with a star, such as user.*"`
 	Actor  auditActor         `query:"actor" doc:"who made the request: a user, or direct"`
-	Kind   bus.AuditKind      `query:"kind"`
+	Kind   bus.AuditKind      `query:"kind" doc:"denial also selects the refused logins, whose kind is connect"`
 	Result auditResult        `query:"result"`
 	Access bool               `query:"access" doc:"only changes of access that had an effect; they are stored for longer"`
 	Since  time.Time          `query:"since"`
@@ -31,12 +31,14 @@ type auditQuery struct {
 	After  string             `query:"after" doc:"the value of next in the previous page"`
 	Limit  int                `query:"limit" minimum:"1" maximum:"500" default:"100"`
 	Newest bool               `query:"newest" doc:"the newest entries, and then those before them"`
+
+	Account bus.AppAccount `query:"app_account" doc:"only entries about its streams, grants, login tokens and logins"`
 }
 
 func (a *api) listAudit(ctx context.Context, c *caller, in *auditQuery) (auditAnswer, error) {
 	records, next, err := c.admin.Audit(ctx, bus.AuditQuery{
 		User: string(in.User), Actor: string(in.Actor), Action: string(in.Action), Kind: in.Kind,
-		Result: string(in.Result), Room: in.Room,
+		Result: string(in.Result), Room: in.Room, Account: in.Account,
 		Access: in.Access, Since: in.Since, Until: in.Until, After: in.After, Limit: in.Limit, Newest: in.Newest,
 	})
 	return auditAnswer{records, next}, err

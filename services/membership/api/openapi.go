@@ -20,6 +20,7 @@ func operations() []operation {
 		workloadOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
 		auditOperations(), clusterOperations(), batchOperations(),
+		diagnosisOperations(),
 	)
 }
 

@@ -20,10 +20,12 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -75,6 +77,9 @@ type api struct {
 	queues     *queues.Service
 	gateway    *gateway.Gateway
 	issuerKeys *issuerkeys.Fetcher
+
+	connEvents  *connevents.Tracker
+	streamAudit *streamaudit.Recorder
 
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 

@@ -33,6 +33,8 @@ type Config struct {
 	StateDir string // empty: after a restart, only the other nodes know the past
 	Log      *slog.Logger
 	Now      func() time.Time
+
+	OnEvent func(*nats.Msg, sys.Event) // is called with each event of a server about a connection; may be nil
 }
 
 // Tracker is one node's knowledge of the presence of users. It is safe for concurrent use.
@@ -72,6 +74,9 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	e, ok := sys.ParseEvent(m.Data)
 	if !ok || len(e.User) == 0 {
 		return
+	}
+	if t.cfg.OnEvent != nil {
+		t.cfg.OnEvent(m, e)
 	}
 	t.ledger.see(string(e.User), t.cfg.Now())
 	if token, ok := tokenOf(e.Connection); ok {

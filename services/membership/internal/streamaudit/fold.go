@@ -1,0 +1,164 @@
+package streamaudit
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// foldWindow is the time in which the repetitions of a request are only counted. One more entry then gives their number.
+	foldWindow = time.Minute
+	// Each user may have namedBurst streams named in the log at once, and then one more at each namedInterval. Further requests
+	// are folded as if they were all about one stream.
+	namedBurst    = 200
+	namedInterval = time.Minute
+	// maxGroups bounds the memory. Beyond it no stream is named.
+	maxGroups = 10_000
+)
+
+// groupKey is what the requests of a group have in common.
+type groupKey struct {
+	account           bus.AppAccount
+	nkey, token, node string
+	action            string
+	isPartial         bool
+	stream            string // empty: the user's requests for which no name is left
+}
+
+func keyOf(r request) groupKey {
+	return groupKey{r.account, r.nkey, r.token, r.node, r.action, r.isPartial, r.stream}
+}
+
+// id names the group in the messages between the nodes.
+func (k groupKey) id() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t %q", k.account, k.nkey, k.token, k.node, k.action, k.isPartial, k.stream))
+	return hex.EncodeToString(sum[:12])
+}
+
+// group is a request and its repetitions within a foldWindow.
+type group struct {
+	id              string
+	first, last     request
+	firstAt, lastAt time.Time
+	repetitions     int
+	dueAt           time.Time // when this node writes the entry, unless another one has
+	isDecided       bool      // this node has begun to write it, or has heard that another one has
+	isOwn           bool      // this node writes its entries
+}
+
+// folder decides which entries this node writes. It does no I/O, and is safe for concurrent use.
+type folder struct {
+	mu       sync.Mutex
+	groups   map[groupKey]*group
+	budgets  map[groupKey]*rate.Limiter // by the key without stream, token and node
+	covered  map[string]time.Time       // by ID: until when another node writes the entries of a group
+	finished []*group                   // their window has ended, and takeDue has not seen them
+}
+
+func newFolder() *folder {
+	return &folder{groups: map[groupKey]*group{}, budgets: map[groupKey]*rate.Limiter{}, covered: map[string]time.Time{}}
+}
+
+// add counts a request. delay is called for the first of a group, and returns how long to wait for another node to write it.
+func (f *folder) add(r request, now time.Time, delay func() time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	g := f.openGroupLocked(keyOf(r), now)
+	if g == nil && !f.mayNameLocked(r, now) {
+		r.stream = ""
+		g = f.openGroupLocked(keyOf(r), now)
+	}
+	if g == nil {
+		f.groups[keyOf(r)] = &group{id: keyOf(r).id(), first: r, firstAt: now, dueAt: now.Add(delay())}
+		return
+	}
+	g.last = r
+	g.lastAt = now
+	g.repetitions++
+}
+
+// openGroupLocked returns the group that takes the repetitions of a request now, or nil.
+func (f *folder) openGroupLocked(key groupKey, now time.Time) *group {
+	g := f.groups[key]
+	if g == nil || !g.hasEnded(now) {
+		return g
+	}
+	f.finished = append(f.finished, g)
+	delete(f.groups, key)
+	return nil
+}
+
+// hasEnded reports whether g takes no more repetitions. In an outage it takes them for longer, so that groups do not pile up.
+func (g *group) hasEnded(now time.Time) bool { return g.isDecided && now.Sub(g.firstAt) >= foldWindow }
+
+// mayNameLocked charges a stream's name to its user. Deletes and each kind of purge have their own budget, because an object store
+// purges with a filter all the time, and that must not hide what is deleted.
+func (f *folder) mayNameLocked(r request, now time.Time) bool {
+	key := groupKey{account: r.account, nkey: r.nkey, action: r.action, isPartial: r.isPartial}
+	if f.budgets[key] == nil {
+		f.budgets[key] = rate.NewLimiter(rate.Every(namedInterval), namedBurst)
+	}
+	return len(f.groups) < maxGroups && f.budgets[key].AllowN(now, 1)
+}
+
+// noteWritten records that another node has written the first entry of a group, and so counts its repetitions.
+func (f *folder) noteWritten(id string, now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.covered[id] = now.Add(foldWindow)
+}
+
+// postpone lets no group of another node's server become due before until.
+func (f *folder) postpone(ownNode string, until time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, g := range f.groups {
+		if !g.isDecided && g.first.node != ownNode && g.dueAt.Before(until) {
+			g.dueAt = until
+		}
+	}
+}
+
+// firstEntry is the entry of the first request of a group. The other nodes must hear of it once it is stored.
+type firstEntry struct {
+	id    string
+	entry bus.AuditEntry
+}
+
+// takeDue returns what this node must write now. With isStopping, every window ends.
+func (f *folder) takeDue(now time.Time, isStopping bool) (firsts []firstEntry, summaries []bus.AuditEntry) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for key, g := range f.groups {
+		if !g.isDecided && !now.Before(g.dueAt) {
+			g.isDecided = true
+			g.isOwn = !f.covered[g.id].After(g.firstAt)
+			if g.isOwn {
+				firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0)})
+			}
+		}
+		if isStopping || g.hasEnded(now) {
+			f.finished = append(f.finished, g)
+			delete(f.groups, key)
+		}
+	}
+	for _, g := range f.finished {
+		if g.isOwn && g.repetitions > 0 {
+			summaries = append(summaries, g.last.entry(g.lastAt, g.repetitions))
+		}
+	}
+	f.finished = nil
+	maps.DeleteFunc(f.covered, func(_ string, until time.Time) bool { return now.Sub(until) > foldWindow })
+	maps.DeleteFunc(f.budgets, func(_ groupKey, b *rate.Limiter) bool { return b.TokensAt(now) >= namedBurst })
+	slices.SortFunc(firsts, func(a, b firstEntry) int { return a.entry.At.Compare(b.entry.At) })
+	return firsts, summaries
+}

@@ -1,0 +1,160 @@
+package streamaudit
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// writtenPrefix begins the subject on which a node tells the others that it has written the entry of a group. Its name follows,
+// and the body is the group's ID. Every release's accounts.conf allows unibus.ask.*.*.
+const writtenPrefix = "unibus.ask.stream-audited."
+
+const (
+	tickInterval  = 100 * time.Millisecond
+	retryInterval = 250 * time.Millisecond
+	// takeoverDelay is how long each node waits for the one before it. It is longer than the election of a new leader of the audit
+	// log's stream takes.
+	takeoverDelay = 12 * time.Second
+	// recordTimeout outlasts most outages. Meanwhile the other nodes wait, because they have no lease.
+	recordTimeout = time.Hour
+)
+
+// Config configures a Recorder.
+type Config struct {
+	Login sys.ConnectOptions // of membership-ctrl, for a connection of the Recorder's own
+	Conn  *nats.Conn         // in account CTRL
+	View  *lease.View
+	Audit *audit.Writer
+	Node  string
+	Rank  func() int // this node's position among those that work, from 0
+	Log   *slog.Logger
+	Now   func() time.Time
+}
+
+// Removal is a user's latest request to delete or wholly purge a stream of an account.
+type Removal struct {
+	At      time.Time
+	Account bus.AppAccount
+	Stream  string
+	NKey    string // empty if no client has made it
+	IsPurge bool
+}
+
+// Recorder writes the requests to the audit log. It is safe for concurrent use.
+type Recorder struct {
+	cfg    Config
+	folder *folder
+
+	mu     sync.Mutex
+	latest map[bus.AppAccount]Removal
+}
+
+// New returns a Recorder. It records while Run is running.
+func New(cfg Config) *Recorder {
+	return &Recorder{cfg: cfg, folder: newFolder(), latest: map[bus.AppAccount]Removal{}}
+}
+
+// Latest returns the last Removal of each account that this process has seen, the newest first.
+func (r *Recorder) Latest() []Removal {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.SortedFunc(maps.Values(r.latest), func(a, b Removal) int { return b.At.Compare(a.At) })
+}
+
+// Run records requests until ctx ends, from storage level 10 on. The audit writer must run for longer.
+func (r *Recorder) Run(ctx context.Context) {
+	if r.cfg.View.WaitLevel(ctx, stream.Level10) != nil {
+		return
+	}
+	sub, err := r.cfg.Conn.Subscribe(writtenPrefix+"*", func(m *nats.Msg) {
+		if m.Subject != writtenPrefix+r.cfg.Node {
+			r.folder.noteWritten(string(m.Data), r.cfg.Now())
+		}
+	})
+	if err != nil {
+		r.cfg.Log.Error("this node does not record who deletes streams", "err", err)
+		return
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	var work sync.WaitGroup
+	defer work.Wait()
+	work.Go(func() { r.receive(ctx) })
+	for isStopping := false; !isStopping; {
+		isStopping = stream.Pause(ctx, tickInterval) != nil
+		now := r.cfg.Now()
+		if _, held := r.cfg.View.Lease(); !held { // then the node of a request may be unable to write, too
+			r.folder.postpone(r.cfg.Node, now.Add(r.standbyDelay()))
+		}
+		firsts, summaries := r.folder.takeDue(now, isStopping)
+		for _, first := range firsts {
+			work.Go(func() { r.write(ctx, first) })
+		}
+		for _, e := range summaries {
+			r.cfg.Audit.RecordAsync(e)
+		}
+	}
+}
+
+func (r *Recorder) standbyDelay() time.Duration { return time.Duration(1+r.cfg.Rank()) * takeoverDelay }
+
+// write stores an entry, and then tells the other nodes. If it fails, one of them takes over.
+func (r *Recorder) write(ctx context.Context, first firstEntry) {
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+	err := r.cfg.Audit.Record(ctx, first.entry)
+	if err == nil {
+		err = r.cfg.Conn.Publish(writtenPrefix+r.cfg.Node, []byte(first.id))
+	}
+	if err != nil {
+		r.cfg.Log.Warn("a request to remove a stream is left to the other nodes to record",
+			"action", first.entry.Action, "key", first.entry.Actor, "detail", first.entry.Detail, "err", err)
+	}
+}
+
+// receive passes the requests to the folder, and reconnects until ctx ends.
+func (r *Recorder) receive(ctx context.Context) {
+	var parser requestParser
+	var warnedAt time.Time
+	for {
+		err := follow(ctx, r.cfg.Login, func(m message) {
+			if req, ok := parser.parse(m); ok {
+				r.add(req)
+			}
+		})
+		if stream.Pause(ctx, retryInterval) != nil {
+			return
+		}
+		if now := r.cfg.Now(); now.Sub(warnedAt) > time.Minute {
+			warnedAt = now
+			r.cfg.Log.Info("reconnecting to see who deletes streams", "why", err)
+		}
+	}
+}
+
+func (r *Recorder) add(req request) {
+	now := r.cfg.Now()
+	r.folder.add(req, now, func() time.Duration {
+		if req.node == r.cfg.Node {
+			return 0
+		}
+		return r.standbyDelay()
+	})
+	if req.isPartial {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.latest[req.account] = Removal{now, req.account, req.stream, req.nkey, req.action == bus.AuditStreamPurge}
+}
