@@ -170,12 +170,26 @@ func (p SubjectPatterns) widerSubscription(filter, queue string) string {
 	if coverTogether(applying.Deny, filter) {
 		return ""
 	}
-	for _, pattern := range applying.allowed() {
+	candidates := applying.allowed()
+	if queue != "" { // a pattern for other groups keeps out only the subscriptions that it matches
+		candidates = slices.Concat(candidates, withOneMoreWildcard(filter))
+	}
+	for _, pattern := range candidates {
 		if wider := widestSubscription(pattern); wildcard.Covers(wider, filter) && p.acceptInQueue(wider, queue, wildcard.Matches) {
 			return wider
 		}
 	}
 	return ""
+}
+
+// withOneMoreWildcard returns filter with each token in turn replaced by *, and with the tokens from there on by >.
+func withOneMoreWildcard(filter string) (wider []string) {
+	tokens := strings.Split(filter, ".")
+	for i := range tokens {
+		wider = append(wider, strings.Join(slices.Concat(tokens[:i], []string{"*"}, tokens[i+1:]), "."))
+		wider = append(wider, strings.Join(slices.Concat(tokens[:i], []string{">"}), "."))
+	}
+	return wider
 }
 
 // queueSubscription is like widerSubscription for the queue groups that p names, and prefers filter itself.

@@ -40,7 +40,10 @@ func (r role) rights() bus.AccountRights {
 	return [...]bus.AccountRights{
 		{},
 		{Mode: bus.AccountSubscribeOnly},
-		{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}}},
+		{ // a preset closes both directions, and {handle} adds nothing to it
+			Mode: bus.AccountPatterns, Presets: []bus.Preset{"publish:orders.>"},
+			Publish: bus.SubjectPatterns{Allow: []string{"orders.{handle}"}}, Subscribe: bus.SubjectPatterns{Allow: []string{">"}},
+		},
 		{Mode: bus.AccountFull},
 	}[r]
 }

@@ -364,7 +364,7 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 		}
 		label = string(u.Handle)
 		n.NKey = a.settings.identity
-		n.SetUserUnlessInAccount(u.UserInfo)
+		n.SetUserUnlessInAccount(u.UserInfo, u.Grants...)
 	}
 	if n.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}

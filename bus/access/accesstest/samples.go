@@ -167,6 +167,10 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	program.Machine = true
 	program.DefaultAccount = "shop"
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
+	rights.Presets = []bus.Preset{"read-bucket:carts"}
+	rights.Responses = bus.NewResponses(3, time.Minute)
+	rights.Subscribe.Allow = []string{"prices.> workers"}
+	rights.Inbox = "_INBOX.program"
 	program.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 		MaxConnections: 7,

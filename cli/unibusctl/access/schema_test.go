@@ -95,8 +95,12 @@ var fieldHelp = map[reflect.Type]map[string]string{
 	reflect.TypeFor[grantFields](): {
 		"access":    "Leave it out if there are patterns.",
 		"publish":   "NATS patterns for publishing.",
-		"subscribe": "NATS patterns for subscribing.",
+		"subscribe": "NATS patterns for subscribing. A queue group may follow a pattern after a space.",
 		"expires":   "A date or time. Default: never.",
+
+		"presets":       "The jobs that the user may do, such as read-bucket:carts. They may then do only these, and what the allow lists name.",
+		"responses":     "COUNT/TIME, such as 1/2m: the user may respond to any subject that a caller names, and publish only what is allowed.",
+		"private_inbox": "Replies arrive only below _INBOX.HANDLE, which programs must set as their inbox prefix.",
 
 		"max_connections": "The most connections of this user to the account. Not for groups and invites. Default: no limit.",
 
@@ -106,6 +110,9 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"access":          "Leave it out if there are patterns.",
 		"publish":         "NATS patterns for publishing.",
 		"subscribe":       "NATS patterns for subscribing.",
+		"presets":         "As above.",
+		"responses":       "As above.",
+		"private_inbox":   "As above.",
 		"expires":         "A later date or time. Default: never.",
 		"max_connections": "Default: no limit.",
 	},

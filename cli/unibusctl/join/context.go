@@ -33,10 +33,15 @@ func (n *NATSContext) SetUser(key bus.UserKey) {
 }
 
 // SetUserUnlessInAccount is like SetUser, but leaves the prefixes of NATS for a user whose key leads to an application account.
-// That has no gateway, and its grants allow replies on _INBOX.
-func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo) {
+// That has no gateway, and its grants allow replies on _INBOX, or in the private inbox that the one among grants names.
+func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
 	if u.DefaultAccount == "" {
 		n.SetUser(u.SignPub)
+	}
+	for _, g := range grants {
+		if g.Account == u.DefaultAccount {
+			n.InboxPrefix = g.Inbox
+		}
 	}
 }
 

@@ -355,7 +355,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
 	server, urls, connectErr := s.connectOnce(ctx, id)
 	c := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
-	c.SetUserUnlessInAccount(r.User.UserInfo)
+	c.SetUserUnlessInAccount(r.User.UserInfo, r.User.Grants...)
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(s.Console, string(r.User.Handle), s.Context, s.SelectContext); err != nil {
 		s.Infof("WARNING: the stock nats CLI gets no context: %v", err)

@@ -48,6 +48,7 @@ type caller struct {
 
 	knowsTopics   bool                           // the client has sent bus.TopicsFeature
 	knowsAuditors bool                           // the client has sent bus.AuditorFeature
+	knowsRights   bool                           // the client has sent bus.RightsFeature
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
 
@@ -98,6 +99,7 @@ func (e *exchange) newCaller() *caller {
 	return &caller{
 		key: e.key, requestID: e.id, remoteAddr: e.remoteAddr.String(),
 		knowsTopics: hasFeature(e.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
+		knowsRights: hasFeature(e.r.Header, bus.RightsFeature),
 	}
 }
 
@@ -490,6 +492,9 @@ func (e *exchange) writeError(err error) {
 func (e *exchange) writeResponse(status int, v any) {
 	e.discardBody()
 	e.status = status
+	if !hasFeature(e.r.Header, bus.RightsFeature) {
+		v = maskExtendedRights(v)
+	}
 	writeJSON(e.w, status, v)
 }
 

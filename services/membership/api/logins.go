@@ -33,6 +33,9 @@ type grantRequest struct {
 }
 
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
+	if err := c.checkKeepsGrant(in); err != nil {
+		return bus.Change{}, err
+	}
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
 		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend,
 		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections), Temporary: in.Temporary, FollowGroups: in.FollowGroups,

@@ -202,6 +202,9 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		if !b.inline && t == reflect.TypeFor[bus.RoomRole]() {
 			s.Enum = append(slices.Clip(s.Enum), string(bus.LimitedRole))
 		}
+		if !b.inline && t == reflect.TypeFor[bus.AccountMode]() {
+			s.Enum = append(slices.Clip(s.Enum), string(bus.AccountExtended))
+		}
 		if s.Pattern != "" {
 			s.pattern = regexp.MustCompile(s.Pattern)
 		}

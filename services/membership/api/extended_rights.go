@@ -1,0 +1,109 @@
+package api
+
+import (
+	"reflect"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// This file keeps a client that has not sent bus.RightsFeature from misreading presets, responses and the like, and from dropping
+// them. Without its presets a grant has no allow list, and so would read as allowing everything.
+
+// maskExtendedRights returns a response in which all extended rights have the mode bus.AccountExtended. It finds them by their type,
+// so that no route can be forgotten. It does not modify response, which may share memory with the view.
+func maskExtendedRights(response any) any {
+	v := reflect.ValueOf(response)
+	if !hasExtendedRights(v) {
+		return response
+	}
+	masked := reflect.New(v.Type()).Elem()
+	masked.Set(v)
+	maskInPlace(masked)
+	return masked.Interface()
+}
+
+func hasExtendedRights(v reflect.Value) bool {
+	if v.IsValid() && v.Type() == reflect.TypeFor[bus.AccountRights]() {
+		rights, _ := reflect.TypeAssert[bus.AccountRights](v)
+		return rights.IsExtended()
+	}
+	return slices.ContainsFunc(partsOf(v), hasExtendedRights)
+}
+
+// maskInPlace changes v itself, but only copies of what v points to.
+func maskInPlace(v reflect.Value) {
+	switch {
+	case !hasExtendedRights(v):
+		return
+	case v.Type() == reflect.TypeFor[bus.AccountRights]():
+		v.FieldByName("Mode").SetString(string(bus.AccountExtended))
+		return
+	case v.Kind() == reflect.Pointer:
+		target := reflect.New(v.Type().Elem())
+		target.Elem().Set(v.Elem())
+		v.Set(target)
+	case v.Kind() == reflect.Slice:
+		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v))
+	}
+	for _, part := range partsOf(v) {
+		maskInPlace(part)
+	}
+}
+
+// partsOf returns the values in v that JSON encodes and that may contain a struct. A response has no maps or interfaces.
+func partsOf(v reflect.Value) (parts []reflect.Value) {
+	switch kind := v.Kind(); {
+	case kind == reflect.Pointer && !v.IsNil():
+		return []reflect.Value{v.Elem()}
+	case kind == reflect.Slice && v.Type().Elem().Kind() != reflect.Uint8:
+		for i := range v.Len() {
+			parts = append(parts, v.Index(i))
+		}
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			if f := v.Type().Field(i); f.IsExported() || f.Anonymous {
+				parts = append(parts, v.Field(i))
+			}
+		}
+	}
+	return parts
+}
+
+// checkKeepsRights returns an error if the caller's client would put plain patterns in the place of rights that it cannot read.
+// Other modes say all that results, and may replace them.
+func (c *caller) checkKeepsRights(holder string, have, next bus.AccountRights) error {
+	if c.knowsRights || !have.IsExtended() || next.Mode != bus.AccountPatterns || next.IsExtended() {
+		return nil
+	}
+	return bus.E(bus.Conflict, "the grant of %s has rights that this client cannot read and would drop: %s", holder, have).
+		WithHint("upgrade it; an HTTP client of your own sends the header %s: %s", bus.FeaturesHeader, bus.RightsFeature)
+}
+
+// checkKeepsGrant is checkKeepsRights for a user's grant.
+func (c *caller) checkKeepsGrant(in *grantRequest) error {
+	u, _, err := c.state.Find(string(in.User))
+	if isReplaced := err == nil && in.Rights != nil && !in.Amend; !isReplaced { // the change itself reports an unknown user
+		return nil
+	}
+	have, _ := u.GrantFor(in.Account, c.state.Now)
+	return c.checkKeepsRights(string(u.Handle), have.AccountRights, *in.Rights)
+}
+
+// checkKeepsGroups is checkKeepsRights for the accounts of the groups in next.
+func (c *caller) checkKeepsGroups(next bus.SSOSettings) error {
+	stored, _ := access.SSO(c.state)
+	for _, g := range next.Groups {
+		for _, have := range stored.AccountsOf([]string{g.Group}) {
+			i := slices.IndexFunc(g.Accounts, func(given bus.AccountAccess) bool { return given.Account == have.Account })
+			if i < 0 {
+				continue
+			}
+			if err := c.checkKeepsRights("group "+g.Group, have.AccountRights, g.Accounts[i].AccountRights); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,62 @@
+package api
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+)
+
+// An older client sees the mode extended wherever a response has such rights, and the view that the response came from keeps its own.
+func TestMaskExtendedRights(t *testing.T) {
+	preset := bus.AccountRights{Mode: bus.AccountPatterns, Presets: []bus.Preset{"read-bucket:carts"}}
+	plain := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}}}
+	type embedded struct{ Groups []bus.SSOGroup }
+	response := struct {
+		embedded
+		Grants []bus.GrantInfo
+	}{
+		embedded{[]bus.SSOGroup{{Accounts: []bus.AccountAccess{{AccountRights: preset}}}}},
+		[]bus.GrantInfo{
+			{AccountAccess: bus.AccountAccess{AccountRights: preset}},
+			{AccountAccess: bus.AccountAccess{AccountRights: plain}, Afterwards: &bus.NextGrant{AccountRights: preset}},
+		},
+	}
+	count := func(v any, mode string) int {
+		encoded, err := json.Marshal(v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.Count(string(encoded), `"mode":"`+mode+`"`)
+	}
+	if masked := maskExtendedRights(response); count(masked, "extended") != 3 || count(masked, "patterns") != 1 {
+		t.Errorf("an older client sees %+v", masked)
+	}
+	if count(response, "patterns") != 4 {
+		t.Errorf("the original has changed: %+v", response)
+	}
+	if maskExtendedRights(nil) != nil {
+		t.Error("no response has become one")
+	}
+}
+
+func TestOlderClientKeepsExtendedRights(t *testing.T) {
+	responder := bus.AccountRights{Mode: bus.AccountPatterns, Responses: bus.NewResponses(0, 0)}
+	plain := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"prices.>"}}}
+	for name, c := range map[string]struct {
+		knowsRights bool
+		have, next  bus.AccountRights
+		isRefused   bool
+	}{
+		"patterns replace responses":   {false, responder, plain, true},
+		"the same from a newer client": {true, responder, plain, false},
+		"patterns replace patterns":    {false, plain, plain, false},
+		"subscribe-only replaces them": {false, responder, bus.AccountRights{Mode: bus.AccountSubscribeOnly}, false},
+		"the request has responses":    {false, responder, responder, false},
+	} {
+		if err := (&caller{knowsRights: c.knowsRights}).checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
