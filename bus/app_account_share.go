@@ -22,8 +22,15 @@ const (
 // allowed to publish there.
 const ShareReplies = "_R_.>"
 
+// The actions of the audit log for a share that the first server has loaded, and for one that no server has any more. Their detail
+// is the share's row.
+const (
+	AuditShareAdd    = "share.add"
+	AuditShareRemove = "share.remove"
+)
+
 // maxShareTextLength bounds a share's subject, and the name of its stream or consumer.
-const maxShareTextLength = 128
+const maxShareTextLength = 100
 
 // AppShare lets one application account use a part of another. It belongs to the configuration of the servers, and needs no grant
 // in the exporting account. Shares can be compared with ==.
@@ -128,6 +135,9 @@ func (s AppShare) APIPrefix() string { return "$JS." + string(s.From) + ".API" }
 func (s AppShare) DeliverSubject() string {
 	return "_SHARE." + string(s.From) + "." + s.Stream + "." + s.Consumer
 }
+
+// Involves reports whether the account is the exporter or the importer.
+func (s AppShare) Involves(account AppAccount) bool { return s.From == account || s.To == account }
 
 // Compare orders shares by their rows.
 func (s AppShare) Compare(other AppShare) int { return cmp.Compare(s.String(), other.String()) }

@@ -7,7 +7,7 @@ import (
 )
 
 // MaxShares bounds the shares of a cluster, whose list each server repeats in every event of a connection.
-const MaxShares = 200
+const MaxShares = 100
 
 // ValidateShares returns an error unless a cluster with these application accounts can have all of the shares.
 func ValidateShares(shares []AppShare, accounts []AppAccount) error {
@@ -36,6 +36,28 @@ func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error 
 	for _, other := range others {
 		if err := s.checkConflict(other); err != nil {
 			return err
+		}
+	}
+	return checkServiceCircles(append(slices.Clone(others), s))
+}
+
+// checkServiceCircles refuses services that nats-server would take for a circle, and then not start. It follows the importer's
+// name for a service through the exporters' names for others, in an order that differs from start to start.
+func checkServiceCircles(shares []AppShare) error {
+	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
+	for _, s := range services {
+		reached := []AppAccount{s.To, s.From}
+		for i := 1; i < len(reached); i++ {
+			for _, next := range services {
+				if next.To != reached[i] || !wildcard.Overlaps(next.Subject, s.ImportedAs()) || slices.Contains(reached[i+1:], next.From) {
+					continue
+				}
+				if slices.Contains(reached, next.From) {
+					return E(Invalid, "nats-server could take the service %s of %s for a circle with %s of %s: give it another name in %s with as",
+						s.Subject, s.From, next.Subject, next.From, s.To)
+				}
+				reached = append(reached, next.From)
+			}
 		}
 	}
 	return nil

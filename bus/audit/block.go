@@ -166,6 +166,7 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 var longDetailActions = []string{
 	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
 	"issuer.set", "issuer.keys", "workload.set",
+	bus.AuditShareAdd, bus.AuditShareRemove,
 }
 
 func hasLongDetail(e bus.AuditEntry) bool {

@@ -107,6 +107,9 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		k.stream = e.Stream // Detail may have only the beginning of a long name
 		repeats = true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
+		if e.Action == bus.AuditShareAdd || e.Action == bus.AuditShareRemove { // only the detail tells one share from another
+			k.detail = e.Detail
+		}
 		repeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		k.detail = e.Detail

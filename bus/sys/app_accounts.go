@@ -58,14 +58,24 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 // RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in account CTRL. The result
 // lacks a node that has not answered within 2 s, and has nil for one whose configuration is from before level 9.
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
-	return requestAppAccounts(ctx, nc, membersSubject, nodes)
+	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
+	return accountsOf(servers), err
 }
 
-func requestAppAccounts(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]AppAccounts, error) {
+func accountsOf(servers map[string]map[string]string) map[string]AppAccounts {
 	out := map[string]AppAccounts{}
+	for node, metadata := range servers {
+		out[node] = AppAccountsIn(metadata)
+	}
+	return out
+}
+
+// requestMetadata returns the metadata of the server of each named node that responds.
+func requestMetadata(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]map[string]string, error) {
+	out := map[string]map[string]string{}
 	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(resp serverResponse[struct{}]) (enough bool) {
 		if slices.Contains(nodes, resp.Server.Name) {
-			out[resp.Server.Name] = AppAccountsIn(resp.Server.Metadata)
+			out[resp.Server.Name] = resp.Server.Metadata
 		}
 		return len(out) == len(nodes)
 	})

@@ -40,11 +40,12 @@ func (s AppSurvey) subjects() appSubjects {
 // Run returns the accounts that any server has, without their users. It waits up to 4 s for a server that does not answer, and
 // lists it as missing.
 func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
-	servers, err := requestAppAccounts(ctx, s.Conn, s.subjects().statsz, s.Nodes)
+	servers, err := requestMetadata(ctx, s.Conn, s.subjects().statsz, s.Nodes)
 	if err != nil {
 		return bus.AppAccountList{}, err
 	}
-	accounts := s.declaredBy(servers)
+	accounts := s.declaredBy(accountsOf(servers))
+	addShares(accounts, sharesOf(servers))
 	running := slices.Sorted(maps.Keys(servers))
 	answered := make([][]string, len(accounts))
 	errs := make([]error, len(accounts))

@@ -174,6 +174,7 @@ func showAccount(a *app, d accountDetail) (err error) {
 	if len(d.Streams) > 0 {
 		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
 	}
+	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
 	if d.Declared { // runAccountShow has said what is left of another
 		warnAboutAccount(a, d.AppAccountInfo)
 	}

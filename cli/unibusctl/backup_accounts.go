@@ -24,6 +24,7 @@ func accountLogin(ctx context.Context, a *app, live *admin.Live, seed string) ba
 		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) {
 			return backup.DeclaredAccounts(ctx, live.View)
 		},
+		Shares: func(ctx context.Context) ([]bus.AppShare, error) { return backup.DeclaredShares(ctx, live.View) },
 		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
 			return a.endpoints().DialForBackup(ctx, seed, account)
 		},
@@ -121,6 +122,9 @@ func printStreams(a *app, report backup.Report) {
 	}
 	for _, o := range report.Omitted {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
+	}
+	for _, s := range report.MissingShares {
+		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. To add it: unibusctl help sharing", s)
 	}
 }
 

@@ -25,7 +25,8 @@ func localCommand(a *app) *cli.Command {
 			"This needs Linux.\n\n" +
 			"   unibusctl local up\n   unibusctl local status\n   unibusctl local down",
 		Subcommands: []*cli.Command{
-			localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localAccountCommand(a), localGrowCommand(a),
+			localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localAccountCommand(a),
+			localShareCommand(a), localGrowCommand(a),
 			localNodeCommand(a),
 		},
 	}

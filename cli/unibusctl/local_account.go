@@ -62,7 +62,7 @@ func localAccountAddCommand(a *app) *cli.Command {
 func localAccountRemoveCommand(a *app) *cli.Command {
 	var name bus.AppAccount
 	return withLocalCluster(a, cli.Command{
-		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account that has no streams",
+		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account without streams and shares",
 		Description: "Its connections are closed. Its grants, tokens, invites and groups stay, and work again for a new\n" +
 			"account with this name. The command lists them.\n\n" +
 			"   unibusctl local account remove shop --yes",

@@ -169,6 +169,8 @@ func guessHints() map[string]term.UsageError {
 		"account grant --for", "account grant --ttl", "token create --ttl")
 	add("the operator declares accounts: on one machine with local account, and else in the inventory", "unibusctl help declare-accounts",
 		"account add", "account create", "account remove", "account delete", "account rm")
+	add("the operator shares between accounts: on one machine with local share, and else in the inventory", "unibusctl help sharing",
+		"share", "account share", "account import", "account export")
 	add("credential create makes one machine, and --uses N an invite for many", "unibusctl credential create --help",
 		"invite create --machine", "user invite --machine")
 	add("a credential is in UNIBUS_CREDENTIAL, or --profile reads it from a pipe or file", "unibusctl help ci", "--credential", "--credentials")

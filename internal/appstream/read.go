@@ -26,16 +26,26 @@ const (
 // ReplicasByNode returns each server's own replicas of the streams of an account, sorted by name. The result lacks a node that
 // has not responded within 2 s. [sys.AppFaults] tells which replicas are being copied, or are not current.
 func ReplicasByNode(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string][]Replica, error) {
+	responses, err := requestJsz(ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"raft":true}`, account.NATSAccount()))
+	byNode := map[string][]Replica{}
+	for node, j := range responses {
+		byNode[node] = j.replicasOf(account)
+	}
+	return byNode, err
+}
+
+// requestJsz returns the response of each server that gives one within responseTimeout, by node.
+func requestJsz(ctx context.Context, servers sys.AppSurvey, request string) (map[string]*jsz, error) {
 	subject := "sys.jsz" // as account CTRL imports it
 	if servers.IsSystem {
 		subject = "$SYS.REQ.SERVER.PING.JSZ"
 	}
-	byNode := map[string][]Replica{}
+	byNode := map[string]*jsz{}
 	inbox := servers.Conn.NewInbox()
 	sub, err := servers.Conn.ChanSubscribe(inbox, make(chan *nats.Msg, maxResponses))
 	if err == nil {
 		defer func() { _ = sub.Unsubscribe() }()
-		err = servers.Conn.PublishRequest(subject, inbox, fmt.Appendf(nil, `{"account":%q,"streams":true,"raft":true}`, account.NATSAccount()))
+		err = servers.Conn.PublishRequest(subject, inbox, []byte(request))
 	}
 	if err != nil {
 		return byNode, bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
@@ -54,7 +64,7 @@ func ReplicasByNode(ctx context.Context, servers sys.AppSurvey, account bus.AppA
 			Data *jsz `json:"data"`
 		}
 		if json.Unmarshal(m.Data, &response) == nil && response.Data != nil && slices.Contains(servers.Nodes, response.Server.Name) {
-			byNode[response.Server.Name] = response.Data.replicasOf(account)
+			byNode[response.Server.Name] = response.Data
 		}
 	}
 	return byNode, nil

@@ -28,7 +28,7 @@ type Replica struct {
 	Replicas int
 }
 
-// jsz is a server's JSZ about one application account. No request asks for the configurations of streams, which the account's
+// jsz is a server's JSZ about one application account. Only Retentions asks for the configurations of streams, which the account's
 // programs can make as large as they like.
 type jsz struct {
 	Accounts []struct {
@@ -41,7 +41,10 @@ type streamDetail struct {
 	Name    string    `json:"name"`
 	Created time.Time `json:"created"`
 	Group   string    `json:"stream_raft_group"` // also a stream with one replica has the name of a group
-	State   struct {
+	Config  struct {
+		Retention string `json:"retention"`
+	} `json:"config"`
+	State struct {
 		sys.ReplicaState
 		Bytes    uint64    `json:"bytes"`
 		OldestAt time.Time `json:"first_ts"`

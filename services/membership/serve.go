@@ -133,6 +133,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { watchStateBackups(workCtx, p) })
 	background.Go(func() { measureAppAccounts(workCtx, p) })
 	background.Go(func() { p.figures.Run(workCtx) })
+	background.Go(func() { auditShares(workCtx, log, p) })
 	auditWG.Go(func() { p.audit.Run(auditCtx) })
 	log.Info("serving", "node", c.node, "api", p.apiListener.Addr(), "admin", p.adminListener.Addr(), "version", version)
 

@@ -26,6 +26,13 @@ func (c *Cluster) RenderAccounts(rows ...string) {
 	}
 }
 
+// RenderShares is like RenderAccounts, for the shares.
+func (c *Cluster) RenderShares(rows ...string) {
+	c.t.Helper()
+	c.Shares = rows
+	c.RenderAccounts(c.Accounts...)
+}
+
 // ReloadServer makes the nats-server of node i load its configuration, and returns when it has.
 func (c *Cluster) ReloadServer(i int) {
 	c.t.Helper()

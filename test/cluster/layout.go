@@ -50,6 +50,8 @@ type Layout struct {
 
 	// Accounts are the inventory's rows of application accounts, such as "shop" or "shop disk=8MB streams=3". Prepare renders them.
 	Accounts []string
+	// Shares are its rows of shares, such as "from=shop to=ci subjects=orders.>".
+	Shares []string
 
 	network  *network            // nil: all nodes use the network of this machine
 	isPaused func(node int) bool // nil: no node is ever paused
@@ -185,6 +187,9 @@ func (l *Layout) inventory() []byte {
 	}
 	for i, row := range l.Accounts {
 		fmt.Fprintf(&b, "ACCOUNT_%d=\"%s\"\n", i+1, row)
+	}
+	for i, row := range l.Shares {
+		fmt.Fprintf(&b, "SHARE_%d=\"%s\"\n", i+1, row)
 	}
 	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower these
 		b.WriteString("ACCOUNTS_DISK_GB=8\nACCOUNTS_MEMORY_MB=512\n")

@@ -33,6 +33,11 @@ var newServerNames = map[string]string{
 	"bus/access.SuccessorOf":             "only package access knows where a revoke breaks a person's chain of keys, and a retry of a job asks",
 	"bus/admin.Live.AppAccountLeftovers": "the API and the commands that add or remove an account need the same list",
 
+	"bus/sys.AppSharesKey":     "the survey of accounts reads the shares from the servers' metadata, which unibusctl renders and checks",
+	"bus/sys.AppSharesIn":      "the same",
+	"bus/sys.FormatAppShares":  "the same",
+	"bus/sys.RequestAppShares": "only package sys asks the servers, and the audit log and backups need their shares",
+
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 }
 

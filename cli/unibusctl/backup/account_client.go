@@ -38,7 +38,9 @@ const (
 type AccountLogin struct {
 	// Declared returns the accounts of each server that answers, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
-	Dial     func(context.Context, bus.AppAccount) (*nats.Conn, error)
+	// Shares returns those that any server has. A drill has none.
+	Shares func(context.Context) ([]bus.AppShare, error)
+	Dial   func(context.Context, bus.AppAccount) (*nats.Conn, error)
 	// Replicas returns what each server that answers holds of an account, by node. A drill has none.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
 	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.

@@ -24,6 +24,7 @@ const (
 	keyMessages = "messages" // see readBatch
 	keyStream   = "stream"   // a savedStream
 	keyOmitted  = "omitted"  // an Omission
+	keyShares   = "shares"   // those that the account imports
 )
 
 // IsAccountPart reports whether a part holds the streams of an application account.
@@ -34,6 +35,7 @@ type AccountContents struct {
 	Account bus.AppAccount   `json:"account"`
 	Streams []StreamContents `json:"streams"`
 	Omitted []Omission       `json:"omitted"`
+	Shares  []bus.AppShare   `json:"shares,omitempty"` // those that it imports
 
 	saved       []*savedStream
 	differences []replica.Difference // the leaders that lacked messages, which came from another replica
@@ -148,6 +150,8 @@ func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
 		var o Omission
 		err = json.Unmarshal(r.Value, &o)
 		a.Omitted = append(a.Omitted, o)
+	case keyShares:
+		err = json.Unmarshal(r.Value, &a.Shares)
 	case keyMessages:
 		if err = v.enterAttempt(r.Revision); err == nil {
 			v.records = span{cmp.Or(v.records.start, line.start), line.end}

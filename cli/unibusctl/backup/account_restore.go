@@ -139,7 +139,9 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 		}
 	}
 	out.Streams = r.report
-	return nil
+	var err error
+	out.MissingShares, err = r.findMissingShares(ctx, accounts)
+	return err
 }
 
 func (r *StreamReport) skip(format string, args ...any) {

@@ -45,13 +45,18 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 	for _, accounts := range byNode {
 		maps.Copy(declared, accounts)
 	}
+	var shares []bus.AppShare
+	if login.Shares != nil && len(declared) > 1 {
+		if shares, err = login.Shares(ctx); err != nil {
+			return nil, nil, withSkipFlagHint(err, "--without-messages")
+		}
+	}
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(declared)), func(a bus.AppAccount) bool { return slices.Contains(skip, a) })
 	var sources []partSource
 	var all []*AccountContents
-	for _, account := range slices.Sorted(maps.Keys(declared)) {
-		if slices.Contains(skip, account) {
-			continue
-		}
+	for _, account := range orderAccounts(names, findPrecedences(ctx, login, shares, names)) {
 		contents := newAccountContents(account)
+		contents.Shares = sharesTo(account, shares)
 		all = append(all, contents)
 		sources = append(sources, partSource{
 			name: accountPartPrefix + string(account), created: at,
@@ -100,6 +105,9 @@ func (s *accountSaver) omit(o Omission) {
 }
 
 func (s *accountSaver) save(ctx context.Context) error {
+	if len(s.contents.Shares) > 0 {
+		_ = s.writeJSON(keyShares, s.contents.Shares) // writeErr has the error
+	}
 	streams, err := s.listStreams(ctx)
 	if err != nil {
 		s.omit(Omission{Why: withHint(err), Failed: true})

@@ -50,12 +50,13 @@ func withoutSource(e entry) entry {
 	return e
 }
 
-// isRestoredOrigin reports whether a stream of the writer's account has, or will have, the backup's messages up to seq.
+// isRestoredOrigin reports whether the origin of one of the writer's sources has, or will have, the backup's messages up to seq.
 func (w *streamWriter) isRestoredOrigin(origin string, seq uint64) bool {
+	account, name := w.findOrigin(origin)
 	w.restorer.mu.Lock()
 	defer w.restorer.mu.Unlock()
 	return slices.ContainsFunc(w.restorer.report, func(report *StreamReport) bool {
 		isOfBackup := report.Action == ActionWrite || report.Action == ActionSame
-		return report.Account == w.Account && report.name() == origin && isOfBackup && seq <= report.LastSeq
+		return report.Account == account && report.name() == name && isOfBackup && seq <= report.LastSeq
 	})
 }

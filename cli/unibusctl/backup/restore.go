@@ -92,6 +92,8 @@ type Report struct {
 
 	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
 	Omitted []AccountOmission `json:"omitted,omitempty"`
+
+	MissingShares []bus.AppShare `json:"missing_shares,omitempty"` // the backup's cluster had them, and this one has not
 }
 
 // Written returns the number of written records.

@@ -24,6 +24,7 @@ func (l *linter) checkReloadFrom(old string) {
 		return
 	}
 	l.running = running
+	l.checkShareOrder()
 	if l.setting("cluster.name").string() != running.setting("cluster.name").string() {
 		l.addFinding(term.Warning, l.settingPos("cluster.name"), "cluster.name was changed: after a reload the other nodes refuse this one",
 			"keep it; a cluster gets another name only when all nodes are stopped")

@@ -549,6 +549,7 @@ func (l *linter) checkValues() {
 		case isSeed(v.text):
 			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
 				"make new keys (unibusctl config init), and render again")
+		case isShareText(key):
 		case nodes.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
 			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
 		}

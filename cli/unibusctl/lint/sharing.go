@@ -47,17 +47,18 @@ func (s share) sameAs(other share) bool {
 	return s.account == other.account && s.kind == other.kind && s.text == other.text
 }
 
-// checkSharing reports each export, import and mapping that `config render` would not write for this node and its accounts. It
-// does not demand those that are missing, because earlier releases have rendered fewer.
+// checkSharing reports each export, import and mapping that `config render` would not write for this node, its accounts and
+// their shares. It demands only those of the shares, because earlier releases have rendered fewer.
 func (l *linter) checkSharing() {
 	node, isNameRight := l.nodeName()
-	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, slices.Sorted(maps.Keys(l.appAccounts()))))
+	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, slices.Sorted(maps.Keys(l.appAccounts())), l.checkSharesList()))
 	if err != nil { // a quote in the name breaks the text
 		l.addCritical(l.settingPos("server_name"), "exports, imports and mappings cannot be checked with this server_name", hintRenderAgain)
 		return
 	}
 	rendered := sharesIn(new(confFile).convertValue("", parsed))
-	for _, s := range sharesIn(l.conf.root) {
+	present := sharesIn(l.conf.root)
+	for _, s := range present {
 		dependsOnName := s.account == "BUS" && s.kind == mappingsKind
 		if slices.ContainsFunc(rendered, s.sameAs) || l.hasCriticalAt(s.pos) || (dependsOnName && !isNameRight) {
 			continue
@@ -65,6 +66,7 @@ func (l *linter) checkSharing() {
 		l.addCritical(s.pos, fmt.Sprintf("account %s has %s that unibus has not rendered: %s", plainName(s.account), s.kind, s.kind.danger()),
 			"remove them")
 	}
+	l.checkSharesComplete(rendered, present)
 }
 
 // plainName quotes the name of an account unless it is one plain word.

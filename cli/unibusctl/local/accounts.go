@@ -28,7 +28,7 @@ const reloadTimeout = 20 * time.Second
 // AddAccount declares an application account. limits maps keys of an inventory's row, such as disk, to their values. For an
 // account that exists, it changes only these limits. It closes no connection, unless the account has more than it may now.
 func (c *Cluster) AddAccount(ctx context.Context, name bus.AppAccount, limits map[string]string) (account nodes.Account, isNew bool, err error) {
-	err = c.changeAccounts(ctx, func(accounts []nodes.Account) ([]nodes.Account, error) {
+	err = c.changeDeclarations(ctx, func(d *declarations) error {
 		var exists bool
 		if account, exists = c.inventory.Account(name); !exists {
 			account = nodes.Account{Name: name, Limits: nodes.NewAccountLimits()}
@@ -36,23 +36,27 @@ func (c *Cluster) AddAccount(ctx context.Context, name bus.AppAccount, limits ma
 		isNew = !exists
 		for _, key := range slices.Sorted(maps.Keys(limits)) {
 			if err := account.SetLimit(key, limits[key]); err != nil {
-				return nil, term.Usagef("--%v", err)
+				return term.Usagef("--%v", err)
 			}
 		}
-		return append(withoutAccount(accounts, name), account), nil
+		d.accounts = append(withoutAccount(d.accounts, name), account)
+		return nil
 	})
 	return account, isNew, err
 }
 
-// RemoveAccount removes an application account that has no streams, which closes its connections.
+// RemoveAccount removes an application account that has no streams and no shares, which closes its connections.
 func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
-	return c.changeAccounts(ctx, func(accounts []nodes.Account) ([]nodes.Account, error) {
+	return c.changeDeclarations(ctx, func(d *declarations) error {
 		if _, exists := c.inventory.Account(name); !exists {
-			return nil, bus.E(bus.NotFound, "there is no account %s in %s", name, c.inventory.Path).WithHint("unibusctl account list")
+			return bus.E(bus.NotFound, "there is no account %s in %s", name, c.inventory.Path).WithHint("unibusctl account list")
+		}
+		if err := c.checkNoShares(name); err != nil {
+			return err
 		}
 		for _, n := range c.localNodes() {
 			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
-				return nil, bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped: it may have streams there", name, n.Name).
+				return bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped: it may have streams there", name, n.Name).
 					WithHint("%s", c.withDir("unibusctl local up"))
 			}
 		}
@@ -71,8 +75,14 @@ func withoutAccount(accounts []nodes.Account, name bus.AppAccount) []nodes.Accou
 	return slices.DeleteFunc(accounts, func(a nodes.Account) bool { return a.Name == name })
 }
 
-// changeAccounts gives the inventory the accounts that change returns, and makes the running servers load them.
-func (c *Cluster) changeAccounts(ctx context.Context, change func([]nodes.Account) ([]nodes.Account, error)) error {
+// declarations are the rows of the inventory that commands change.
+type declarations struct {
+	accounts []nodes.Account
+	shares   []bus.AppShare
+}
+
+// changeDeclarations lets change edit the inventory's accounts and shares, and makes the running servers load them.
+func (c *Cluster) changeDeclarations(ctx context.Context, change func(*declarations) error) error {
 	return c.withLock(ctx, func() error {
 		if c.inventory == nil {
 			return c.noClusterError()
@@ -81,18 +91,18 @@ func (c *Cluster) changeAccounts(ctx context.Context, change func([]nodes.Accoun
 			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
 				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
 		}
-		accounts, err := change(slices.Clone(c.inventory.Accounts))
-		if err != nil {
+		d := declarations{slices.Clone(c.inventory.Accounts), slices.Clone(c.inventory.Shares)}
+		if err := change(&d); err != nil {
 			return err
 		}
 		if len(c.state.Processes) == 0 { // the next start loads them
-			return c.writeAccounts(ctx, accounts)
+			return c.writeDeclarations(ctx, d)
 		}
 		before, err := c.digests()
 		if err != nil {
 			return err
 		}
-		if err := c.writeAccounts(ctx, accounts); err != nil {
+		if err := c.writeDeclarations(ctx, d); err != nil {
 			return err
 		}
 		if err := c.loadAccounts(ctx); err != nil {
@@ -105,16 +115,19 @@ func (c *Cluster) changeAccounts(ctx context.Context, change func([]nodes.Accoun
 	})
 }
 
-// writeAccounts writes the accounts into the inventory and the configuration. If they are refused, both stay as they were.
-func (c *Cluster) writeAccounts(ctx context.Context, accounts []nodes.Account) error {
+// writeDeclarations writes d into the inventory and the configuration. If it is refused, both stay as they were.
+func (c *Cluster) writeDeclarations(ctx context.Context, d declarations) error {
 	earlier, err := bus.ReadText(c.inventory.Path)
 	if err != nil {
 		return err
 	}
-	if err := c.replaceInventory(withAccounts(earlier, c.inventory, accounts)); err != nil {
+	if err := c.replaceInventory(withShares(withAccounts(earlier, c.inventory, d.accounts), d.shares)); err != nil {
 		return err
 	}
 	if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil { // somebody may have deleted a row
+		return errors.Join(err, c.replaceInventory(earlier))
+	}
+	if err := cmp.Or(c.checkShareLevel(ctx), c.checkShareOrder(ctx)); err != nil {
 		return errors.Join(err, c.replaceInventory(earlier))
 	}
 	rendered := c.renderedAccounts()
@@ -134,10 +147,22 @@ var accountSettingPattern = regexp.MustCompile(
 // withAccounts returns the text of an inventory with other accounts, and with enough space for them. It never lowers that space,
 // which would take a restart.
 func withAccounts(text []byte, current *nodes.Inventory, accounts []nodes.Account) []byte {
+	next := bytes.NewBuffer(withoutSettings(text, accountSettingPattern))
+	diskGB, memoryMB := nodes.AccountsSpace(accounts)
+	fmt.Fprintf(next, "%s=%d\n", nodes.AccountsDiskKey, max(diskGB, current.AccountsDiskGB))
+	fmt.Fprintf(next, "%s=%d\n", nodes.AccountsMemoryKey, max(memoryMB, current.AccountsMemoryMB))
+	for i, a := range accounts {
+		fmt.Fprintf(next, "ACCOUNT_%d=%q\n", i+1, a.Row())
+	}
+	return next.Bytes()
+}
+
+// withoutSettings returns the text of an inventory without the assignments that pattern matches. Comments stay.
+func withoutSettings(text []byte, pattern *regexp.Regexp) []byte {
 	var next bytes.Buffer
 	for line := range strings.SplitSeq(strings.TrimRight(string(text), "\r\n"), "\n") {
 		settings, comment, hasComment := strings.Cut(line, "#") // no value may contain this character
-		rest := accountSettingPattern.ReplaceAllString(settings, "")
+		rest := pattern.ReplaceAllString(settings, "")
 		switch {
 		case hasComment && strings.TrimSpace(rest) == "" && rest != settings:
 			next.WriteString("#" + comment + "\n")
@@ -146,12 +171,6 @@ func withAccounts(text []byte, current *nodes.Inventory, accounts []nodes.Accoun
 		case rest == settings || strings.TrimSpace(rest) != "":
 			next.WriteString(rest + "\n")
 		}
-	}
-	diskGB, memoryMB := nodes.AccountsSpace(accounts)
-	fmt.Fprintf(&next, "%s=%d\n", nodes.AccountsDiskKey, max(diskGB, current.AccountsDiskGB))
-	fmt.Fprintf(&next, "%s=%d\n", nodes.AccountsMemoryKey, max(memoryMB, current.AccountsMemoryMB))
-	for i, a := range accounts {
-		fmt.Fprintf(&next, "ACCOUNT_%d=%q\n", i+1, a.Row())
 	}
 	return next.Bytes()
 }
@@ -214,14 +233,14 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n nodes.Node) ([]bus.Ap
 	return streams, nil
 }
 
-// loadAccounts makes the running servers load the inventory's accounts, all at once: a server discards the subscriptions that the
-// others announce for an account that it does not have yet.
+// loadAccounts makes the running servers load the inventory's accounts and shares, all at once: a server discards the subscriptions
+// that the others announce for an account that it does not have yet.
 func (c *Cluster) loadAccounts(ctx context.Context) error {
 	want := sys.AppAccounts{}
 	for _, a := range c.inventory.Accounts {
 		want[a.Name] = a.Limits
 	}
-	running := slices.DeleteFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, natsServer) })
+	running := c.runningServers()
 	for _, n := range running {
 		if err := c.reloadServer(n.Name); err != nil {
 			return err
@@ -236,7 +255,8 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 		}
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
-			if err == nil && !maps.Equal(sys.AppAccountsIn(varz.Metadata), want) {
+			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares)
+			if err == nil && !isLoaded {
 				err = errors.New(lastLines(c.logFile(n.Name, natsServer), 1))
 			}
 			return err
@@ -249,7 +269,7 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 	return nil
 }
 
-// checkAccountsMove returns an error unless the machines have every account of the local cluster.
+// checkAccountsMove returns an error unless the machines have every account and share of the local cluster.
 func checkAccountsMove(current, target *nodes.Inventory) error {
 	for _, a := range current.Accounts {
 		if _, ok := target.Account(a.Name); !ok {
@@ -257,7 +277,7 @@ func checkAccountsMove(current, target *nodes.Inventory) error {
 				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 		}
 	}
-	return nil
+	return checkSharesMove(current, target)
 }
 
 // checkNoSingleReplicas returns an error if a node that is still here has the only replica of a stream. Its successor starts

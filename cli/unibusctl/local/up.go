@@ -142,6 +142,9 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
+		if err := c.checkShareLevel(ctx); err != nil {
+			return err
+		}
 	}
 	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err

@@ -22,10 +22,10 @@ func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
 	return names
 }
 
-// RenderAccounts returns the text of AccountsConf for a node with these application accounts, without keys and limits. It tells
-// which exports, imports and mappings are those of unibus.
-func RenderAccounts(node string, accounts []bus.AppAccount) string {
-	c := nodeConfig{Mappings: Mappings(node), Key: map[string]string{}, Both: map[string][]string{}}
+// RenderAccounts returns the text of AccountsConf for a node with these application accounts and shares, without keys and limits.
+// It tells which exports, imports and mappings are those of unibus.
+func RenderAccounts(node string, accounts []bus.AppAccount, shares []bus.AppShare) string {
+	c := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
 	for _, k := range Keys() { // the template demands an entry for each
 		c.Key[k.Name] = ""
 		c.Both[k.Name] = nil

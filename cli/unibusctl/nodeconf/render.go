@@ -148,6 +148,7 @@ type nodeConfig struct {
 
 	Accounts     []nodes.Account // application accounts
 	AccountsList string          // the same for the server's metadata
+	Shares       []bus.AppShare
 	Server       serverLimits
 
 	Common string // the content of CommonFile
@@ -211,7 +212,7 @@ func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state st
 		Mappings:    Mappings(n.Name),
 		Users:       stream.Users, Audit: stream.Audit,
 		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
-		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts),
+		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts), Shares: inv.Shares,
 	}
 	natsURLs := []string{n.NATSURL()}
 	apiURLs := []string{n.APIURL()}

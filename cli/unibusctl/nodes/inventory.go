@@ -28,6 +28,7 @@ import (
 //	NODE_2="n2 ssh=root@host2 public=198.18.0.2 private=10.0.0.2 also=bus2.lan nats=4251"
 //	ACCOUNTS_DISK_GB=4             # optional; disk of each node for all application accounts
 //	ACCOUNT_1="shop disk=3GB"      # optional; an application account
+//	SHARE_1="from=shop to=stats subjects=orders.>"  # optional; see bus.ParseShare
 type Inventory struct {
 	Path         string
 	Cluster      string // the NATS cluster's name
@@ -40,6 +41,8 @@ type Inventory struct {
 	Accounts         []Account // application accounts, sorted by name
 	AccountsDiskGB   int       // disk of each node for all of them, in GiB, in addition to StorageGB
 	AccountsMemoryMB int       // memory of each node for their memory streams, in MiB
+
+	Shares []bus.AppShare // between the application accounts, sorted
 }
 
 // minStorageGB is the default and minimum value of Inventory.StorageGB. The control-plane account CTRL gets an eighth of the
@@ -154,7 +157,7 @@ func ReadInventory(path string) (*Inventory, error) {
 	}
 	p := &inventoryParser{
 		inv:  &Inventory{Path: path, StorageGB: minStorageGB, AccountsMemoryMB: defaultAccountsMemoryMB},
-		rows: map[int]assignment{}, accountRows: map[int]assignment{}, seen: map[string]int{},
+		rows: map[int]assignment{}, accountRows: map[int]assignment{}, shareRows: map[int]assignment{}, seen: map[string]int{},
 		defaults: DefaultPorts(),
 	}
 	for i, text := range strings.Split(string(data), "\n") {
@@ -243,6 +246,7 @@ type inventoryParser struct {
 	seen     map[string]int     // line on which each key was assigned
 
 	accountRows map[int]assignment // rows of application accounts by their number
+	shareRows   map[int]assignment
 }
 
 func (p *inventoryParser) errorf(line int, format string, args ...any) error {
@@ -264,6 +268,11 @@ func (p *inventoryParser) assign(a assignment) error {
 		p.accountRows[number] = a
 		return nil
 	}
+	if m := shareKeyPattern.FindStringSubmatch(a.key); m != nil {
+		number, _ := strconv.Atoi(m[1])
+		p.shareRows[number] = a
+		return nil
+	}
 	if a.value == "" || IsPlaceholder(a.value) {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
@@ -282,7 +291,7 @@ func (p *inventoryParser) assign(a assignment) error {
 	}
 	set := settings[a.key]
 	if set == nil {
-		keys := append(slices.Collect(maps.Keys(settings)), "NODE_1", "ACCOUNT_1")
+		keys := append(slices.Collect(maps.Keys(settings)), "NODE_1", "ACCOUNT_1", "SHARE_1")
 		slices.Sort(keys)
 		if near := term.DidYouMean(a.key, keys); near != "" {
 			return p.errorf(a.line, "unknown key %s%s", a.key, near)
@@ -366,6 +375,9 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 		p.inv.Nodes = append(p.inv.Nodes, n)
 	}
 	if err := p.finishAccounts(); err != nil {
+		return nil, err
+	}
+	if err := p.finishShares(); err != nil {
 		return nil, err
 	}
 	p.inv.setSharedNames()

@@ -45,11 +45,14 @@ func surveyAccounts(ctx context.Context, reach nodes.Reach, names []string) (bus
 }
 
 func (g *healthGate) surveyAccounts(ctx context.Context) (bus.AppAccountList, error) {
-	var names []string
+	return surveyAccounts(ctx, g.endpoints, g.nodeNames())
+}
+
+func (g *healthGate) nodeNames() (names []string) {
 	for _, n := range g.inventory.Nodes {
 		names = append(names, n.Name)
 	}
-	return surveyAccounts(ctx, g.endpoints, names)
+	return names
 }
 
 // appFaults returns the faults of application accounts, by name of each server that has answered.

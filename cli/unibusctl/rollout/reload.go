@@ -60,6 +60,11 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor
 	if err := c.Confirm(fmt.Sprintf("reload %s, one after the other?", strings.Join(want, ", "))); err != nil {
 		return err
 	}
+	before, err := surveyAccounts(ctx, reach, serverNames(running))
+	if err != nil {
+		return err
+	}
+	defer reportSharesSince(ctx, c, reach, serverNames(running), before)
 	done := []reloadResult{}
 	for i, node := range want {
 		r, err := reloadWithAccounts(ctx, c, reach, open, node, serverNames(running))
@@ -106,7 +111,8 @@ func reloadWithAccounts(
 	changes.note(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
-	return r, checkNoAccountLost(node, before, after)
+	WarnOfDeletions(ctx, c, reach, all, nodes.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
+	return r, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
 }
 
 func formatReloadResult(r reloadResult) string {

@@ -83,7 +83,8 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 			return err
 		}
 	}
-	if err := g.checkPlan(ctx, hosts, rolled, verb); err != nil {
+	before, err := g.checkPlan(ctx, hosts, rolled, verb)
+	if err != nil {
 		return err
 	}
 	if c.Yes {
@@ -96,6 +97,9 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 			c.Infof("%s: done, the gate is open again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
 			return nil
 		})
+		if len(before.Accounts) > 0 {
+			reportSharesSince(ctx, c, g.endpoints, g.nodeNames(), before)
+		}
 		if err != nil {
 			return err
 		}
@@ -114,24 +118,31 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	})
 }
 
-// checkPlan refuses a rollout that would remove an application account with streams, before it changes any node. It also names
-// the streams that the restarts affect, and what added and removed accounts inherit and leave.
-func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) error {
+// checkPlan refuses a rollout that would remove an application account with streams, or add a share too early, before it
+// changes any node. It also names the streams that the restarts affect, and what added and removed accounts inherit and leave. It
+// returns the accounts of the running servers, if it had to ask for them.
+func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
 	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
-		return nil
+		return bus.AppAccountList{}, nil
 	}
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
-		return nil //nolint:nilerr // the gate says what is wrong, and rollNode checks again
+		return running, nil //nolint:nilerr // the gate says what is wrong, and rollNode checks again
 	}
 	var changes AccountChanges
+	var addedShares []bus.AppShare
 	for i, h := range hosts {
 		if !slices.Contains(rolled[i].Units, natsUnit) {
 			continue
 		}
 		if err := checkAccountsKept(ctx, h, running); err != nil {
-			return err
+			return running, err
 		}
+		added, err := g.checkShares(ctx, h, verb, running)
+		if err != nil {
+			return running, err
+		}
+		addedShares = append(addedShares, nodes.SharesNotIn(addedShares, added)...)
 		if verb != "reload" {
 			warnOfRestart(g.Console, running, h.Name)
 		}
@@ -140,7 +151,8 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 		}
 	}
 	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
-	return nil
+	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
+	return running, nil
 }
 
 // rollSequentially calls do, in order, for each node in rolled that has systemd units to restart or reload. It stops at the
@@ -227,6 +239,19 @@ func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (str
 
 const natsUnit = "unibus-nats"
 
+// checkConfigOf returns the accounts of the running servers, or an error if verb may not give a node the configuration on its disk.
+func (g *healthGate) checkConfigOf(ctx context.Context, h *nodes.Host, verb string) (bus.AppAccountList, error) {
+	running, err := g.surveyAccounts(ctx)
+	if err != nil {
+		return running, err
+	}
+	if err := checkAccountsKept(ctx, h, running); err != nil {
+		return running, err
+	}
+	_, err = g.checkShares(ctx, h, verb, running)
+	return running, err
+}
+
 // rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
 // nodes are.
 func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, units []string) error {
@@ -236,10 +261,7 @@ func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, u
 	var accounts bus.AppAccountList
 	if slices.Contains(units, natsUnit) { // programs may have created streams since checkPlan
 		var err error
-		if accounts, err = g.surveyAccounts(ctx); err == nil {
-			err = checkAccountsKept(ctx, h, accounts)
-		}
-		if err != nil {
+		if accounts, err = g.checkConfigOf(ctx, h, verb); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,127 @@
+package backup
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// This file has what a backup and a restore must know of the shares between accounts.
+
+// DeclaredShares returns the shares that any server of view's cluster has.
+func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShare, err error) {
+	err = retry(ctx, leaderTimeout, func() error {
+		names, err := view.Nodes(ctx)
+		if err != nil {
+			return err
+		}
+		var responded int
+		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, names); responded == 0 {
+			return errNoResponse
+		}
+		return err
+	})
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "cannot list the shares between accounts: %w", err).WithHint("unibusctl cluster status")
+	}
+	return shares, nil
+}
+
+// precedence says that one account is copied before another.
+type precedence struct{ first, then bus.AppAccount }
+
+// findPrecedences extends copyRank across accounts, for each shared consumer.
+func findPrecedences(ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount) (all []precedence) {
+	for _, s := range shares {
+		if s.Kind != bus.ShareConsumer || !slices.Contains(accounts, s.From) || !slices.Contains(accounts, s.To) {
+			continue
+		}
+		if feedsRewindingCopy(ctx, login, s) {
+			all = append(all, precedence{s.To, s.From})
+		} else {
+			all = append(all, precedence{s.From, s.To})
+		}
+	}
+	return all
+}
+
+// feedsRewindingCopy reports whether a shared consumer delivers to a mirror or source that can read its messages again. If the
+// exporter cannot be read, the backup says so when it comes to that account.
+func feedsRewindingCopy(ctx context.Context, login AccountLogin, s bus.AppShare) bool {
+	c := &accountClient{account: s.From, login: login}
+	defer c.close()
+	var info streamInfo
+	if c.query(ctx, "STREAM.INFO."+s.Stream, nil, &info) != nil || info.Config.removesConsumed() {
+		return false
+	}
+	list, _ := c.list(ctx, "CONSUMER.LIST."+s.Stream, time.Now().Add(leaderTimeout))
+	for _, consumer := range list.Consumers {
+		if consumer.Name == s.Consumer {
+			return settingsOf(consumer.Config).DeliverSubject != ""
+		}
+	}
+	return false
+}
+
+// orderAccounts returns the accounts in their order, except where a precedence demands another. In a circle of precedences one
+// must give way.
+func orderAccounts(accounts []bus.AppAccount, precedences []precedence) (ordered []bus.AppAccount) {
+	isEntered := map[bus.AppAccount]bool{}
+	var enter func(account bus.AppAccount)
+	enter = func(account bus.AppAccount) {
+		if isEntered[account] {
+			return
+		}
+		isEntered[account] = true
+		for _, p := range precedences {
+			if p.then == account {
+				enter(p.first)
+			}
+		}
+		ordered = append(ordered, account)
+	}
+	for _, account := range accounts {
+		enter(account)
+	}
+	return ordered
+}
+
+// sharesTo returns the shares that an account imports.
+func sharesTo(account bus.AppAccount, shares []bus.AppShare) []bus.AppShare {
+	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return s.To != account })
+}
+
+// findMissingShares returns the backup's shares to these accounts that the cluster lacks. A restore adds none: they belong to the
+// inventory, and one may have been ended on purpose.
+func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*AccountContents) ([]bus.AppShare, error) {
+	var saved []bus.AppShare
+	for _, a := range r.backup.accounts {
+		isRestored := slices.ContainsFunc(accounts, func(other *AccountContents) bool { return other.Account == a.Account })
+		if isRestored && !slices.Contains(r.options.Skip, a.Account) {
+			saved = append(saved, a.Shares...)
+		}
+	}
+	if len(saved) == 0 || r.options.Login.Shares == nil {
+		return nil, nil
+	}
+	running, err := r.options.Login.Shares(ctx)
+	return nodes.SharesNotIn(running, saved), err
+}
+
+// findOrigin returns the stream that a sourceHeader in the writer's account names. For one behind a shared consumer, nats-server
+// adds hashes of the API prefix and the consumer to the name (stream.go, composeIName).
+func (w *streamWriter) findOrigin(name string) (account bus.AppAccount, streamName string) {
+	for _, a := range w.restorer.backup.accounts {
+		for _, s := range sharesTo(w.Account, a.Shares) {
+			if s.Kind == bus.ShareConsumer && name == s.Stream+":"+sys.PeerID(s.APIPrefix())+":C="+sys.PeerID(s.Consumer) {
+				return s.From, s.Stream
+			}
+		}
+	}
+	return w.Account, name
+}

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/local"
+	"unibus.internal/cli/unibusctl/rollout"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func localShareCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "share", Usage: "share subjects, a service or a consumer between accounts",
+		Description: "A share lets the programs of one application account use a part of another. These commands edit the\n" +
+			"cluster's nodes.env, and make the servers reload it. account show lists the shares.\n\n" +
+			"   unibusctl local share add shop stats --subjects 'orders.>'\n   unibusctl help sharing",
+		Subcommands: []*cli.Command{localShareAddCommand(a), localShareRemoveCommand(a)},
+	}
+}
+
+// shareOptions name a share on the command line.
+type shareOptions struct {
+	from, to                        bus.AppAccount
+	subjects, service, consumer, as string
+}
+
+func (o *shareOptions) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "subjects", Usage: "TO receives what FROM publishes on `PATTERN`", Destination: &o.subjects},
+		&cli.StringFlag{Name: "service", Usage: "TO sends requests to FROM on `PATTERN`", Destination: &o.service},
+		&cli.StringFlag{Name: "consumer", Usage: "TO pulls from `STREAM/CONSUMER`, or mirrors through it", Destination: &o.consumer},
+		&cli.StringFlag{Name: "as", Usage: "`PATTERN` of the subjects or the service in TO", Destination: &o.as},
+	}
+}
+
+func (o *shareOptions) parseAccounts() cli.BeforeFunc {
+	return parseArgs(parseInto(&o.from, bus.ParseAppAccount), parseInto(&o.to, bus.ParseAppAccount))
+}
+
+func (o *shareOptions) share() (bus.AppShare, error) {
+	s := bus.AppShare{From: o.from, To: o.to}
+	switch given := o.subjects + o.service + o.consumer; given {
+	case "":
+		return s, term.Usagef("say what is shared: --subjects, --service or --consumer")
+	case o.subjects:
+		s.Kind, s.Subject = bus.ShareSubjects, given
+	case o.service:
+		s.Kind, s.Subject = bus.ShareService, given
+	case o.consumer:
+		s.Kind = bus.ShareConsumer
+		s.Stream, s.Consumer, _ = strings.Cut(given, "/")
+	default:
+		return s, term.Usagef("--subjects, --service and --consumer need a share each")
+	}
+	if o.as != s.Subject {
+		s.As = o.as
+	}
+	if err := s.Validate(); err != nil {
+		return s, term.Usagef("%v", err)
+	}
+	return s, nil
+}
+
+func localShareAddCommand(a *app) *cli.Command {
+	var o shareOptions
+	return withLocalCluster(a, cli.Command{
+		Name: "add", ArgsUsage: "FROM TO", Usage: "let account TO use a part of account FROM",
+		Description: "The programs of TO need no grant for FROM. Nobody is disconnected.\n\n" +
+			"   unibusctl local share add shop stats --subjects 'orders.>' --as 'shop.orders.>'\n" +
+			"   unibusctl local share add shop stats --service 'prices.*'\n" +
+			"   unibusctl local share add shop stats --consumer ORDERS/to-stats",
+		Flags: o.flags(), Before: o.parseAccounts(),
+	}, func(c *cli.Context, cluster *local.Cluster) error {
+		s, err := o.share()
+		if err != nil {
+			return err
+		}
+		isNew, err := cluster.AddShare(c.Context, s)
+		if err != nil {
+			return err
+		}
+		if s.Kind == bus.ShareConsumer {
+			defer a.Infof("%s", describeConsumerUse(s))
+		}
+		result := map[string]any{"share": s, "added": isNew}
+		if !isNew {
+			return a.PrintResult(result, "shared already: %s", s)
+		}
+		return a.PrintResult(result, "shared %s", s)
+	})
+}
+
+func localShareRemoveCommand(a *app) *cli.Command {
+	var o shareOptions
+	return withLocalCluster(a, cli.Command{
+		Name: "remove", ArgsUsage: "FROM TO", Usage: "end a share on all nodes",
+		Description: "What TO has copied stays there. Nobody is disconnected.\n\n" +
+			"   unibusctl local share remove shop stats --subjects 'orders.>' --yes",
+		Flags: o.flags(), Before: o.parseAccounts(),
+	}, func(c *cli.Context, cluster *local.Cluster) error {
+		s, err := o.share()
+		if err != nil {
+			return err
+		}
+		if err := cluster.RemoveShare(c.Context, s); err != nil {
+			return err
+		}
+		defer rollout.WarnOfOpenPulls(&a.Console, s)
+		return a.PrintResult(map[string]any{"share": s, "removed": true}, "ended on all nodes: %s", s)
+	})
+}

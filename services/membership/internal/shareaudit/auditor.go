@@ -1,0 +1,108 @@
+// Package shareaudit notes in the audit log when the cluster gains or loses a share between application accounts.
+//
+// Shares are part of the servers' configuration, so no request tells of them. A share counts from when the first server has it,
+// until all servers are known to lack it. A record keeps those that the audit log has, so that neither a restart nor another node
+// repeats an entry.
+package shareaudit
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// refreshInterval is the age at which the record is written again, long before its bucket would drop it.
+const refreshInterval = 24 * time.Hour
+
+// Record has the shares that the audit log knows the cluster to have.
+type Record struct {
+	Shares   []bus.AppShare
+	Revision uint64 // 0: there is no record
+	StoredAt time.Time
+}
+
+// Store keeps the Record.
+type Store interface {
+	Load(ctx context.Context) (Record, error)
+	// Save replaces the record if that still has this revision.
+	Save(ctx context.Context, shares []bus.AppShare, revision uint64) error
+}
+
+// Auditor compares the servers' shares with the record. One node at a time should run it, from one goroutine.
+type Auditor struct {
+	Store Store
+	Audit func(context.Context, bus.AuditEntry) error
+
+	// unsaved has the shares that are audited, after a record that could not be replaced. Otherwise a full bucket would repeat
+	// their entries at each check.
+	unsaved *Record
+	// settled is the record as this node has last seen it agree with the servers, at settledAt.
+	settled   *Record
+	settledAt time.Time
+}
+
+// Forget makes the next Check read the record, which another node may have changed.
+func (a *Auditor) Forget() { a.settled = nil }
+
+// Check audits the differences between the record and running, the shares that any server has. isComplete says that all servers
+// have responded. The entry comes before the record, so a crash between the two repeats it, and never loses it.
+func (a *Auditor) Check(ctx context.Context, running []bus.AppShare, isComplete bool, now time.Time) error {
+	if a.settled != nil && now.Sub(a.settledAt).Abs() < time.Hour && len(entriesFor(a.settled.Shares, running, isComplete)) == 0 {
+		return nil
+	}
+	a.settled = nil
+	stored, err := a.Store.Load(ctx)
+	if err != nil {
+		return err
+	}
+	audited := stored
+	if a.unsaved != nil && a.unsaved.Revision == stored.Revision {
+		audited = *a.unsaved
+	}
+	a.unsaved = &audited
+	for _, e := range entriesFor(audited.Shares, running, isComplete) {
+		if err := a.Audit(ctx, bus.AuditEntry{Kind: bus.AuditOutcome, Action: e.action, Result: "ok", Detail: e.share.String()}); err != nil {
+			return err
+		}
+		audited.Shares = e.applyTo(audited.Shares)
+	}
+	isOld := len(stored.Shares) > 0 && now.Sub(stored.StoredAt) >= refreshInterval
+	if isOld || !slices.Equal(audited.Shares, stored.Shares) {
+		if err := a.Store.Save(ctx, audited.Shares, stored.Revision); err != nil {
+			return err
+		}
+	}
+	a.settled, a.settledAt = &audited, now
+	return nil
+}
+
+// entry is one change for the audit log.
+type entry struct {
+	action string
+	share  bus.AppShare
+}
+
+func entriesFor(audited, running []bus.AppShare, isComplete bool) (entries []entry) {
+	for _, s := range audited {
+		if isComplete && !slices.Contains(running, s) {
+			entries = append(entries, entry{bus.AuditShareRemove, s})
+		}
+	}
+	for _, s := range running {
+		if !slices.Contains(audited, s) {
+			entries = append(entries, entry{bus.AuditShareAdd, s})
+		}
+	}
+	return entries
+}
+
+// applyTo returns a changed copy of shares.
+func (e entry) applyTo(shares []bus.AppShare) []bus.AppShare {
+	shares = slices.Clone(shares)
+	if e.action == bus.AuditShareAdd {
+		return append(shares, e.share)
+	}
+	return slices.DeleteFunc(shares, func(s bus.AppShare) bool { return s == e.share })
+}

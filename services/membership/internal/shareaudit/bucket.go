@@ -1,0 +1,68 @@
+package shareaudit
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// recordSubject is in the invites bucket, which no backup contains: a restored cluster begins a new audit log, and notes its shares
+// again. The key has two tokens, so nothing mistakes it for an invite.
+var recordSubject = stream.Subject(stream.Invites, "shares.audited")
+
+type storedRecord struct {
+	V    int      `json:"v"`
+	Rows []string `json:"shares"`
+}
+
+// Bucket is the Store of a cluster. Conn must be in account CTRL.
+type Bucket struct{ Conn *nats.Conn }
+
+// Load implements Store. It leaves out what it cannot read, which is then audited again.
+func (b Bucket) Load(ctx context.Context) (Record, error) {
+	name := stream.Name(stream.Invites)
+	// The server counts a request for a missing message as an error, and most clusters have no share.
+	if subjects, err := stream.Subjects(ctx, b.Conn, name, recordSubject); err != nil || len(subjects) == 0 {
+		return Record{}, err
+	}
+	s, err := stream.JetStream(b.Conn).Stream(ctx, name)
+	if err != nil {
+		return Record{}, fmt.Errorf("find the bucket of the audited shares: %w", err)
+	}
+	m, err := s.GetLastMsgForSubject(ctx, recordSubject)
+	if err != nil {
+		return Record{}, fmt.Errorf("read the audited shares: %w", err)
+	}
+	var stored storedRecord
+	_ = json.Unmarshal(m.Data, &stored)
+	record := Record{Revision: m.Sequence, StoredAt: m.Time}
+	for _, row := range stored.Rows {
+		if share, err := bus.ParseShare(row); err == nil {
+			record.Shares = append(record.Shares, share)
+		}
+	}
+	return record, nil
+}
+
+// Save implements Store.
+func (b Bucket) Save(ctx context.Context, shares []bus.AppShare, revision uint64) error {
+	stored := storedRecord{V: 1, Rows: []string{}}
+	for _, s := range shares {
+		stored.Rows = append(stored.Rows, s.String())
+	}
+	data, err := json.Marshal(stored)
+	if err == nil {
+		_, err = stream.JetStream(b.Conn).Publish(ctx, recordSubject, data,
+			jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(revision))
+	}
+	if err != nil {
+		return fmt.Errorf("store the audited shares: %w", err)
+	}
+	return nil
+}
