@@ -64,6 +64,7 @@ nav:
   - Run existing NATS programs:
       - use/accounts.md
       - use/account-logins.md
+      - use/sharing.md
       - use/differences.md
       - use/moving-an-application.md
   - Write programs:

@@ -10,19 +10,23 @@ import (
 	"unibus.internal/services/membership/internal/shareaudit"
 )
 
-// shareAuditInterval is the time between two looks at the servers' shares. One that lasts less may go unnoted.
-const shareAuditInterval = 5 * time.Second
+const (
+	// shareAuditInterval is the time between two looks at the servers' shares. One that lasts less may go unnoted.
+	shareAuditInterval = 5 * time.Second
+	// shareNodesInterval is the age at which the list of nodes is read again. That costs more than the look itself.
+	shareNodesInterval = time.Minute
+)
 
 // auditShares notes the cluster's shares in the audit log, on the primary node.
 func auditShares(ctx context.Context, log *slog.Logger, p components) {
-	auditor := &shareaudit.Auditor{Store: shareaudit.Bucket{Conn: p.ctrlConn}, Audit: p.audit.Record}
+	w := &shareWatcher{auditor: shareaudit.Auditor{Store: shareaudit.Bucket{Conn: p.ctrlConn}, Audit: p.audit.Record}}
 	lastErr := ""
 	runEvery(ctx, shareAuditInterval, func() {
 		if !isPrimary(p.view) || p.view.Level() < stream.Level10 {
-			auditor.Forget()
+			w.auditor.Forget()
 			return
 		}
-		switch err := checkShares(ctx, p, auditor); {
+		switch err := w.check(ctx, p); {
 		case err == nil:
 			lastErr = ""
 		case err.Error() != lastErr && ctx.Err() == nil:
@@ -32,16 +36,26 @@ func auditShares(ctx context.Context, log *slog.Logger, p components) {
 	})
 }
 
-func checkShares(ctx context.Context, p components, auditor *shareaudit.Auditor) error {
+// shareWatcher gives an auditor the shares of the running servers.
+type shareWatcher struct {
+	auditor     shareaudit.Auditor
+	nodes       []string
+	nodesReadAt time.Time
+}
+
+func (w *shareWatcher) check(ctx context.Context, p components) error {
 	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	nodes, err := p.view.Nodes(ctx)
+	if time.Since(w.nodesReadAt) >= shareNodesInterval {
+		nodes, err := p.view.Nodes(ctx)
+		if err != nil {
+			return err
+		}
+		w.nodes, w.nodesReadAt = nodes, time.Now()
+	}
+	running, responded, err := sys.RequestAppShares(ctx, p.ctrlConn, w.nodes)
 	if err != nil {
 		return err
 	}
-	running, responded, err := sys.RequestAppShares(ctx, p.ctrlConn, nodes)
-	if err != nil {
-		return err
-	}
-	return auditor.Check(ctx, running, responded == len(nodes), time.Now())
+	return w.auditor.Check(ctx, running, responded == len(w.nodes), time.Now())
 }

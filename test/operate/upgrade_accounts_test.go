@@ -47,6 +47,8 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	}
 	grantWorld{w, t}.want(1, "account grant shop revoked --subscribe-only --expires 1h", "level 10")
 
+	checkLaterShare := refuseShareAtLevel9(t, w)
+
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
 	wantLevel(t, w, stream.NewestLevel)
 	if after := readableState(t, w, old); after != before {
@@ -60,6 +62,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
 	checkLaterGrants()
+	checkLaterShare()
 }
 
 // useGrantsOfLevel9 lets the older services store a revoke of a group's member, and a short grant that the unibusctl in the

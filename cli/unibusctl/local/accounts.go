@@ -62,12 +62,13 @@ func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error 
 		}
 		kept := slices.DeleteFunc(c.inventory.AccountNames(), func(a bus.AppAccount) bool { return a == name })
 		if err := c.checkAccountsKept(ctx, kept); err != nil {
-			return nil, err
+			return err
 		}
 		if !c.Yes { // whoever is asked should know it before they answer
 			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.opsReach(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
 		}
-		return withoutAccount(accounts, name), c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name))
+		d.accounts = withoutAccount(d.accounts, name)
+		return c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name))
 	})
 }
 

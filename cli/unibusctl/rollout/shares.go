@@ -34,10 +34,10 @@ func sharesAnywhere(list bus.AppAccountList) (shares []bus.AppShare) {
 	return shares
 }
 
-// sharesOn returns the shares that the server of a node has. It has none that count if it has not answered.
+// sharesOn returns the shares that the server of a node has. One that has not answered is taken to have all.
 func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
 	for _, s := range sharesOf(list) {
-		if !slices.Contains(s.MissingOn, node) && !slices.Contains(list.Missing, node) {
+		if !slices.Contains(s.MissingOn, node) {
 			shares = append(shares, s.AppShare)
 		}
 	}

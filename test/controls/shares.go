@@ -1,0 +1,30 @@
+package controls
+
+// shareControls has the controls for shares between application accounts.
+var shareControls = []Control{
+	{
+		"share-of-reserved-subjects", "a share of > lets the importer delete the exporter's streams, and read its buckets and inboxes",
+		[]Edit{{"bus/app_account_share.go", `if strings.IndexAny(pattern, "*>$_") == 0 {`, "if false {"}},
+		[]Test{{Dir: "bus", Name: "TestSharesThatReachTooFarAreRefused"}},
+	},
+	{
+		"share-passed-on", "an account reaches one with which no share connects it",
+		[]Edit{{"bus/app_account_share_set.go", "s.From == first.To && wildcard", "false && wildcard"}},
+		[]Test{{Dir: "bus", Name: "TestSharesThatConflictAreRefused"}},
+	},
+	{
+		"share-by-hand", "a share that is typed into a node's files passes config check",
+		[]Edit{{ctlDir + "/lint/shares.go", "edited || !rendered ||", "(false && edited) || !rendered ||"}},
+		[]Test{{Dir: ctlDir + "/lint", Name: "TestSharesAreOnlyAsRendered"}},
+	},
+	{
+		"share-with-its-account", "a share arrives with its account in one reload, and loses messages without an error",
+		[]Edit{{ctlDir + "/nodes/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
+		[]Test{{Dir: ctlDir + "/lint", Name: "TestShareNeedsItsAccountsFirst"}},
+	},
+	{
+		"share-ended-on-all", "the audit log calls a share ended while a silent server still has it",
+		[]Edit{{"services/membership/internal/shareaudit/auditor.go", "if isComplete && !slices", "if (isComplete || true) && !slices"}},
+		[]Test{{Dir: "services/membership/internal/shareaudit", Name: "TestEachChangeIsAuditedOnce"}},
+	},
+}
