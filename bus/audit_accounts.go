@@ -21,6 +21,10 @@ func (e AuditEntry) IsAboutAccount(account AppAccount) bool {
 	if e.Account != "" {
 		return e.Account == account
 	}
+	if e.Action == AuditShareAdd || e.Action == AuditShareRemove {
+		s, err := ParseShare(e.Detail)
+		return err == nil && s.Involves(account)
+	}
 	if e.Action == "account.expire" { // "account shop stats"
 		names, _, _ := strings.Cut(strings.TrimPrefix(e.Detail, "account "), ",")
 		if slices.Contains(strings.Fields(names), string(account)) {

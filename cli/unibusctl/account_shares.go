@@ -54,7 +54,7 @@ func isMuteResponder(g bus.AccountAccess, s bus.AppShare) bool {
 	mayPublish := func(subject string) bool {
 		return permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 	}
-	if mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
+	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
 		return false
 	}
 	namesService := slices.ContainsFunc(permissions.Subscribe.Allow, func(pattern string) bool {

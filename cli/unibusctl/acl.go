@@ -37,25 +37,38 @@ func aclExplainCommand(a *app) *cli.Command {
 			if !x.Admitted {
 				a.Infof("%s is not admitted: %s", x.User.Handle, x.Reason)
 			}
-			if a.IsBrief() {
-				return showAccess(a, x)
+			shares := readSharesOf(c.Context, a, user, x.Grants)
+			if err := printAccess(a, x, shares); err != nil || a.JSON {
+				return err
 			}
-			permissions := map[bus.AppAccount]bus.SubjectPermissions{}
-			for _, g := range x.Grants {
-				permissions[g.Account] = g.CredentialPermissions()
-			}
-			return a.Print(map[string]any{"access": x, "account_permissions": permissions}, func(t table.Writer) {
-				t.AppendHeader(table.Row{"may", "subject", "because of"})
-				for _, r := range x.Publish {
-					t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
-				}
-				for _, r := range x.Subscribe {
-					t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
-				}
-				t.AppendRows(grantRules(x.Grants))
-			})
+			return showShares(a, shares, x.Grants)
 		},
 	}
+}
+
+// printAccess prints the result of acl explain. Only JSON has the shares.
+func printAccess(a *app, x bus.AccessInfo, shares []bus.AppShareInfo) error {
+	if a.IsBrief() {
+		return showAccess(a, x)
+	}
+	permissions := map[bus.AppAccount]bus.SubjectPermissions{}
+	for _, g := range x.Grants {
+		permissions[g.Account] = g.CredentialPermissions()
+	}
+	result := map[string]any{"access": x, "account_permissions": permissions}
+	if len(shares) > 0 {
+		result["shares"] = shares
+	}
+	return a.Print(result, func(t table.Writer) {
+		t.AppendHeader(table.Row{"may", "subject", "because of"})
+		for _, r := range x.Publish {
+			t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
+		}
+		for _, r := range x.Subscribe {
+			t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
+		}
+		t.AppendRows(grantRules(x.Grants))
+	})
 }
 
 // grantRules returns the rows of acl explain for a user's application accounts.

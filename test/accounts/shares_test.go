@@ -69,6 +69,7 @@ func (s *shareSite) addByRollout(t *testing.T) {
 
 func (s *shareSite) checkVisible(t *testing.T) {
 	w := s.logins(t)
+	w.waitForOutput(0, "audit list --account stats", bus.AuditShareAdd, jobsShare)
 	for _, command := range []string{"account show shop", "account show stats", "acl explain bot"} {
 		w.waitForOutput(0, command, "shop.events.>", "shop.prices.*", "ORDERS/pull", "JOBS of account shop is a work queue")
 	}
@@ -108,8 +109,11 @@ func (s *shareSite) checkResponders(t *testing.T) {
 		flags      string
 		canRespond bool
 	}{
-		"inboxes": {"--subscribe prices.* --publish _INBOX.>", false},
-		"replies": {"--subscribe prices.* --publish _R_.>", true},
+		"inboxes":   {"--subscribe prices.* --publish _INBOX.>", false},
+		"replies":   {"--subscribe prices.* --publish _R_.>", true},
+		"preset":    {"--preset serve:prices", true},
+		"private":   {"--preset serve:prices --private-inbox", true},
+		"responses": {"--subscribe prices.* --allow-responses 1/2m", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := s.logins(t)

@@ -19,6 +19,7 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 	for i, account := range list.Accounts {
 		if account.Declared {
 			list.Accounts[i].Reservations = a.reservations(account.Name)
+			a.addShareWarnings(account.Shares)
 		}
 	}
 	if err != nil || c.mayInspect() {
@@ -41,6 +42,9 @@ func appAccountOperations() []operation {
 		Usage:  bus.AppAccountLimits{Disk: 3 << 20, Streams: 1, Consumers: 2, Connections: 4},
 		Streams: []bus.AppStream{
 			{Account: "shop", Name: "ORDERS", Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Messages: 4096, Bytes: 1 << 20, Consumers: 2},
+		},
+		Shares: []bus.AppShareInfo{
+			{AppShare: bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>"}, MissingOn: []string{}},
 		},
 		Reservations: &bus.AppReservations{Disk: bus.AppReservation{Reserved: 300 << 20}},
 	}

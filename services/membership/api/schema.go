@@ -143,6 +143,7 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an application account"),
 	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an issuer"),
 	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of a workload login, unique for its machine"),
+	reflect.TypeFor[bus.ShareKind]():      enumSchema("", bus.ShareSubjects, bus.ShareService, bus.ShareConsumer),
 	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
 	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
 	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),
