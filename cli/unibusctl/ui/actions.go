@@ -54,6 +54,10 @@ type actionRequest struct {
 	Account   bus.AppAccount     `json:"account"`
 	Rights    *bus.AccountRights `json:"rights"` // nil: unchanged
 	Permanent bool               `json:"permanent"`
+
+	Stream string `json:"stream"`
+	Filter string `json:"filter"` // a subject, which may have wildcards
+	Offset int    `json:"offset"`
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
@@ -241,6 +245,8 @@ var actionHandlers = map[string]actionFunc{
 	"preview":  previewRevoke,
 	"token":    accessChange(createToken),
 	"untoken":  accessChange(revokeToken),
+	"messages": readStream(readStreamMessages),
+	"subjects": readStream(readStreamSubjects),
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

@@ -85,6 +85,7 @@ type server struct {
 	monitor       *clusterMonitor
 	queues        *queueMonitor
 	prefs         *prefsStore
+	accountConns  accountConns
 	runCtx        context.Context //nolint:containedctx // the context of Run: it ends the open streams
 
 	mu      sync.Mutex
@@ -119,6 +120,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	if err := c.Printf("%s", link); err != nil {
 		return errors.Join(err, closeListeners(listeners))
 	}
+	defer s.accountConns.close()
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	defer end(nil)
