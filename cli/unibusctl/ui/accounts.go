@@ -21,6 +21,7 @@ const (
 type accountRow struct {
 	bus.AppAccountInfo
 	Finding finding `json:"finding"`
+	Problems int `json:"problems"` // how many things the nodes have found in it
 }
 
 // judgeAccount returns the worst problem of an account.
@@ -69,31 +70,55 @@ type accountsPage struct {
 }
 
 func (s *server) loadAccountsPage(ctx context.Context) (accountsPage, error) {
-	page := accountsPage{Accounts: []accountRow{}, Missing: []string{}}
-	if !s.manager.hasAccounts() {
-		return page, nil
-	}
-	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
-	if bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has no accounts
-		return page, nil
-	}
-	page.Missing = append(page.Missing, list.Missing...)
-	for _, a := range list.Accounts {
-		row := accountRow{a, judgeAccount(a)}
-		row.Streams = nil
-		page.Accounts = append(page.Accounts, row)
+	page, found, err := s.loadAccounts(ctx)
+	if found != nil {
+		for i := range page.Accounts {
+			page.Accounts[i].addFindings(found.Items)
+		}
 	}
 	slices.SortStableFunc(page.Accounts, func(a, b accountRow) int { return cmp.Compare(b.Finding.weight, a.Finding.weight) })
 	return page, err
 }
 
-func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
-	page, err := s.loadAccountsPage(ctx)
-	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
-	for _, a := range page.Accounts {
-		out.add(a.Finding, "Account "+string(a.Name), "accounts/"+string(a.Name))
+// addFindings counts the account's items, and takes over the worst one unless the account itself has a worse problem.
+func (r *accountRow) addFindings(items []bus.AttentionItem) {
+	for _, item := range items {
+		if item.Account != r.Name {
+			continue
+		}
+		r.Problems++
+		f := newAttentionItem(item).finding
+		f.weight = 2
+		if f.IsBad {
+			f.weight = 4
+		}
+		if f.weight > r.Finding.weight {
+			r.Finding = f
+		}
 	}
-	return out, err
+}
+
+// loadAccounts returns the accounts by name, and what the nodes have found in them, which may be nil.
+func (s *server) loadAccounts(ctx context.Context) (accountsPage, *bus.Attention, error) {
+	page := accountsPage{Accounts: []accountRow{}, Missing: []string{}}
+	if !s.manager.hasAccounts() {
+		return page, nil, nil
+	}
+	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
+	switch {
+	case err != nil && bus.CodeOf(err) == bus.NotFound: // a node of an earlier release has no accounts
+		return page, nil, nil
+	case err != nil:
+		return page, nil, err
+	}
+	page.Missing = append(page.Missing, list.Missing...)
+	for _, a := range list.Accounts {
+		row := accountRow{AppAccountInfo: a, Finding: judgeAccount(a)}
+		row.Streams = nil
+		page.Accounts = append(page.Accounts, row)
+	}
+	found, err := s.loadAttention(ctx)
+	return page, found, err
 }
 
 type grantRow struct {
@@ -119,10 +144,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 		return nil, bus.E(bus.NotFound, "there is no account %s that you may see", name)
 	}
 	account := list.Accounts[0]
-	page := accountPage{accountRow: accountRow{account, judgeAccount(account)}, Missing: append([]string{}, list.Missing...)}
-	for i := range page.Streams {
-		page.Streams[i].Name = term.Printable(page.Streams[i].Name)
-	}
+	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: judgeAccount(account)}, Missing: append([]string{}, list.Missing...)}
 	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
 		return nil, err
 	}

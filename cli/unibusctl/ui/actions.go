@@ -245,6 +245,7 @@ var actionHandlers = map[string]actionFunc{
 	"preview":  previewRevoke,
 	"token":    accessChange(createToken),
 	"untoken":  accessChange(revokeToken),
+	"consumers": listConsumers,
 	"messages": readStream(readStreamMessages),
 	"subjects": readStream(readStreamSubjects),
 }

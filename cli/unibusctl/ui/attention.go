@@ -12,13 +12,14 @@ import (
 // attentionItem is a problem outside the nodes, with the page that shows more.
 type attentionItem struct {
 	finding
-	Subject string `json:"subject"`
+	Subject string `json:"subject"` // empty: the finding's text is a whole sentence
 	Page    string `json:"page"` // the part of its address after #/
 }
 
 // attention is what the overview says about queues, consumers and accounts.
 type attention struct {
 	Items      []attentionItem `json:"items"` // the worst first
+	Omitted    int             `json:"omitted"` // how many more there are
 	IsComplete bool            `json:"complete"`
 	Unknown    []string        `json:"unknown"` // what could not be checked
 }

@@ -113,6 +113,7 @@ func (st *eventStream) startView(at string) {
 			func(context.Context) (any, error) { return st.monitor.currentView(), nil })
 		st.poll("queue-attention", &st.queues.changed, queuePollInterval, st.loadQueueAttention)
 		st.poll("account-attention", st.accessChanged, 2*accountPollInterval, st.loadAccountAttention)
+		st.poll("worst-streams", st.accessChanged, 2*accountPollInterval, st.loadWorstStreams)
 		if st.manager.mayInspect() {
 			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)
 			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms)
@@ -151,8 +152,7 @@ func (st *eventStream) startConsoleView(page, rest string) {
 	case page == "queues":
 		st.poll(page, &st.queues.changed, queuePollInterval, func(ctx context.Context) (any, error) { return st.loadQueuesPage(ctx) })
 	case page == "accounts" && rest != "":
-		st.poll("account", st.accessChanged, accountPollInterval,
-			func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, bus.AppAccount(rest)) })
+		st.startAccountView(rest)
 	case page == "accounts":
 		st.poll(page, st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountsPage(ctx) })
 	case !st.manager.mayInspect(): // each refusal would be in the audit log
@@ -163,6 +163,20 @@ func (st *eventStream) startConsoleView(page, rest string) {
 	case page == "directory":
 		st.poll(page, st.accessChanged, 10*time.Second, func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
 	}
+}
+
+// startAccountView starts the page of an account, or of a stream if at has the form ACCOUNT/STREAM.
+func (st *eventStream) startAccountView(at string) {
+	name, rest, _ := strings.Cut(at, "/")
+	account := bus.AppAccount(name)
+	if stream, _, _ := strings.Cut(rest, "/"); stream != "" {
+		st.poll("stream", st.accessChanged, accountPollInterval,
+			func(ctx context.Context) (any, error) { return st.loadStreamPage(ctx, account, stream) })
+		return
+	}
+	st.poll("account", st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountPage(ctx, account) })
+	st.poll("account-figures", st.accessChanged, accountPollInterval,
+		func(ctx context.Context) (any, error) { return st.loadAccountFigures(ctx, account) })
 }
 
 func encodeEvent(e event) []byte {

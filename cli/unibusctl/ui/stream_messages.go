@@ -206,7 +206,7 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 	if page.Total == maxListedSubjects && count > maxListedSubjects {
 		page.TooMany = count
 	}
-	page.Offset = max(0, min(offset, (page.Total-1)/storedPageSize*storedPageSize))
+	page.Offset = clampOffset(offset, page.Total, storedPageSize)
 	for _, subject := range subjects[page.Offset:min(page.Total, page.Offset+storedPageSize)] {
 		row := subjectRow{Subject: subject, Messages: state.Subjects[subject]}
 		if row.Last, row.Unread, err = r.readLast(ctx, subject); err != nil {

@@ -21,6 +21,12 @@ const (
 	maxSubjectBytes      = 2048 // keeps a request within the server's limit of a line
 )
 
+// The calls that get one message: from the stream's leader, or from any replica.
+const (
+	leaderGetPrefix = "$JS.API.STREAM.MSG.GET."
+	directGetPrefix = "$JS.API.DIRECT.GET."
+)
+
 // The codes of JetStream's errors that the reader tells apart.
 const (
 	jsNoMessage      = 10037
@@ -49,8 +55,8 @@ func (r *streamReader) may(subject string) bool {
 }
 
 func (r *streamReader) infoSubject() string   { return "$JS.API.STREAM.INFO." + r.stream }
-func (r *streamReader) leaderSubject() string { return "$JS.API.STREAM.MSG.GET." + r.stream }
-func (r *streamReader) directSubject() string { return "$JS.API.DIRECT.GET." + r.stream }
+func (r *streamReader) leaderSubject() string { return leaderGetPrefix + r.stream }
+func (r *streamReader) directSubject() string { return directGetPrefix + r.stream }
 
 // mayBrowse reports whether the grant can get a message by its sequence number.
 func (r *streamReader) mayBrowse() bool { return r.may(r.leaderSubject()) || r.may(r.directSubject()) }

@@ -1,7 +1,8 @@
 // The accounts page: application accounts with their usage.
 import { cmd } from "./dom.js";
-import { count, el, headline, layOut, plate, plural, rowLink, showList, silentNodes, unavailable } from "./parts.js";
+import { count, el, headline, layOut, plate, plural, rowLink, showList, silentNodes, soft, unavailable } from "./parts.js";
 import * as account from "./account.js";
+import * as stream from "./stream.js";
 
 /** @import {Top, Update} from "./parts.js" */
 /** @import {Account} from "./account.js" */
@@ -9,15 +10,19 @@ import * as account from "./account.js";
 /** @param {Top} top */
 export const forbidden = top => !top.accounts;
 
-/** @param {HTMLElement} main @param {string} name of one account, or nothing */
-export function show(main, name) {
-  if (name) account.show(main);
+/** @param {HTMLElement} main @param {string} at nothing, ACCOUNT, or ACCOUNT/STREAM with a view */
+export function show(main, at) {
+  const [name, streamName, view] = at.split("/");
+  if (streamName) stream.show(main, name, streamName, view ?? "");
+  else if (name) account.show(main, name);
   else layOut(main, "accounts");
 }
 
 /** @param {Update<never>} update @param {Top} top */
 export function heard(update, top) {
   if (update.is === "account") account.heard(update, top);
+  if (update.is === "account-figures") account.heardFigures(update);
+  if (update.is === "stream") stream.heard(update);
   if (update.is !== "accounts") return;
   if (update.data) draw(update.data);
   else unavailable("The accounts are not available.", update.fault, "accounts");
@@ -34,7 +39,7 @@ function draw({ accounts, missing }) {
     empty: [el("p", {}, "An application account is an ordinary NATS account, for programs that know nothing of rooms. An operator declares it:"),
       cmd("unibusctl help declare-accounts")],
     columns: [
-      { title: "Account", cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding)] },
+      { title: "Account", cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding), a.problems > 1 && soft(` and ${count(a.problems - 1)} more`)] },
       { title: "Disk", cell: a => account.usage(a, "disk") },
       { title: "Memory", class: "wide", cell: a => account.usage(a, "memory") },
       { title: "Streams", class: "wide", cell: a => account.usage(a, "streams") },

@@ -16,8 +16,9 @@ import * as notes from "./notes.js";
 import { watched } from "./said.js";
 
 const pages = { rooms, queues, accounts, cluster, people, happened, search, fleets, connections, directory };
-const names = { rooms: "Rooms", cluster: "Cluster", people: "Users", happened: "Audit log", search: "Search", queues: "Queues", accounts: "Accounts", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
+const names = { rooms: "Rooms", cluster: "Overview", people: "Users", happened: "Audit log", search: "Search", queues: "Queues", accounts: "Accounts", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
 const numbered = ["rooms", "cluster", "people", "happened", "queues", "accounts"]; // by their keys
+const forOperators = ["cluster", "accounts", "queues", "rooms", "people", "connections", "happened"];
 const may = () => Object.keys(pages).filter(p => !pages[p].forbidden?.(top) && !pages[p].hidden);
 let top = { rooms: [], invited: [], dots: [], names: [] };
 
@@ -121,6 +122,7 @@ function heard(e) {
   }
   if (e.is === "top" && e.data) {
     top = e.data;
+    if (top.inspects && /^#?\/?$/.test(location.hash)) { reading.abort(); return location.replace("#/cluster"); }
     const room = watched();
     for (const r of top.rooms) if (r.room === room) r.unread = 0; // or its number would flicker
     const [page] = place();
@@ -157,7 +159,8 @@ setInterval(() => {
 const links = { disconnected: "Offline", refused: "Access denied", suspended: "Suspended" };
 function frame() {
   const at = place()[0], unread = top.rooms.reduce((n, r) => n + r.unread, 0);
-  put(el("nav", { id: "nav", "aria-label": "Pages" }, may().filter(p => !pages[p].under).map(p => el("a", { href: "#/" + p, "aria-current": p === (pages[at].under ?? at) && "page" },
+  const listed = top.inspects ? forOperators : may().filter(p => !pages[p].under);
+  put(el("nav", { id: "nav", "aria-label": "Pages" }, listed.map(p => el("a", { href: "#/" + p, "aria-current": p === (listed.includes(at) ? at : pages[at].under) && "page" },
     names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
   const bad = top.dots.some(d => d === "down") || top.off;
   put(el("a", { id: "glance", class: "glance", href: "#/cluster", data: top.short ? { is: bad ? "down" : "sick" } : {} },
@@ -222,7 +225,7 @@ find.oninput = list;
 
 // -- Keys, which people who use speech input can switch off --
 
-const keys = { "1 2 3 4": "rooms, cluster, users, audit log", "5 6": "queues, accounts", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
+const keys = { "1 2 3 4": "rooms, overview, users, audit log", "5 6": "queues, accounts", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
 const off = el("input", { type: "checkbox", onchange: () => act("keys", { keys: off.checked ? "off" : "on" }) });
 const help = el("dialog", {}, el("h2", {}, "Keyboard shortcuts"), el("dl", {}, Object.entries(keys).map(([k, what]) => el("div", {}, el("dt", {}, what), el("dd", {}, el("kbd", {}, k))))), el("label", {}, off, " Disable single-key shortcuts"));
 

@@ -2,9 +2,10 @@
 import { count, el, foreign, hiddenSection, plate, plural, rowLink } from "./parts.js";
 
 /** @import {Finding, Update} from "./parts.js" */
-/** @typedef {{items: (Finding & {subject: string, page: string})[], complete: boolean, unknown: string[]}} Attention */
+/** @typedef {Finding & {subject: string, page: string}} Item without a subject, its text is a whole sentence */
+/** @typedef {{items: Item[], omitted?: number, complete: boolean, unknown: string[]}} Attention */
 
-const maxItems = 8;
+const maxItems = 12;
 /** What each event is about. @type {Record<string, string>} */
 const sources = { "queue-attention": "Queues and consumers", "account-attention": "Accounts" };
 /** @type {Map<string, Attention>} */
@@ -27,11 +28,24 @@ export function heard({ is, data }) {
 const items = () => [...found.values()].flatMap(a => a.items).sort((a, b) => Number(b.bad) - Number(a.bad));
 const unknown = () => [...found.values()].flatMap(a => a.unknown);
 
+const total = () => items().length + [...found.values()].reduce((sum, a) => sum + (a.omitted ?? 0), 0);
+const isChecking = () => !Object.keys(sources).every(is => found.get(is)?.complete);
+
 /** Returns the sentence that follows the state of the nodes in the headline. @param {number} warnings of the healthy nodes */
 export function summary(warnings) {
-  const n = items().length + warnings;
-  return n > 0 && [" ", el("span", { class: "also" }, `${count(n)} other ${n === 1 ? "thing needs" : "things need"} attention.`)];
+  const n = total() + warnings;
+  if (n > 0) return [" ", el("span", { class: "also" }, `${count(n)} other ${n === 1 ? "thing needs" : "things need"} attention.`)];
+  return isChecking() && [" ", el("span", { class: "also checking" }, "Checking the rest…")];
 }
+
+/** @param {Item} item */
+function sentence({ subject, text, page }) {
+  if (subject) return [rowLink(page, foreign(subject)), " ", foreign(text + ".")];
+  return el("span", { class: "whole" }, rowLink(page, foreign(text[0].toUpperCase() + text.slice(1) + ".")));
+}
+
+/** @param {Item[]} all */
+export const itemList = all => el("ul", {}, all.slice(0, maxItems).map(item => el("li", {}, plate(item), el("span", {}, sentence(item)))));
 
 /**
  * Says that there is nothing to do only if everything was checked, and nothing on the page says otherwise.
@@ -39,7 +53,7 @@ export function summary(warnings) {
  * @param {boolean} [lacksBackup]
  */
 export function calm(note, lacksBackup) {
-  const isChecked = Object.keys(sources).every(is => found.get(is)?.complete) && !unknown().length && !foreignRooms;
+  const isChecked = !isChecking() && !unknown().length && !foreignRooms;
   return isChecked && !items().length && !lacksBackup ? note : note.replace("Nothing to do.", "The nodes need nothing.");
 }
 
@@ -50,8 +64,7 @@ export function section(isDown) {
   if (foreignRooms) notes.push(`Not checked: the queues of ${plural(foreignRooms, "durable room")} that you are not in.`);
   if (isDown || all.length + notes.length === 0) return hiddenSection("attention");
   return el("section", { id: "attention", class: "attention" + (all.length ? " part" : ""), "aria-label": "Needs attention" },
-    all.length > 0 && [el("h2", {}, "Needs attention"),
-      el("ul", {}, all.slice(0, maxItems).map(item => el("li", {}, plate(item), el("span", {}, rowLink(item.page, foreign(item.subject)), " ", foreign(item.text + ".")))))],
-    all.length > maxItems && el("p", {}, el("a", { href: "#/" + all[maxItems].page.split("/")[0] }, `${count(all.length - maxItems)} more`)),
+    all.length > 0 && [el("h2", {}, "Needs attention"), itemList(all)],
+    all.length > maxItems && el("p", {}, el("a", { href: "#/" + all[maxItems].page.split("/")[0] }, `${count(total() - maxItems)} more`)),
     notes.map(note => el("p", { class: "soft" }, note)));
 }

@@ -2,18 +2,23 @@
 import { dots, el, svg, put, cmd, past, when, size } from "./dom.js";
 import * as attention from "./attention.js";
 import { rateParts } from "./rates.js";
+import { worstStreams } from "./streams.js";
 
 let seen, clients = {}; // the last picture of the cluster, and who is connected to each node
+
+let worst, ownOpen;
 
 export function show(main) {
   if (main.className === "page") return;
   main.className = "page";
   attention.reset();
+  worst = undefined;
   main.replaceChildren(el("div", { id: "verdict", role: "status" }), el("section", { id: "bus", class: "bus" }), el("div", { id: "attention", hidden: true }), el("div", { id: "figures", class: "figures" }));
 }
 
 export function heard(e, top) {
-  if (!attention.heard(e)) {
+  if (e.is === "worst-streams") worst = e.data;
+  else if (!attention.heard(e)) {
     if (!e.data || e.is !== "cluster" && e.is !== "on") return;
     e.is === "on" ? clients = e.data : seen = e.data;
   }
@@ -44,20 +49,24 @@ function bus(p, top) {
 
 function figures(p, top) {
   const names = p.stations.map(s => s.name), parts = [];
+  if (worst?.total && !p.off) parts.push(worstStreams(worst));
   if (p.saved && top.inspects && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
     el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
     [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record.", !p.local && " On a node:"), cmd(p.local ? "unibusctl help backups" : "systemctl list-timers unibus-backup")]));
   if (top.inspects && !p.off) parts.push(...rateParts(p.rates));
-  if (p.ends.length && top.inspects) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
-    el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Presented to"), names.map(n => el("th", {}, n)))),
-      el("tbody", {}, p.ends.map(c => el("tr", {}, el("th", {}, c.for), names.map(n => el("td", {}, c.days[n] === undefined ? "?" : c.days[n] < 30 ? el("span", { class: "plate warn" }, c.days[n]) : c.days[n]))))))));
-  const place = led => { const e = dots(names.map(n => n === led ? "leads" : "ok"), true); e.setAttribute("aria-label", led); e.setAttribute("role", "img"); return e; };
-  if (p.streams.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Streams ", el("small", {}, "the filled dot is the leader")),
-    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Contents"), el("th", {}, "Leader"), el("th", {}, "Usage"), el("th", {}, "Size"), el("th", { class: "wide" }, "When full"))),
-      el("tbody", {}, p.streams.map(s => el("tr", {}, el("th", {}, s.holds), el("td", {}, place(s.led)), el("td", {}, gauge(s.bytes, s.max_bytes)), el("td", {}, `${size(s.bytes)} of ${size(s.max_bytes)}`), el("td", { class: "wide soft" }, s.then)))))));
   if (p.disks.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Disks"),
     el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Node"), el("th", {}, "Used"), el("th", { class: "wide" }, "Reserved"), el("th", {}, "Free"))),
       el("tbody", {}, p.disks.map(d => el("tr", {}, el("th", {}, d.node), el("td", {}, `${size(d.used)} of ${size(d.limit)}`), el("td", { class: "wide" }, size(d.reserved)), el("td", {}, size(d.free))))))));
+  const days = p.ends.flatMap(c => Object.values(c.days)), least = Math.min(...days);
+  if (days.length && top.inspects && least >= 30) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Certificates"), el("p", {}, `All ${days.length} that the nodes report are valid for at least ${least} days.`)));
+  else if (days.length && top.inspects) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
+    el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Presented to"), names.map(n => el("th", {}, n)))),
+      el("tbody", {}, p.ends.map(c => el("tr", {}, el("th", {}, c.for), names.map(n => el("td", {}, c.days[n] === undefined ? "?" : c.days[n] < 30 ? el("span", { class: "plate warn" }, c.days[n]) : c.days[n]))))))));
+  const place = led => { const e = dots(names.map(n => n === led ? "leads" : "ok"), true); e.setAttribute("aria-label", led); e.setAttribute("role", "img"); return e; };
+  const fullest = Math.max(0, ...p.streams.map(s => s.max_bytes > 0 ? s.bytes / s.max_bytes : 0)), open = ownOpen ?? fullest > .8;
+  if (p.streams.length) parts.push(el("details", { id: "own-streams", class: "part wide-part", open }, el("summary", { id: "own-streams-title", onclick: e => { ownOpen = !e.currentTarget.parentNode.open; } }, el("h2", {}, "Streams of unibus and its rooms"), " ", el("small", {}, `the fullest is at ${Math.round(100 * fullest)} %`)),
+    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Contents"), el("th", {}, "Leader (filled)"), el("th", {}, "Usage"), el("th", {}, "Size"), el("th", { class: "wide" }, "When full"))),
+      el("tbody", {}, p.streams.map(s => el("tr", {}, el("th", {}, s.holds), el("td", {}, place(s.led)), el("td", {}, gauge(s.bytes, s.max_bytes)), el("td", {}, `${size(s.bytes)} of ${size(s.max_bytes)}`), el("td", { class: "wide soft" }, s.then)))))));
   put(el("div", { id: "figures", class: "figures" }, parts));
 }
 

@@ -1,7 +1,7 @@
 // The connections page: who is connected where, with their traffic.
 import { doubt } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, button, count, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable, userTabs } from "./parts.js";
+import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable, userTabs } from "./parts.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
 /**
@@ -48,7 +48,7 @@ export function showConnections({ connections, missing }, top) {
     { title: "Subscriptions", class: "n wide", cell: c => count(c.subscriptions) },
     { title: "Open for", class: "n wide", cell: c => age(c.since) },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: c => button(`close-${c.server}-${c.cid}`, "Close", () => close(c), "add") });
+  if (top.admin) columns.push({ title: "", class: "acts", cell: c => dangerButton(`close-${c.server}-${c.cid}`, "Close", () => close(c)) });
   showList({
     id: "connections", title: "Connections", rows: connections, columns, empty: "Nobody is connected.",
     words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""}`, below: silentNodes(missing, "its connections are not listed"),

@@ -1,7 +1,7 @@
 // The fleets page: reusable invites with their hosts, and who is absent.
 import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, button, count, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
+import { age, ask, button, count, dangerButton, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
@@ -62,7 +62,7 @@ function showInvites(invites, hosts, top) {
     { title: "Absent", class: "n", cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },
     { title: "Valid until", class: "n wide", cell: i => i.status === "open" ? when(i.expires_at) : soft("–") },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && button("withdraw-" + i.id, "Withdraw", () => withdraw(i), "add") });
+  if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && dangerButton("withdraw-" + i.id, "Withdraw", () => withdraw(i)) });
   showList({
     id: "invites", title: "Reusable invites", rows: invites, columns, words: i => `${i.reusable.handles} ${i.id} ${i.state}`,
     empty: "With a reusable invite, many hosts enrol themselves, each with a key of its own.",

@@ -19,8 +19,14 @@ const svg = dom.svg;
  */
 export const ask = /** @type {never} */ (dom.ask);
 
-/** Foreign text, which cannot change the direction of what is around it. @param {string} text */
-export const foreign = text => el("bdi", {}, text);
+/** Characters that hide or reorder text. Line breaks, tabs and the parts of emoji are harmless. */
+const invisible = /(?![\n\t\u200c]|\u200d|[\u{e0020}-\u{e007f}])[\p{Cc}\p{Cf}]/gu;
+/** Foreign text, which can neither hide a part of itself nor change the direction of what is around it. @param {string} text */
+export const foreign = text => el("bdi", {}, text.replace(invisible, "\ufffd"));
+/** Foreign text in a fixed width, such as a subject. @param {string} text */
+export const code = text => el("code", {}, foreign(text));
+/** Returns a figure that stands out unless it is 0. @param {number} n */
+export const failures = n => n ? el("b", { class: "failed" }, count(n)) : "0";
 /** @param {string} text */
 export const soft = text => el("span", { class: "soft" }, text);
 /** @param {number} n */
@@ -29,6 +35,8 @@ export const count = n => n.toLocaleString("en-GB");
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 /** Rounds a rate, but never to 0. @param {number} rate */
 export const perSecond = rate => count(rate > 0 && rate < 10 ? Math.max(1, Math.round(rate * 10)) / 10 : Math.round(rate));
+/** @param {string | null | undefined} at @param {string} [otherwise] */
+export const ago = (at, otherwise = "never") => at ? [dom.past(at), soft(" ago")] : soft(otherwise);
 /** @param {string | null | undefined} at */
 export const age = at => at ? dom.past(at) : soft("–");
 /** @param {HTMLFormElement} form @param {string} name */
@@ -42,6 +50,9 @@ export const plate = finding => finding.label !== "" && el("span", { class: "pla
 
 /** @param {string} id @param {string} label @param {() => void} onclick @param {string} [kind] */
 export const button = (id, label, onclick, kind = "") => el("button", { id, type: "button", class: "btn " + kind, onclick }, label);
+
+/** Returns a row's button that ends or removes something. @param {string} id @param {string} label @param {() => void} onclick */
+export const dangerButton = (id, label, onclick) => button(id, label, onclick, "small bad");
 
 /** @param {string} page the part of the address after #/ @param {unknown} label */
 export const rowLink = (page, label) => el("a", { href: "#/" + page, data: { row: "" } }, label);
@@ -124,16 +135,12 @@ export function showList(list) {
   const label = "Search " + title.toLowerCase();
   /** @param {{target: HTMLInputElement}} e */
   const oninput = e => move(id, { search: e.target.value, page: 0 });
-  /** @param {string} name @param {number} by @param {boolean} disabled */
-  const turn = (name, by, disabled) =>
-    el("button", { id: `${id}-${name.toLowerCase()}`, class: "btn", disabled, onclick: () => move(id, { page: (places.get(id)?.page ?? 0) + by }) }, name);
   const isSearchable = rows.length > 10 || place.search !== "";
   dom.put(el("section", { id, class: "part", "aria-label": title },
     el("header", {}, el("h2", {}, title), list.beside,
       isSearchable && el("input", { id: id + "-search", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: place.search, oninput })),
     shown.length ? table(list.columns, shown) : el("div", { class: "nothing" }, rows.length ? "Nothing matches." : list.empty),
-    found.length > rowsPerPage && el("div", { class: "pager" }, soft(`${count(first + 1)} to ${count(first + shown.length)} of ${count(found.length)}`),
-      turn("Previous", -1, first === 0), turn("Next", 1, first + rowsPerPage >= found.length)),
+    pager(id, { offset: first, total: found.length }, rowsPerPage, offset => move(id, { page: offset / rowsPerPage })),
     list.below));
 }
 
@@ -149,21 +156,43 @@ function move(id, to) {
 /** Returns large figures with their names. @param {string} id @param {[string, unknown][]} figures */
 export const tiles = (id, figures) => el("dl", { id, class: "tiles" }, figures.map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
 
-/** Returns a bar that shows how much of a limit is used. @param {number} used @param {number} limit */
-export function gauge(used, limit) {
-  const percent = limit ? Math.round(100 * used / limit) : 0;
-  return svg("svg", { class: "gauge" + (percent > 80 ? " high" : ""), role: "img", "aria-label": percent + " %" },
-    svg("rect", { width: Math.max(percent, used ? 1 : 0) + "%", height: 8 }));
+/**
+ * Returns a bar that shows how much of a limit is used.
+ * @param {number} used
+ * @param {number} limit
+ * @param {{reserved?: number, isCalm?: boolean}} [more] what is taken although it is not used yet; whether being full is no fault
+ */
+export function gauge(used, limit, { reserved = 0, isCalm = false } = {}) {
+  /** @param {number} part */
+  const percentOf = part => limit ? Math.round(100 * part / limit) : 0;
+  const isHigh = !isCalm && percentOf(Math.max(used, reserved)) > 80;
+  const label = percentOf(used) + " %" + (reserved ? `, ${percentOf(reserved)} % reserved` : "");
+  return svg("svg", { class: "gauge" + (isHigh ? " high" : ""), role: "img", "aria-label": label },
+    svg("rect", { class: "reserved", width: percentOf(reserved) + "%", height: 8 }),
+    svg("rect", { width: Math.max(percentOf(used), used ? 1 : 0) + "%", height: 8 }));
+}
+
+/**
+ * Returns the buttons for the other pages of a list that its server has cut.
+ * @param {string} id
+ * @param {{offset: number, total: number}} page
+ * @param {number} size of a page
+ * @param {(offset: number) => void} go
+ */
+export function pager(id, { offset, total }, size, go) {
+  /** @param {string} name @param {number} to @param {boolean} disabled */
+  const turn = (name, to, disabled) => el("button", { id: `${id}-${name.toLowerCase()}`, class: "btn", disabled, onclick: () => go(to) }, name);
+  return total > size && el("div", { class: "pager" }, soft(`${count(offset + 1)} to ${count(Math.min(total, offset + size))} of ${count(total)}`),
+    turn("Previous", Math.max(0, offset - size), offset === 0), turn("Next", offset + size, offset + size >= total));
 }
 
 /** @typedef {[at: number, value: number]} Point */
 
-/** @param {Point[]} points at least two @param {string} kind @param {string} label */
-function curve(points, kind, label) {
+/** @param {Point[]} points at least two @param {string} kind @param {string} label @param {number} [top] the value at the upper edge */
+function curve(points, kind, label, top = 1.1 * Math.max(...points.map(p => p[1])) || 1) {
   const begin = points[0][0];
   const span = points[points.length - 1][0] - begin || 1;
-  const most = Math.max(...points.map(p => p[1])) || 1;
-  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${Math.round(600 * (at - begin) / span)} ${Math.round(97 - 90 * value / most)}`).join("");
+  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${Math.round(600 * (at - begin) / span)} ${(99 - 98 * value / top).toFixed(1)}`).join("");
   return svg("svg", { class: kind, viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
     svg("path", { class: "area", d: line + "V100H0Z" }), svg("path", { d: line }));
 }
@@ -176,16 +205,33 @@ export const smallGraph = (title, points) => points.length > 1 &&
   el("span", { class: "trend" }, curve(points, "rate", `${title} in the last ${periodOf(points)}`), soft(periodOf(points)));
 
 /**
- * Returns a graph with its present value, its peak and its period.
- * @param {string} title
+ * Returns the top of a y axis: a round number that is at least most, and whose half is round too.
+ * @param {number} most
+ * @param {number} base 1024 for sizes, otherwise 1000
+ */
+export function axisTop(most, base) {
+  const unit = base ** Math.floor(Math.log(Math.max(most, 1)) / Math.log(base));
+  const steps = [1, 10, 100].flatMap(power => [2, 4, 6, 8, 10].map(step => step * power));
+  return unit * (steps.find(step => step * unit >= most) ?? base);
+}
+
+/**
+ * Returns a graph with both axes, its present value and its peak.
+ * @param {unknown} title
  * @param {Point[]} points
  * @param {(value: number) => string} format
  */
 export function graph(title, points, format) {
-  if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, title), el("p", { class: "soft measuring" }, "Measuring. The graph begins when this page is opened."));
-  const summary = `now ${format(points[points.length - 1][1])}, at most ${format(Math.max(...points.map(p => p[1])))}`;
-  return el("section", { class: "part" }, el("h2", {}, title, " ", el("small", {}, summary)), curve(points, "rate", `${title}: ${summary}`),
-    el("p", { class: "axis soft" }, el("span", {}, dom.time(points[0][0])), el("span", {}, "the last " + periodOf(points)), el("span", {}, dom.time(points[points.length - 1][0]))));
+  const name = el("span", {}, title);
+  if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, name), el("p", { class: "soft measuring" }, "Measuring. The first points come within half a minute."));
+  const most = Math.max(...points.map(p => p[1]));
+  const summary = `now ${format(points[points.length - 1][1])}, at most ${format(most)}`;
+  const top = axisTop(most, format === sizeOf ? 1024 : 1000);
+  return el("section", { class: "part" }, el("h2", {}, name, " ", el("small", {}, summary)),
+    el("div", { class: "plot" },
+      el("div", { class: "scale soft", "aria-hidden": "true" }, [top, top / 2, 0].map(value => el("span", {}, format(value)))),
+      curve(points, "rate", `${name.textContent}: ${summary}`, top),
+      el("p", { class: "axis soft" }, el("span", {}, dom.time(points[0][0])), el("span", {}, "the last " + periodOf(points)), el("span", {}, dom.time(points[points.length - 1][0])))));
 }
 
 /**

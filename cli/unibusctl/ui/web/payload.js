@@ -4,6 +4,7 @@ import { el, foreign, sizeOf, soft } from "./parts.js";
 /**
  * @typedef {{n: number, seq: number, at: string, name: string, topic: string, text: string, size: number, whole: boolean,
  *   headers: [string, string][]}} Message
+ * @typedef {Pick<Message, "text" | "size" | "whole" | "headers"> & {dump?: string}} Content dump is the beginning of binary data
  */
 
 const previewLength = 160;
@@ -29,11 +30,12 @@ export function formatJSON(text) {
 /** The payloads that the person has opened. They stay open when their list changes. @type {Set<string>} */
 const opened = new Set();
 
-/** @param {Message} message */
+/** @param {Content} message */
 function details(message) {
   return el("div", {},
     message.text !== "" && el("div", { class: "fixed" }, el("pre", { tabIndex: 0 }, formatJSON(message.text)), el("button", { type: "button", class: "btn add" }, "Copy")),
-    !message.whole && message.text !== "" && el("p", { class: "soft" }, `This is the beginning of ${sizeOf(message.size)}.`),
+    message.dump && el("div", { class: "fixed dump" }, el("pre", { tabIndex: 0 }, message.dump)),
+    !message.whole && Boolean(message.text || message.dump) && el("p", { class: "soft" }, `This is the beginning of ${sizeOf(message.size)}.`),
     message.headers.length ? el("dl", { class: "headers" }, message.headers.map(([name, value]) => el("div", {}, el("dt", {}, foreign(name)), el("dd", {}, foreign(value))))) :
       el("p", { class: "soft" }, "No headers."));
 }
@@ -41,7 +43,7 @@ function details(message) {
 /**
  * Returns the first line of a payload, which opens to all of it and its headers.
  * @param {string} id
- * @param {Message} message
+ * @param {Content} message
  */
 export function payload(id, message) {
   const preview = message.text ? el("code", {}, foreign(message.text.slice(0, previewLength))) : soft(message.size ? `${sizeOf(message.size)} of binary data` : "empty");

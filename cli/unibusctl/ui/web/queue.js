@@ -1,7 +1,7 @@
 // One queue: its figures and graphs, its dead letters, and what an owner can do about them.
 import { cmd, put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, button, count, el, foreign, graph, headline, layOut, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
+import { age, ask, button, count, dangerButton, el, failures, foreign, graph, headline, layOut, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
 import { payload } from "./payload.js";
 
 /** @import {Column, Finding, Update} from "./parts.js" */
@@ -55,7 +55,7 @@ function draw(q) {
     q.paused ? button("resume", "Resume", () => setPaused("resume"), "main") : button("pause", "Pause", () => setPaused("pause")),
     unfinished(q) > 0 && button("purge", "Purge", purge, "bad")));
   put(tiles("figures", [["Waiting", count(q.waiting)], ["Oldest", age(q.oldest_at)], ["Running", count(q.running)], ["Idle workers", count(q.idle_workers)],
-    ["Retrying", count(q.delayed)], ["Dead letters", count(q.dead_letters)], ["Lost jobs", count(q.lost_jobs)]]));
+    ["Retrying", count(q.delayed)], ["Dead letters", failures(q.dead_letters)], ["Lost jobs", failures(q.lost_jobs)]]));
   put(el("div", { id: "graphs", class: "figures" },
     graph("Waiting jobs", q.history.map(s => [s.at, s.waiting]), count),
     graph("Deliveries per second", q.history.slice(1).map(s => [s.at, s.rate]), perSecond)));
@@ -74,8 +74,8 @@ function drawLetters(q) {
     { title: "Age", class: "n wide", cell: l => age(l.time) },
   ];
   if (q.owner) {
-    columns.push({ title: "", class: "acts", cell: l => [button("retry-" + l.job, "Retry", () => retry({ jobs: [l.job] }), "add"),
-      button("discard-" + l.job, "Discard", () => discard({ jobs: [l.job] }), "add")] });
+    columns.push({ title: "", class: "acts", cell: l => [button("retry-" + l.job, "Retry", () => retry({ jobs: [l.job] }), "small"),
+      dangerButton("discard-" + l.job, "Discard", () => discard({ jobs: [l.job] }))] });
   }
   const address = `#/queues/${q.room}/${q.name}`;
   const isPaged = cursor !== "" || q.next > 0;

@@ -1,6 +1,6 @@
 // The queues page: all queues and consumers that the user may see, the worst first.
 import { cmd, past } from "./dom.js";
-import { age, count, el, foreign, headline, layOut, perSecond, plate, plural, rowLink, showList, smallGraph, soft, unavailable } from "./parts.js";
+import { age, count, el, failures, foreign, headline, layOut, perSecond, plate, plural, rowLink, showList, smallGraph, soft, unavailable } from "./parts.js";
 import * as queue from "./queue.js";
 
 /** @import {Finding, Update} from "./parts.js" */
@@ -57,7 +57,7 @@ function draw(page) {
       { title: "Idle workers", class: "n wide", cell: q => count(q.idle_workers) },
       { title: "Deliveries/s", class: "n wide", cell: q => q.history.length > 1 ? perSecond(q.history[q.history.length - 1].rate) : soft("–") },
       { title: "Retrying", class: "n wide", cell: q => count(q.delayed) },
-      { title: "Dead", class: "n", cell: q => q.dead_letters ? el("b", { class: "failed" }, count(q.dead_letters)) : "0" },
+      { title: "Dead", class: "n", cell: q => failures(q.dead_letters) },
       { title: "Backlog", class: "wide", cell: q => smallGraph("Waiting jobs", q.history.map(s => [s.at, s.waiting])) },
     ],
   });

@@ -1,0 +1,194 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+const (
+	consumersPerPage  = 25
+	maxSearched       = 20 * bus.MaxAppFigures // consumers among which a name is searched
+	overviewStreams   = 8
+	maxSampledStreams = 100 // by the overview, so that their pages open with a graph
+)
+
+// maySeeFigures reports whether the API gives the user the figures of an account. Each refusal would be in the audit log.
+func (rm *roomManager) maySeeFigures(account bus.AppAccount) bool {
+	grant, hasGrant := rm.grantFor(account)
+	return rm.mayInspect() || (hasGrant && grant.Mode == bus.AccountFull)
+}
+
+func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if rm.me != nil {
+		for _, g := range rm.me.Grants {
+			if g.Account == account {
+				return g, true
+			}
+		}
+	}
+	return bus.GrantInfo{}, false
+}
+
+// loadStreams returns the figures of streams, and continues their graphs. The list is nil if the node is of an earlier release.
+func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.AppStreamList, error) {
+	list, err := s.API.AppStreams(ctx, q)
+	switch {
+	case err != nil && bus.CodeOf(err) == bus.NotFound:
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	list.Streams = append([]bus.AppStreamInfo{}, list.Streams...)
+	s.streamHistory.record(list.Streams, s.now())
+	return &list, nil
+}
+
+// loadWorstStreams returns the streams for the overview.
+func (s *server) loadWorstStreams(ctx context.Context) (any, error) {
+	if !s.manager.hasAccounts() {
+		return nil, nil
+	}
+	list, err := s.loadStreams(ctx, bus.AppFiguresQuery{Limit: maxSampledStreams})
+	if list != nil {
+		list.Streams = list.Streams[:min(len(list.Streams), overviewStreams)]
+	}
+	return list, err
+}
+
+// accountFigures is the part of an account's page that the nodes measure in the background.
+type accountFigures struct {
+	List      *bus.AppStreamList `json:"list"` // nil: the user may not see it, or the node is of an earlier release
+	History   []streamSample     `json:"history"`
+	Attention []attentionItem    `json:"attention"`
+	Readable  []string           `json:"readable"` // the streams that a limited grant names
+	HasGrant  bool               `json:"has_grant"`
+}
+
+func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount) (figures accountFigures, err error) {
+	grant, hasGrant := s.manager.grantFor(account)
+	figures = accountFigures{History: []streamSample{}, Attention: []attentionItem{}, Readable: namedStreams(grant.AccountRights), HasGrant: hasGrant}
+	if !s.manager.maySeeFigures(account) {
+		return figures, nil
+	}
+	if figures.List, err = s.loadStreams(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}); figures.List == nil {
+		return figures, err
+	}
+	figures.History = s.streamHistory.ofAccount(figures.List.Streams)
+	found, err := s.loadAttention(ctx)
+	if found != nil {
+		for _, item := range found.Items {
+			if item.Account == account {
+				figures.Attention = append(figures.Attention, newAttentionItem(item))
+			}
+		}
+	}
+	return figures, err
+}
+
+// namedStreams returns the streams from which rights allow getting messages by name.
+func namedStreams(rights bus.AccountRights) []string {
+	names := []string{}
+	for _, pattern := range rights.CredentialPermissions().Publish.Allow {
+		for _, call := range []string{leaderGetPrefix, directGetPrefix} {
+			rest, isGet := strings.CutPrefix(pattern, call)
+			if name, _, _ := strings.Cut(rest, "."); isGet && isStreamName(name) {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// streamPage is one stream of an account. Its consumers and messages are requested in pages.
+type streamPage struct {
+	Stream   *bus.AppStreamInfo `json:"stream"` // nil: the figures are not known
+	Coverage *bus.AppCoverage   `json:"coverage"`
+	History  []streamSample     `json:"history"`
+	HasGrant bool               `json:"has_grant"`
+}
+
+func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (any, error) {
+	page := streamPage{History: []streamSample{}}
+	_, page.HasGrant = s.manager.grantFor(account)
+	if !s.manager.maySeeFigures(account) {
+		return page, nil
+	}
+	list, err := s.loadStreams(ctx, bus.AppFiguresQuery{Account: account, Stream: name})
+	if list == nil {
+		return page, err
+	}
+	page.Coverage = &list.AppCoverage
+	if len(list.Streams) > 0 {
+		page.Stream = &list.Streams[0]
+		page.History = s.streamHistory.ofStream(*page.Stream)
+	}
+	return page, nil
+}
+
+// consumerPage is one page of the consumers of a stream or an account, the worst first.
+type consumerPage struct {
+	Consumers []bus.AppConsumerInfo `json:"consumers"`
+	Offset    int                   `json:"offset"`
+	Total     int                   `json:"total"`    // of those that match
+	Searched  int                   `json:"searched"` // set if a search has not seen all
+}
+
+// listConsumers returns a page of the consumers whose name, or whose stream's name, contains the request's text.
+func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Offset: max(0, in.Offset), Limit: consumersPerPage}
+	if in.Text != "" {
+		return searchConsumers(ctx, s.API.AppConsumers, q, in.Text)
+	}
+	list, err := s.API.AppConsumers(ctx, q)
+	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // consumers have gone
+		q.Offset = clampOffset(q.Offset, list.Total, consumersPerPage)
+		list, err = s.API.AppConsumers(ctx, q)
+	}
+	return consumerPage{Consumers: append([]bus.AppConsumerInfo{}, list.Consumers...), Offset: q.Offset, Total: list.Total}, err
+}
+
+// clampOffset returns offset, or the start of the last page if it is beyond that.
+func clampOffset(offset, total, pageSize int) int {
+	return max(0, min(offset, (total-1)/pageSize*pageSize))
+}
+
+func searchConsumers(
+	ctx context.Context, read func(context.Context, bus.AppFiguresQuery) (bus.AppConsumerList, error), q bus.AppFiguresQuery, text string,
+) (page consumerPage, err error) {
+	text = strings.ToLower(text)
+	found := []bus.AppConsumerInfo{}
+	seen := map[string]bool{} // the order can change between two requests
+	all := bus.AppFiguresQuery{Account: q.Account, Stream: q.Stream, Limit: bus.MaxAppFigures}
+	for total := 1; all.Offset < total; all.Offset += all.Limit {
+		if all.Offset >= maxSearched {
+			page.Searched = maxSearched
+			break
+		}
+		list, err := read(ctx, all)
+		if err != nil {
+			return page, err
+		}
+		total = list.Total
+		for _, c := range list.Consumers {
+			name := c.Stream + "/" + c.Name
+			searched := strings.TrimPrefix(name, cmp.Or(q.Stream, "/")+"/") // on a stream's page, its name would match all
+			if !seen[name] && strings.Contains(strings.ToLower(searched), text) {
+				seen[name] = true
+				found = append(found, c)
+			}
+		}
+	}
+	page.Total = len(found)
+	page.Offset = clampOffset(q.Offset, page.Total, q.Limit)
+	page.Consumers = found[page.Offset:min(page.Total, page.Offset+q.Limit)]
+	return page, nil
+}

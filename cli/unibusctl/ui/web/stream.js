@@ -1,0 +1,86 @@
+// One stream or bucket of an application account: its figures, its consumers with graphs, and the way to its messages.
+import { put, trouble } from "./dom.js";
+import { ago, count, el, foreign, graph, headline, hiddenSection, layOut, perSecond, plural, sizeOf, soft, tiles } from "./parts.js";
+import * as consumers from "./consumers.js";
+import * as stored from "./stored.js";
+import { againstLimit, gaps, isBucket, kindOf, measured, replicas, retentionOf, streamPage } from "./streams.js";
+
+/** @import {Update} from "./parts.js" */
+/** @import {Coverage, Sample, Stream} from "./streams.js" */
+/** @typedef {{stream: Stream | null, coverage: Coverage | null, history: Sample[], has_grant: boolean}} Page */
+
+const figureSections = ["account-consumers", "consumer-graphs", "graphs"];
+/** The view is empty for the consumers, or else messages or subjects. */
+let shown = { account: "", name: "", view: "" };
+let hasBegunReading = false;
+
+/** @param {HTMLElement} main @param {string} account @param {string} name @param {string} view */
+export function show(main, account, name, view) {
+  shown = { account, name, view: view === "messages" || view === "subjects" ? view : "" };
+  hasBegunReading = false;
+  layOut(main, "usage", "policy", "tabs", ...shown.view ? ["stored"] : figureSections);
+  consumers.begin(account, name);
+}
+
+/** @param {Stream} s */
+function stateOf(s) {
+  /** @param {number} n @param {string} what */
+  const some = (n, what) => `has ${plural(n, "consumer")} that ${n === 1 ? "is" : "are"} ${what}`;
+  if (s.condition === "unavailable") return "is unavailable";
+  if (s.condition === "full") return "is full, and refuses messages";
+  if (s.losing_consumers) return some(s.losing_consumers, "losing messages");
+  if (s.stalled_consumers) return "has " + plural(s.stalled_consumers, "stalled consumer");
+  if (s.condition === "nearly_full") return `is ${s.percent_full} % full`;
+  if (s.behind_consumers) return some(s.behind_consumers, "falling behind");
+  return isBucket(s.name) ? "has " + plural(s.subjects, "key") : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
+}
+
+/** @param {Update<Page>} update */
+export function heard({ data: page, fault }) {
+  const { account, name, view } = shown;
+  const title = [el("a", { href: "#/accounts/" + account }, account), "/", foreign(name)];
+  const stream = page?.stream;
+  if (stream) {
+    headline([title, ` ${stateOf(stream)}.`], measured(stream));
+    drawFigures(stream, page.coverage);
+  } else {
+    headline([title, fault ? " is not available." : page?.coverage ? " was not found." : ""]);
+    for (const id of ["usage", ...figureSections]) put(hiddenSection(id)); // old figures would look current
+    put(el("div", { id: "policy" }, page ? whyNoFigures(page) : trouble(fault)));
+  }
+  drawTabs();
+  if (stream && !view) {
+    consumers.refresh();
+    put(el("div", { id: "graphs", class: "figures" },
+      graph("New messages per second", page.history.slice(1).map(s => [s.at, s.rate]), perSecond),
+      graph("Size", page.history.map(s => [s.at, s.bytes]), sizeOf)));
+  }
+  if (!page || !view) return;
+  if (!page.has_grant) stored.showNoGrant(account);
+  else if (!hasBegunReading) stored.begin(account, name, view);
+  hasBegunReading = page.has_grant;
+}
+
+/** @param {Page} page */
+function whyNoFigures({ coverage }) {
+  if (!coverage) return el("p", { class: "soft" }, "Its figures and consumers are for admins, auditors and users with full rights, on nodes of this release.");
+  return [el("p", {}, "It was deleted, or is too new for the figures. ", el("a", { href: `#/happened/24///${shown.account}` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
+}
+
+/** @param {Stream} s @param {Coverage | null} coverage */
+function drawFigures(s, coverage) {
+  put(tiles("usage", [
+    ["Size, one replica", againstLimit(s, "bytes")], ["Messages", againstLimit(s, "messages")], [isBucket(s.name) ? "Keys" : "Subjects", count(s.subjects)],
+    ["Reserved, all replicas", s.reserved > 0 ? sizeOf(s.reserved) : soft("nothing")], ["Replicas", el("span", { class: "plain" }, replicas(s))],
+    ["Newest message", el("span", { class: "plain" }, ago(s.last_at, "none"))],
+  ]));
+  const kind = kindOf(s);
+  put(el("div", { id: "policy" }, el("p", { class: "soft" }, `${kind[0].toUpperCase() + kind.slice(1)}. ${retentionOf(s)}`), coverage && gaps(coverage)));
+}
+
+function drawTabs() {
+  const { account, name, view } = shown;
+  const views = isBucket(name) ? { "": "Consumers", subjects: "Keys", messages: "History" } : { "": "Consumers", messages: "Messages", subjects: "Subjects" };
+  put(el("nav", { id: "tabs", class: "tabs", "aria-label": "Views of the stream" }, Object.entries(views).map(([to, label]) =>
+    el("a", { href: `#/${streamPage(account, name)}${to && "/" + to}`, "aria-current": to === view && "page" }, label))));
+}

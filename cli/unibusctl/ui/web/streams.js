@@ -1,0 +1,100 @@
+// The streams and buckets of application accounts as tables, each against its own limits.
+import { lasts } from "./dom.js";
+import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } from "./parts.js";
+
+/** @import {Column} from "./parts.js" */
+/**
+ * @typedef {{app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
+ *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
+ *   percent_full: number, subjects: number, first_seq: number, last_seq: number, last_at?: string, replicas: number,
+ *   current_replicas: number, nodes: string[] | null, leader: string, consumers: number, losing_consumers: number,
+ *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string}} Stream
+ * @typedef {{measured_at?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
+ * @typedef {Coverage & {streams: Stream[], total: number}} StreamList
+ * @typedef {{at: number, messages: number, bytes: number, pending: number, rate: number}} Sample
+ */
+
+/** How grave each condition of a stream or consumer is. @type {Record<string, string>} */
+const severities = { unavailable: "bad", full: "bad", losing: "bad", stalled: "bad", paused: "", idle: "" };
+
+/** @param {string} condition */
+export const conditionPlate = condition => condition !== "ok" && condition !== "idle" &&
+  el("span", { class: "plate " + (severities[condition] ?? "warn") }, condition.replaceAll("_", " "));
+
+/** @param {string} account @param {string} stream */
+export const streamPage = (account, stream) => `accounts/${account}/${encodeURIComponent(stream)}`;
+
+/** @param {string} name */
+export const isBucket = name => name.startsWith("KV_");
+
+/** @param {{name: string, memory: boolean, retention?: string}} stream */
+export function kindOf({ name, memory, retention = "" }) {
+  const plain = { workqueue: "work queue", interest: "interest stream" }[retention] ?? "stream";
+  const kind = isBucket(name) ? "key-value bucket" : name.startsWith("OBJ_") ? "object store" : plain;
+  return kind + (memory ? ", in memory" : "");
+}
+
+/** @param {Pick<Stream, "nodes" | "leader" | "replicas" | "current_replicas">} stream */
+export function replicas({ nodes, leader, replicas: wanted, current_replicas: current }) {
+  const names = nodes ?? [];
+  if (wanted === 1) return el("span", { class: "plate warn" }, "only " + (names.join(" ") || "one"));
+  return [names.map(node => [node === leader ? el("b", {}, node, el("span", { class: "sr" }, " (leader)")) : node, " "]),
+    leader ? current < wanted && el("span", { class: "plate warn" }, `${wanted - current} behind`) : el("span", { class: "plate bad" }, "no leader")];
+}
+
+/**
+ * Returns a figure of a stream with its limit and a bar, if it has a limit.
+ * @param {Stream} stream
+ * @param {"bytes" | "messages"} figure
+ */
+export function againstLimit(stream, figure) {
+  const format = figure === "bytes" ? sizeOf : count;
+  const limit = stream[`max_${figure}`];
+  return [format(stream[figure]), limit > 0 && [" ", soft("of " + format(limit)), gauge(stream[figure], limit, { isCalm: stream.condition === "ok" })]];
+}
+
+/** Says when a stream removes or refuses messages. @param {Stream} stream */
+export function retentionOf(stream) {
+  const kept = { workqueue: "A message is removed when it is acknowledged.", interest: "A message is removed when all consumers have acknowledged it." }[stream.retention];
+  const atLimit = stream.discard === "new" ? "At its limit it refuses new messages." : "At its limit it discards the oldest messages.";
+  const hasLimit = stream.max_bytes > 0 || stream.max_messages > 0;
+  return [kept, hasLimit ? atLimit : "Only the account limits its size.", stream.max_age_seconds > 0 && `Messages expire after ${lasts(1000 * stream.max_age_seconds)}.`]
+    .filter(Boolean).join(" ");
+}
+
+/** Returns the plates of a stream's own condition, and of its worst consumers. @param {Stream} stream */
+function plates(stream) {
+  /** @type {[number, string, string][]} */
+  const troubled = [[stream.losing_consumers, "losing", "bad"], [stream.stalled_consumers, "stalled", "bad"], [stream.behind_consumers, "behind", "warn"]];
+  const worst = troubled.find(([n]) => n > 0);
+  return [conditionPlate(stream.condition), " ", worst && el("span", { class: "plate " + worst[2] }, `${count(worst[0])} ${worst[1]}`)];
+}
+
+/** @param {boolean} withAccount @returns {Column<Stream>[]} */
+export const streamColumns = withAccount => [
+  { title: "Name", class: "name", cell: s => [rowLink(streamPage(s.app_account, s.name), [withAccount && soft(s.app_account + "/"), foreign(s.name)]), " ", plates(s)] },
+  { title: "Kind", class: "wide", cell: kindOf },
+  { title: "Replicas", class: "wide", cell: replicas },
+  { title: "Size", class: "limited", cell: s => againstLimit(s, "bytes") },
+  { title: "Messages", class: "limited wide", cell: s => againstLimit(s, "messages") },
+  { title: "Reserved", class: "n wide", cell: s => s.reserved > 0 ? sizeOf(s.reserved) : soft("–") },
+  { title: "Consumers", class: "n wide", cell: s => count(s.consumers) },
+  { title: "Pending", class: "n", cell: s => s.consumers ? count(s.max_pending) : soft("–") },
+];
+
+/** @param {Coverage} coverage */
+export const measured = coverage => el("span", { class: "soft" }, coverage.measured_at ? ["measured ", ago(coverage.measured_at)] : "not measured yet");
+
+/** Says what the figures lack. @param {Coverage} coverage */
+export function gaps({ missing, incomplete }) {
+  const sentences = [
+    missing?.length && `There are no current figures from ${missing.join(" and ")}.`,
+    incomplete?.length && `The nodes read only a part of ${incomplete.join(" and ")}: it has too many streams or consumers.`,
+  ].filter(Boolean);
+  return sentences.length > 0 && el("p", { class: "soft", role: "status" }, sentences.join(" "));
+}
+
+/** Returns a part of the overview. @param {StreamList} list */
+export const worstStreams = list => el("section", { id: "worst-streams", class: "part wide-part console" },
+  el("h2", {}, "Streams of accounts ", el("small", {}, "the worst first")), table(streamColumns(true), list.streams),
+  list.total > list.streams.length && el("p", {}, el("a", { href: "#/accounts" }, plural(list.total - list.streams.length, "more stream"))));
