@@ -1,181 +1,144 @@
-// One application account: its usage, streams and connections, who has access, and their login tokens.
-import { choice, cmd, doubt, field, past, put, suggest, when } from "./dom.js";
-import { act } from "./call.js";
-import { ask, button, count, el, foreign, forgetPlaces, gauge, headline, layOut, plural, reveal, showList, silentNodes, sizeOf, soft, tiles, unavailable, valueOf } from "./parts.js";
+// One application account: what is wrong in it, its usage, streams and consumers, what it shares, and who has access.
+import { put, trouble } from "./dom.js";
+import {
+  count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, layOut, perSecond, plural, rowLink, showList, silentNodes, sizeOf, soft, tiles,
+  unavailable, valueOf,
+} from "./parts.js";
+import { showGrants, showTokens } from "./access.js";
+import { itemList } from "./attention.js";
 import { showConnections } from "./connections.js";
-import { consequences, previewRevoke } from "./consequences.js";
+import * as consumers from "./consumers.js";
+import { showShares } from "./shares.js";
+import { gaps, kindOf, measured, streamColumns, streamPage } from "./streams.js";
+import { showWorkloads } from "./workloads.js";
 
-/** @import {Column, Finding, Top, Update} from "./parts.js" */
-/** @import {Note} from "./consequences.js" */
+/** @import {Finding, Top, Update} from "./parts.js" */
+/** @import {Access, Token} from "./access.js" */
+/** @import {Item} from "./attention.js" */
 /** @import {Connections} from "./connections.js" */
+/** @import {Share} from "./shares.js" */
+/** @import {Sample, StreamList} from "./streams.js" */
+/** @import {Workload} from "./workloads.js" */
 /**
  * @typedef {{disk: number, memory: number, streams: number, consumers: number, connections: number}} Limits
- * @typedef {{name: string, declared: boolean, limits: Limits, usage: Limits, users: number, finding: Finding}} Account
- * @typedef {{name: string, memory: boolean, single_replica: boolean, nodes: string[], leader: string, messages: number, bytes: number,
- *   consumers: number}} Stream
- * @typedef {{nkey: string, handle: string, rights: string, user_status: string, expires_at: string | null, default: boolean,
- *   granted_by: string}} Access
- * @typedef {{id: string, name?: string, nkey: string, handle: string, expires_at: string | null, last_used: string | null, ended?: string,
- *   ends_at?: string}} Token
- * @typedef {Account & {streams: Stream[], grants: Access[], tokens: Token[], connections: Connections | null, missing: string[]}} Page
+ * @typedef {{reserved: number, unreserved: number}} Reservation
+ * @typedef {{name: string, declared: boolean, limits: Limits, usage: Limits, users: number, finding: Finding, problems: number,
+ *   reservations?: {disk: Reservation, memory: Reservation}}} Account
+ * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
+ * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], tokens: Token[], workloads: Workload[] | null,
+ *   connections: Connections | null, missing: string[]}} Page
+ * @typedef {{list: StreamList | null, history: Sample[], attention: Item[], readable: string[], has_grant: boolean}} Figures
  */
 
-const sections = ["usage", "streams", "grants", "tokens", "connections"];
-/** The account that is shown. */
-let name = "";
+const sections = ["usage", "attention", "streams", "account-consumers", "graphs", "shares", "grants", "tokens", "workloads", "connections"];
+/** The two halves of the page, which arrive separately. @type {Page | undefined} */
+let page;
+/** @type {Update<Figures> | undefined} */
+let figures;
 
-/** @param {HTMLElement} main */
-export function show(main) {
+/** @param {HTMLElement} main @param {string} name */
+export function show(main, name) {
+  page = undefined;
+  figures = undefined;
   forgetPlaces(...sections);
   layOut(main, ...sections);
+  consumers.begin(name, "");
 }
 
 /** Returns the use of one limit, in words and as a bar. @param {Account} account @param {keyof Limits} resource */
 export function usage(account, resource) {
   if (!account.declared) return soft("–");
-  const format = resource === "disk" || resource === "memory" ? sizeOf : count;
-  return [format(account.usage[resource]), " ", soft("of " + format(account.limits[resource])), gauge(account.usage[resource], account.limits[resource])];
+  const isSize = resource === "disk" || resource === "memory";
+  const format = isSize ? sizeOf : count;
+  const used = account.usage[resource];
+  const limit = account.limits[resource];
+  const { reserved = 0, unreserved = 0 } = (isSize && account.reservations?.[resource]) || {};
+  return [format(used), " ", soft("of " + format(limit)), reserved > 0 && [" ", el("span", { class: "reserves" }, `${sizeOf(reserved)} reserved`)],
+    gauge(used, limit, { reserved: reserved && reserved + unreserved })];
 }
 
 /** @param {Update<Page>} update @param {Top} top */
-export function heard({ data: page, fault }, top) {
+export function heard({ data, fault }, top) {
+  const isFirst = !page;
+  page = data;
   if (!page) return unavailable("This account is not available.", fault, ...sections);
-  name = page.name;
-  headline(`${name} ${page.finding.text || `has ${plural(page.usage.streams, "stream")} and ${plural(page.usage.connections, "connection")}`}.`);
   put(tiles("usage", [["Disk, all replicas", usage(page, "disk")], ["Memory, all replicas", usage(page, "memory")], ["Streams", usage(page, "streams")],
     ["Consumers of one stream", usage(page, "consumers")], ["Connections", usage(page, "connections")]]));
-  showStreams(page);
-  showGrants(page.grants, top);
-  showTokens(page, top);
-  if (page.connections) showConnections(page.connections, top);
+  drawFigures(page);
+  if (isFirst) refreshConsumers();
+  showShares(page.shares ?? [], page.name, top);
+  showGrants(page.grants, page.name, top);
+  showTokens(page, page.name, top);
+  showWorkloads(page.workloads ?? [], page.name, top);
+  if (page.connections) showConnections(page.connections, top, page.name);
 }
 
-/** @param {Stream} stream */
-function kindOf({ name, memory }) {
-  const kind = name.startsWith("KV_") ? "key-value bucket" : name.startsWith("OBJ_") ? "object store" : "stream";
-  return kind + (memory ? ", in memory" : "");
+/** @param {Update<Figures>} update */
+export function heardFigures(update) {
+  figures = update;
+  if (!page) return;
+  drawFigures(page);
+  refreshConsumers();
 }
 
-/** @param {Stream} stream */
-function replicas({ nodes, leader, single_replica: isSingle }) {
-  if (isSingle) return el("span", { class: "plate warn" }, "only " + nodes.join(" "));
-  return [nodes.map(node => [node === leader ? el("b", {}, node, el("span", { class: "sr" }, " (leader)")) : node, " "]), !leader && el("span", { class: "plate bad" }, "no leader")];
+function refreshConsumers() {
+  if (figures?.data?.list?.total) consumers.refresh();
+  else put(hiddenSection("account-consumers"));
 }
 
-/** @param {Page} page */
-function showStreams(page) {
+/** @param {Page} account @param {number} problems */
+function stateOf(account, problems) {
+  if (problems > 1) return `has ${count(problems)} things that need attention`;
+  if (account.finding.text) return account.finding.text;
+  return problems ? "has 1 thing that needs attention" : `has ${plural(account.usage.streams, "stream")} and ${plural(account.usage.connections, "connection")}`;
+}
+
+/** @param {Page} account */
+function drawFigures(account) {
+  const { list, history = [], attention = [] } = figures?.data ?? {};
+  headline([`${account.name} ${stateOf(account, attention.length)}.`, !figures && [" ", el("span", { class: "also checking" }, "Checking the rest…")]],
+    list && measured(list));
+  put(attention.length ? el("section", { id: "attention", class: "attention", "aria-label": "Needs attention" }, itemList(attention)) : hiddenSection("attention"));
+  put(list?.total ? el("div", { id: "graphs", class: "figures" },
+    graph("New messages per second", history.slice(1).map(s => [s.at, s.rate]), perSecond),
+    graph("Most pending of one consumer", history.map(s => [s.at, s.pending]), count)) : hiddenSection("graphs"));
+  if (list) showStreams(account, list);
+  else if (figures) showStreamNames(account, figures);
+}
+
+/** @param {Page} account @param {StreamList} list */
+function showStreams(account, list) {
   showList({
-    id: "streams", title: "Streams and buckets", rows: page.streams, words: s => `${s.name} ${kindOf(s)}`,
-    beside: page.streams.length > 0 && soft("the bold replica leads"), below: silentNodes(page.missing, "its replicas and connections are not counted"),
-    empty: page.usage.streams ? "Only users with full access see their names." : "The programs of this account have created none yet.",
+    id: "streams", title: "Streams and buckets", rows: list.streams, columns: streamColumns(false), words: s => `${s.name} ${kindOf(s)} ${s.condition}`,
+    beside: list.total > 0 && el("span", { class: "soft wide" }, "the worst first; the bold replica leads"),
+    below: [gaps(list), list.total > list.streams.length && el("p", { class: "soft" }, `These are the worst ${count(list.streams.length)} of ${count(list.total)}.`)],
+    empty: account.usage.streams ? "The nodes have not measured them yet." : "The programs of this account have created none yet.",
+  });
+}
+
+/** Lists what is known without the figures: for a limited grant, and on a node of an earlier release. @param {Page} account @param {Update<Figures>} update */
+function showStreamNames(account, { data, fault }) {
+  /** @type {ListedStream[]} */
+  const rows = account.streams?.length ? account.streams : (data?.readable ?? []).map(name => ({ name, memory: false }));
+  /** @param {string} name */
+  const messagesOf = name => streamPage(account.name, name) + "/messages";
+  /** @param {SubmitEvent & {target: HTMLFormElement}} e */
+  const onsubmit = e => {
+    e.preventDefault();
+    location.hash = "#/" + messagesOf(valueOf(e.target, "stream"));
+  };
+  showList({
+    id: "streams", title: "Streams and buckets", rows, words: s => s.name,
+    empty: account.usage.streams ? "Only users with full access see their names." : "The programs of this account have created none yet.",
     columns: [
-      { title: "Name", cell: s => foreign(s.name) },
-      { title: "Kind", class: "wide", cell: kindOf },
-      { title: "Replicas", cell: replicas },
-      { title: "Messages", class: "n", cell: s => count(s.messages) },
-      { title: "Size", class: "n wide", cell: s => sizeOf(s.bytes) },
-      { title: "Consumers", class: "n wide", cell: s => count(s.consumers) },
+      { title: "Name", class: "name", cell: s => rowLink(messagesOf(s.name), foreign(s.name)) },
+      { title: "Kind", cell: kindOf },
+      { title: "Messages", class: "n", cell: s => s.messages === undefined ? soft("–") : count(s.messages) },
+      { title: "Size", class: "n wide", cell: s => s.bytes === undefined ? soft("–") : sizeOf(s.bytes) },
     ],
-  });
-}
-
-/** @param {string | null} at */
-const expiry = at => at ? when(at) : soft("never");
-
-/** @param {Access[]} grants @param {Top} top */
-function showGrants(grants, top) {
-  /** @type {Column<Access>[]} */
-  const columns = [
-    { title: "User", cell: g => [g.handle, " ", g.user_status !== "active" && el("span", { class: "plate" }, g.user_status)] },
-    { title: "Rights", class: "text", cell: g => [foreign(g.rights), g.granted_by === "sso" && soft(", through a group"), g.default && soft(", default account")] },
-    { title: "Expires", class: "wide", cell: g => expiry(g.expires_at) },
-  ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: g => button("end-" + g.nkey, "End access", () => endAccess(g), "add") });
-  showList({
-    id: "grants", title: top.inspects ? "Who has access" : "Your access", rows: grants, columns, words: g => `${g.handle} ${g.rights}`,
-    beside: top.admin && button("grant", "Grant access", grantAccess), empty: "Nobody may use this account yet.",
-  });
-}
-
-/** @param {Page} page @param {Top} top */
-function showTokens({ tokens, grants }, top) {
-  /** @param {{nkey: string}} user */
-  const mayChange = user => top.admin || user.nkey === top.nkey;
-  /** @type {Column<Token>[]} */
-  const columns = [
-    { title: "User", cell: t => t.handle },
-    { title: "Name", class: "text", cell: t => [t.name ?? soft("–"), " ", t.ended && el("span", { class: "plate" }, t.ended)] },
-    { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
-    { title: "Expires", class: "wide", cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
-    { title: "Last used", class: "wide", cell: t => t.last_used ? [past(t.last_used), soft(" ago")] : soft("never") },
-  ];
-  if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && button("revoke-" + t.id, "Revoke", () => revokeToken(t), "add") });
-  showList({
-    id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
-    beside: grants.some(mayChange) && button("new-token", "Create a token", () => createToken(top)),
-    empty: "A login token lets a NATS program connect without an nkey.",
-  });
-}
-
-/** @param {string} [value] */
-const userInput = value => suggest(el("input", { name: "user", value, required: true, autocomplete: "off" }), act("people").catch(() => []));
-
-/** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */
-async function change(out, action, about) {
-  const done = await act(action, about);
-  // The dialog of a revoke has shown all but the warnings.
-  const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning) : done.notes;
-  const left = [consequences(notes), doubt(done)].filter(Boolean);
-  out.replaceChildren(...left);
-  return left.length > 0;
-}
-
-/** @param {string} hours "0": never; empty: unchanged */
-const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
-
-function grantAccess() {
-  const account = name;
-  ask({
-    title: "Grant access to " + account, yes: "Grant", text: "What you leave unchanged stays as the user had it. A first grant is full and permanent.",
-    fields: [field("User", userInput()),
-      field("Rights", choice("mode", { "": "unchanged", full: "full: every subject, with JetStream", "subscribe-only": "subscribe only" }, "")),
-      field("Expires", choice("hours", { "": "unchanged", 0: "never", 8: "in 8 hours", 720: "in 30 days" }, ""))],
-    act: (form, out) => {
-      const mode = valueOf(form, "mode");
-      return change(out, "grant", { account, user: valueOf(form, "user"), rights: mode ? { mode } : null, ...lifetime(valueOf(form, "hours")) });
-    },
-  });
-}
-
-/** @param {Access} grant */
-function endAccess(grant) {
-  const account = name;
-  ask({
-    title: `End the access of ${grant.handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true,
-    text: "This closes their connections to the account, and ends their login tokens for it. Its streams stay.",
-    fields: [previewRevoke({ user: grant.nkey, account })],
-    act: (_, out) => change(out, "ungrant", { account, user: grant.nkey }),
-  });
-}
-
-/** @param {Top} top */
-function createToken(top) {
-  const account = name;
-  ask({
-    title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "For yourself, or for a machine that has access." : undefined,
-    fields: [top.admin && field("User", userInput(top.me)), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
-      field("Expires", choice("hours", { 24: "in a day", 2160: "in 90 days", 8760: "in a year", 0: "never" }, "2160"))],
-    act: async (form, out) => {
-      const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
-      return reveal(form, out, el("p", {}, `This is shown only now. A NATS client connects with it as ${made.handle}: as its token, as its password, or in its URL.`), cmd(made.token));
-    },
-  });
-}
-
-/** @param {Token} token */
-function revokeToken(token) {
-  ask({
-    title: `Revoke the token ${token.name ?? token.id} of ${token.handle} permanently?`, text: "This closes the connections that use it.",
-    yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "untoken", { id: token.id }),
+    below: [fault && trouble(fault), silentNodes(account.missing, "its replicas and connections are not counted"),
+      data?.has_grant && !account.streams?.length && account.usage.streams > 0 && el("form", { class: "row", onsubmit },
+        el("input", { id: "open-stream", name: "stream", required: true, placeholder: "Name of a stream", "aria-label": "Name of a stream", autocomplete: "off" }),
+        el("button", { class: "btn" }, "Open"))],
   });
 }

@@ -3,6 +3,7 @@ import { cmd } from "./dom.js";
 import { count, el, headline, layOut, plate, plural, rowLink, showList, silentNodes, soft, unavailable } from "./parts.js";
 import * as account from "./account.js";
 import * as stream from "./stream.js";
+import { showIssuers } from "./workloads.js";
 
 /** @import {Top, Update} from "./parts.js" */
 /** @import {Account} from "./account.js" */
@@ -15,7 +16,7 @@ export function show(main, at) {
   const [name, streamName, view] = at.split("/");
   if (streamName) stream.show(main, name, streamName, view ?? "");
   else if (name) account.show(main, name);
-  else layOut(main, "accounts");
+  else layOut(main, "accounts", "issuers");
 }
 
 /** @param {Update<never>} update @param {Top} top */
@@ -23,6 +24,7 @@ export function heard(update, top) {
   if (update.is === "account") account.heard(update, top);
   if (update.is === "account-figures") account.heardFigures(update);
   if (update.is === "stream") stream.heard(update);
+  if (update.is === "issuers") showIssuers(update.data ?? []);
   if (update.is !== "accounts") return;
   if (update.data) draw(update.data);
   else unavailable("The accounts are not available.", update.fault, "accounts");

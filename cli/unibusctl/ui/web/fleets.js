@@ -2,13 +2,15 @@
 import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { age, ask, button, count, dangerButton, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
+import { showRights } from "./rights.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
+/** @import {Rights} from "./rights.js" */
 /** @import {Topics} from "./topics.js" */
 /**
  * @typedef {{id: string, status: string, state: string, uses?: number, expires_at: string, reusable: {handles: string, max_uses: number},
- *   rooms: {room: string, role: string, topics?: Topics}[], app_accounts?: {app_account: string, mode: string}[]}} Invite
+ *   rooms: {room: string, role: string, topics?: Topics}[], grants: {app_account: string, rights: Rights}[] | null}} Invite
  * @typedef {{handle: string, invite: string, state: string, node: string, last_seen: string | null}} Host
  * @typedef {{invites: Invite[], hosts: Host[], missing: string[]}} Page
  */
@@ -56,7 +58,7 @@ function showInvites(invites, hosts, top) {
     { title: "Handles", cell: i => [el("code", {}, i.reusable.handles), " ", i.state !== "open" && el("span", { class: "plate" }, foreign(i.state))] },
     { title: "Access", class: "wide", cell: i => [
       i.rooms.map(r => el("div", {}, r.room, " ", soft(r.role + (r.topics ? ", " + describeTopics(r.topics) : "")))),
-      i.app_accounts?.map(a => el("div", {}, "account " + a.app_account, " ", soft(a.mode)))] },
+      i.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights)))] },
     { title: "Uses", class: "n", cell: i => `${count(i.uses ?? 0)} of ${count(i.reusable.max_uses)}` },
     { title: "Hosts", class: "n wide", cell: i => count(hostsOf(i).length) },
     { title: "Absent", class: "n", cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },

@@ -5,12 +5,12 @@ import { act } from "./call.js";
 // Owners see what was changed in their rooms.
 export const forbidden = top => !top.inspects && !top.rooms.some(r => r.role === "owner");
 
-const kinds = { all: "All", no: "Denied", change: "Changes", connect: "Connections" };
-let kind = "all", data, at = ["24", "", ""];
+const kinds = { all: "All", no: "Denied", change: "Changes", delete: "Deletes and purges", connect: "Connections" };
+let kind = "all", data, at = ["24", "", "", ""];
 let chosen; // what the form says
 
 export function show(main, about) {
-  at = [...about.split("/"), "", ""].slice(0, 3);
+  at = [...about.split("/"), "", "", ""].slice(0, 4);
   at[0] ||= "24";
   if (!main.classList.contains("past")) {
     main.className = "page past";
@@ -33,7 +33,7 @@ function filter() {
   chosen = at.join("/");
   const go = () => {
     if (days()) since.value = ""; else since.value ||= "24";
-    const parts = [days() || since.value, who.value.trim(), room.value.trim()];
+    const parts = [days() || since.value, who.value.trim(), room.value.trim(), account.value.trim()];
     chosen = parts.join("/");
     location.hash = "#/happened/" + parts.map(encodeURIComponent).join("/");
   };
@@ -42,12 +42,13 @@ function filter() {
   const days = () => (first.value || last.value) && midnight(first.value || last.value) / 1000 + "~" + midnight(last.value || date(new Date()), 1) / 1000;
   const since = el("select", { onchange: () => { first.value = last.value = ""; go(); } }, [["1", "an hour ago"], ["24", "yesterday"], ["168", "a week ago"], ["744", "a month ago"], ["", "these days"]].map(([v, t]) => el("option", { value: v, disabled: !v, selected: v === (begin ? "" : at[0]) }, t)));
   const who = el("input", { value: at[1], onchange: go, autocomplete: "off" }), room = el("input", { value: at[2], onchange: go, autocomplete: "off" });
+  const account = el("input", { id: "audit-account", value: at[3], onchange: go, autocomplete: "off" });
   const form = el("form", { id: "filter", class: "filter", role: "search", onsubmit: e => { e.preventDefault(); go(); } },
     Object.entries(kinds).map(([k, text]) => el("button", { type: "button", id: "kind-" + k, class: "btn add", "aria-pressed": String(k === kind), onclick: () => {
       kind = k;
       for (const b of form.querySelectorAll("[aria-pressed]")) b.setAttribute("aria-pressed", String(b.id === "kind-" + k));
       story();
-    } }, text)), field("User", who), field("Room", room), field("Since", since), field("From", first), field("To", last));
+    } }, text)), field("User", who), field("Account", account), field("Room", room), field("Since", since), field("From", first), field("To", last));
   return form;
 }
 
@@ -66,7 +67,7 @@ function story() {
   if (!data) return;
   const refused = data.events.filter(e => e.is === "no").length;
   $("#kind-no").replaceChildren(kinds.no, refused ? el("span", { class: "count" }, refused) : "");
-  const shown = data.events.filter(e => kind === "all" || e.is === kind || kind === "change" && /node|down/.test(e.is)), opened = new Set([...document.querySelectorAll("#story [open]")].map(d => d.id));
+  const shown = data.events.filter(e => kind === "all" || e.is === kind || kind === "change" && /node|down/.test(e.is) || kind === "delete" && e.deletes), opened = new Set([...document.querySelectorAll("#story [open]")].map(d => d.id));
   const parts = [];
   let last = "", list;
   for (const e of shown) {
@@ -74,14 +75,14 @@ function story() {
     list.append(event(e, opened));
   }
   if (!shown.length) parts.push(el("p", { class: "soft none" }, kind === "no" ? "Nothing was denied." : "No events match."));
-  if (data.cut) parts.push(el("p", { class: "soft none" }, "There is more: name a person or a room, or ask unibusctl audit list."));
+  if (data.cut) parts.push(el("p", { class: "soft none" }, "There is more: name a user, an account or a room, or ask unibusctl audit list."));
   put(el("section", { id: "story", class: "story" }, night(shown), parts));
 }
 
 function event(e, opened) {
   const id = `ev-${e.first}-${e.words.join("")}`, more = e.from.length || e.next || e.times > 1;
-  return el("li", { class: "ev" + ({ no: " no", down: " no", connect: " small" }[e.is] ?? "") }, el("time", { dateTime: e.at }, time(e.at)),
-    el("details", { id, open: opened.has(id) }, el("summary", { data: { row: "" } }, el("span", {}, e.words.map((w, i) => i % 2 ? el("b", {}, el("bdi", {}, w)) : w), e.times > 1 && ` ${e.times} times`), e.why && el("small", {}, e.why.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, when))),
+  return el("li", { class: "ev" + ({ no: " no", down: " no", connect: " small", typo: " small" }[e.is] ?? "") }, el("time", { dateTime: e.at }, time(e.at)),
+    el("details", { id, open: opened.has(id) }, el("summary", { data: { row: "" } }, el("span", {}, e.words.map((w, i) => i % 2 ? el("b", {}, el("bdi", {}, w)) : w), e.times > 1 && ` ${e.times} times`), e.why && el("small", {}, el("bdi", {}, e.why.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, at => isNaN(new Date(at)) ? at : when(at))))),
       more && el("div", {}, el("p", {}, (e.times > 1 ? `Since ${when(e.first)}. ` : "") + (e.from.length ? `From ${e.from.join(", ")}.` : "")), e.next && cmd(e.next))));
 }
 

@@ -3,6 +3,7 @@
 import { $, el, put, cmd, lock, ask, field, choice, trouble, hooks, when, size } from "./dom.js";
 import { act } from "./call.js";
 import { consequences, previewRevoke } from "./consequences.js";
+import * as diagnosis from "./diagnosis.js";
 import { userTabs } from "./parts.js";
 import { describeTopics } from "./topics.js";
 
@@ -15,9 +16,10 @@ export function show(main, who, head) {
   top = head;
   if (!main.classList.contains("people")) {
     main.className = "page people";
-    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }));
+    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("div", { id: "diagnosis", class: "console", hidden: true }), el("aside", { id: "person", class: "person", hidden: true }));
   }
   if (who !== one) { one = who; detail = undefined; if (proof?.who !== who) proof = undefined; }
+  diagnosis.reset();
   if (all) users();
   person();
 }
@@ -30,6 +32,7 @@ export function heard(e, head) {
   }
   if (e.is === "people") e.data ? (all = e.data, users(), person()) : unknown(e.fault);
   if (e.is === "person") { detail = e.data; person(e.fault); }
+  if (e.is === "diagnosis") { diagnosis.heard(e, top); if (all && one) users(); }
   if (e.is === "mine") mine(e.data, e.fault);
 }
 
@@ -57,7 +60,7 @@ function users() {
   put(userTabs("people"));
   const found = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
   const machines = found.filter(u => u.machine), listed = [...found.filter(u => !u.machine), ...machines.slice(0, maxMachines)];
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), top.admin && el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, one ? diagnosis.summary(one) : all.say), top.admin && !one && el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
   put(el("section", { id: "users", class: "part" },
     (all.users.length > manyUsers || sought || machines.length > maxMachines) && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
     el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "Role"), el("th", {}, "Connected"), el("th", {}, "Expires"))),
@@ -102,7 +105,7 @@ function person(fault) {
   if (fault && !proof) box.append(trouble(fault));
   if (d && !proof) {
     const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
-    box.append(el("dl", {}, row("Connected", here.length ? here.map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))) : "no"),
+    box.append(el("dl", {}, row("Connected", here.length ? [here.slice(0, 3).map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))), here.length > 3 && `and ${here.length - 3} more`] : "no"),
       row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role], r.topics && ", " + describeTopics(r.topics)), r.encrypted && [" ", lock()])) : "none"),
       d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, vouched(d.account)))),
       row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)))));

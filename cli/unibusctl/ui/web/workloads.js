@@ -1,0 +1,60 @@
+// Workload logins, with which pods and CI jobs connect, and the issuers of their tokens.
+import { put } from "./dom.js";
+import { ago, ask, code, count, dangerButton, el, hiddenSection, showList, soft } from "./parts.js";
+import { change, ownerColumn } from "./access.js";
+import { labelled, remark } from "./rights.js";
+
+/** @import {Column, Top} from "./parts.js" */
+/**
+ * @typedef {{id: string, name: string, nkey: string, handle: string, app_account: string, issuer: string, audience: string,
+ *   claims: {name: string, value: string}[] | null, ended?: string}} Workload
+ * @typedef {{name: string, url: string, pasted: boolean, keys?: unknown[], workload_logins: number, fetched_at?: string,
+ *   fetch_error?: string}} Issuer
+ */
+
+/** @param {Workload} login */
+const ruleOf = login => labelled([
+  { label: "issuer", values: [login.issuer] },
+  { label: "audience", values: [login.audience] },
+  { label: "claims", values: (login.claims ?? []).map(c => `${c.name}=${c.value}`) },
+]);
+
+/** @param {Workload[]} logins @param {string} account the one whose page is shown, if any @param {Top} top */
+export function showWorkloads(logins, account, top) {
+  if (!logins.length) return put(hiddenSection("workloads"));
+  const owner = ownerColumn(account, top);
+  /** @type {Column<Workload>[]} */
+  const columns = [
+    { ...owner, cell: w => [owner.cell(w), " ", soft(w.name), " ", w.ended && el("span", { class: "plate" }, w.ended.replaceAll("_", " "))] },
+    { title: "A token must have", class: "text fill", cell: ruleOf },
+  ];
+  if (top.admin) columns.push({ title: "", class: "acts", cell: w => !w.ended && dangerButton("revoke-" + w.id, "Revoke", () => revoke(w)) });
+  showList({ id: "workloads", title: "Workload logins", rows: logins, columns, empty: "", words: w => `${w.handle} ${w.name} ${w.issuer} ${w.claims?.map(c => c.value)}` });
+}
+
+/** @param {Workload} login */
+function revoke(login) {
+  ask({
+    title: `Revoke the workload login ${login.name} of ${login.handle}?`, text: "This closes its connections, and no token from before works again.",
+    yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "unworkload", { user: login.nkey, id: login.name }),
+  });
+}
+
+/** @param {Issuer} issuer */
+function keysOf({ keys, pasted, fetched_at: fetchedAt }) {
+  return [count(keys?.length ?? 0), soft(pasted ? ", pasted" : ", fetched "), !pasted && ago(fetchedAt, keys?.length ? "earlier" : "never")];
+}
+
+/** @param {Issuer[]} issuers */
+export function showIssuers(issuers) {
+  if (!issuers.length) return put(hiddenSection("issuers"));
+  showList({
+    id: "issuers", title: "Issuers of workload logins", rows: issuers, empty: "", words: i => `${i.name} ${i.url}`,
+    columns: [
+      { title: "Issuer", class: "handle", cell: i => [i.name, " ", i.fetch_error && el("span", { class: "plate warn" }, "fetch failed")] },
+      { title: "URL", class: "text", cell: i => [code(i.url), i.fetch_error && remark(i.fetch_error, true)] },
+      { title: "Keys", class: "wide", cell: keysOf },
+      { title: "Logins", class: "n wide", cell: i => count(i.workload_logins) },
+    ],
+  });
+}
