@@ -21,21 +21,26 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionStreamUnavailable: "unavailable",
 	bus.AttentionAccountNearLimit:  "account limit",
 	bus.AttentionAccountReserved:   "reserved",
+	bus.AttentionLoginRefused:      "refused",
+	bus.AttentionSlowConsumer:      "too slow",
+	bus.AttentionStreamRemoved:     "removed",
 }
 
 // newAttentionItem returns an item whose sentence is the one that unibusctl status prints.
 func newAttentionItem(item bus.AttentionItem) attentionItem {
 	page := "accounts/" + string(item.Account)
-	label := "problem"
 	switch {
+	case item.Kind == bus.AttentionStreamRemoved:
+		page = "happened/24///" + string(item.Account) + "/delete"
 	case item.User != "":
 		page = "people/" + string(item.User)
-		label = "refused"
 	case item.Stream != "":
 		page += "/" + url.PathEscape(item.Stream)
+	case item.Account == "":
+		page = "happened"
 	}
 	what := strings.TrimSuffix(term.Printable(item.What), ".")
-	return attentionItem{finding: finding{Label: cmp.Or(attentionLabels[item.Kind], label), Text: what, IsBad: item.Urgent}, Page: page}
+	return attentionItem{finding: finding{Label: cmp.Or(attentionLabels[item.Kind], "problem"), Text: what, IsBad: item.Urgent}, Page: page}
 }
 
 // loadAttention returns what the nodes have found in the accounts, or nil if the node is of an earlier release.

@@ -78,7 +78,7 @@ func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream 
 	if i < 0 {
 		return nil, bus.E(bus.Forbidden, "messages are only for users with a grant for account %s", account)
 	}
-	rights := me.Grants[i].AccountRights
+	rights := me.Grants[i].For(me.Handle)
 	reader := &streamReader{stream: stream, permissions: rights.CredentialPermissions()}
 	inbox, hasInbox := chooseInbox(rights.Mode, reader.permissions, me.Handle)
 	if !hasInbox {

@@ -20,8 +20,8 @@ const (
 // accountRow is an application account. Its streams are only on its own page.
 type accountRow struct {
 	bus.AppAccountInfo
-	Finding finding `json:"finding"`
-	Problems int `json:"problems"` // how many things the nodes have found in it
+	Finding  finding `json:"finding"`
+	Problems int     `json:"problems"` // how many things the nodes have found in it
 }
 
 // judgeAccount returns the worst problem of an account.
@@ -121,17 +121,13 @@ func (s *server) loadAccounts(ctx context.Context) (accountsPage, *bus.Attention
 	return page, found, err
 }
 
-type grantRow struct {
-	bus.GrantInfo
-	Rights string `json:"rights"`
-}
-
 // accountPage is one account. Members see only their own grant and tokens, and no connections.
 type accountPage struct {
 	accountRow
 	Missing     []string             `json:"missing"`
 	Grants      []grantRow           `json:"grants"`
 	Tokens      []bus.LoginTokenInfo `json:"tokens"` // the valid ones first
+	Workloads   []bus.WorkloadInfo   `json:"workloads"`
 	Connections *bus.ConnectionList  `json:"connections"`
 }
 
@@ -151,6 +147,10 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 	if page.Tokens, err = s.loadTokens(ctx, name); err != nil || !s.manager.mayInspect() {
 		return page, err
 	}
+	if page.Workloads, err = s.loadWorkloads(ctx, ""); err != nil {
+		return nil, err
+	}
+	page.Workloads = slices.DeleteFunc(page.Workloads, func(w bus.WorkloadInfo) bool { return w.Account != name })
 	connections, err := s.loadConnections(ctx)
 	connections.Connections = slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Account != name })
 	page.Connections = &connections
@@ -159,25 +159,23 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 
 func (s *server) loadGrants(ctx context.Context, name bus.AppAccount) ([]grantRow, error) {
 	grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: name})
-	rows := []grantRow{}
-	for _, g := range grants {
-		rights := g.String()
-		if g.MaxConnections != 0 {
-			rights += ", " + g.MaxConnections.String()
-		}
-		rows = append(rows, grantRow{g, rights})
-	}
+	rows := describeGrants(grants)
 	slices.SortFunc(rows, func(a, b grantRow) int { return cmp.Compare(a.Handle, b.Handle) })
 	return rows, err
 }
 
 func (s *server) loadTokens(ctx context.Context, name bus.AppAccount) ([]bus.LoginTokenInfo, error) {
 	all, err := s.API.LoginTokens(ctx, "")
-	tokens := slices.DeleteFunc(append([]bus.LoginTokenInfo{}, all...), func(t bus.LoginTokenInfo) bool { return t.Account != name })
+	return sortTokens(slices.DeleteFunc(all, func(t bus.LoginTokenInfo) bool { return t.Account != name })), err
+}
+
+// sortTokens returns the valid tokens first.
+func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
+	tokens := append([]bus.LoginTokenInfo{}, all...)
 	slices.SortStableFunc(tokens, func(a, b bus.LoginTokenInfo) int {
 		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Handle, b.Handle))
 	})
-	return tokens, err
+	return tokens
 }
 
 // grantAccount changes only what the form names, as unibusctl account grant does.

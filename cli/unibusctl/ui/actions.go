@@ -235,19 +235,20 @@ var actionHandlers = map[string]actionFunc{
 	"verify": func(ctx context.Context, s *server, _ actionRequest) (any, error) {
 		return s.API.VerifyAudit(ctx)
 	},
-	"publish":  publishOnTopic,
-	"payloads": readPayloads,
-	"repair":   repairQueue,
-	"fleet":    createFleetInvite,
-	"close":    accessChange(closeConnection),
-	"grant":    explained(grantAccount),
-	"ungrant":  explained(revokeAccount),
-	"preview":  previewRevoke,
-	"token":    accessChange(createToken),
-	"untoken":  accessChange(revokeToken),
-	"consumers": listConsumers,
-	"messages": readStream(readStreamMessages),
-	"subjects": readStream(readStreamSubjects),
+	"publish":    publishOnTopic,
+	"payloads":   readPayloads,
+	"repair":     repairQueue,
+	"fleet":      createFleetInvite,
+	"close":      accessChange(closeConnection),
+	"grant":      explained(grantAccount),
+	"ungrant":    explained(revokeAccount),
+	"preview":    previewRevoke,
+	"token":      accessChange(createToken),
+	"untoken":    accessChange(revokeToken),
+	"unworkload": accessChange(revokeWorkload),
+	"consumers":  listConsumers,
+	"messages":   readStream(readStreamMessages),
+	"subjects":   readStream(readStreamSubjects),
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

@@ -13,12 +13,12 @@ import (
 type attentionItem struct {
 	finding
 	Subject string `json:"subject"` // empty: the finding's text is a whole sentence
-	Page    string `json:"page"` // the part of its address after #/
+	Page    string `json:"page"`    // the part of its address after #/
 }
 
 // attention is what the overview says about queues, consumers and accounts.
 type attention struct {
-	Items      []attentionItem `json:"items"` // the worst first
+	Items      []attentionItem `json:"items"`   // the worst first
 	Omitted    int             `json:"omitted"` // how many more there are
 	IsComplete bool            `json:"complete"`
 	Unknown    []string        `json:"unknown"` // what could not be checked

@@ -31,14 +31,15 @@ type auditEvent struct {
 	At     time.Time `json:"at"`    // time of the newest repetition
 	First  time.Time `json:"first"` // time of the oldest repetition
 	Count  int       `json:"times"`
-	Kind   string    `json:"is"` // change, connect, no (a refusal), down (a node failed) or node (it is back)
+	Kind   string    `json:"is"` // change, connect, no (a refusal), typo, down (a node failed) or node (it is back)
 	Words  []string  `json:"words"`
 	Detail string    `json:"why"`
 	From   []string  `json:"from"` // addresses
 	Hint   string    `json:"next"` // the command that helps
 
-	mergeKey string // equal for events that can be merged; empty: never merge
-	user     string // who was denied; empty for an unknown key
+	mergeKey    string     // equal for events that can be merged; empty: never merge
+	user        string     // who was denied; empty for an unknown key
+	unfoundRoom bus.RoomID // the room for which the API has answered "not found"
 }
 
 // auditPhrases has two phrases for each change in the audit log: one for a change that was
@@ -95,50 +96,48 @@ var auditPhrases = map[string][2]string{
 	"user.consent":      {"%a chose whose rooms they join", "choose whose rooms they join"},
 }
 
-// denialReasons maps each reason for denying a connection to an explanation and a command that fixes it.
-var denialReasons = map[string][2]string{
-	"revoked":   {"their key is revoked", "unibusctl user rotate %s --sign-pub KEY"},
-	"suspended": {"they are suspended", "unibusctl user resume %s"},
-	"expired":   {"their access has expired", "unibusctl user set %s --expires 90d"},
-}
-
 // auditPage is the data of the audit log page.
 type auditPage struct {
 	Headline  string       `json:"say"`
 	Since     time.Time    `json:"since"`
 	Until     time.Time    `json:"until"`
-	Events    []auditEvent `json:"events"` // the newest first
-	Truncated bool         `json:"cut"`    // there are older events
+	Events    []auditEvent `json:"events"`    // the newest first
+	Deletions []auditEvent `json:"deletions"` // of streams, messages, files and queues
+	Truncated bool         `json:"cut"`       // there are older events
 }
 
 // timeRange is the period that the audit log page shows. A zero end means now.
 type timeRange struct{ begin, end time.Time }
 
-// parseAuditFilter parses the filter of the audit log page, WHEN/USER/ROOM. Each part may be empty. WHEN is
-// a number of hours until now, or BEGIN~END in seconds since 1970.
-func (s *server) parseAuditFilter(at string) (when func() timeRange, user string, room bus.RoomID, err error) {
-	parts := append(strings.SplitN(at, "/", 3), "", "")
+// parseAuditFilter parses the filter of the audit log page, WHEN/USER/ROOM/ACCOUNT. Each part may be empty. WHEN is
+// a number of hours until now, or BEGIN~END in seconds since 1970. Further parts are for the browser.
+func (s *server) parseAuditFilter(at string) (when func() timeRange, about bus.AuditQuery, err error) {
+	parts := append(strings.Split(at, "/"), "", "", "")
+	about.User = parts[1]
 	if parts[2] != "" {
-		room, err = bus.ParseRoomID(parts[2])
+		about.Room, err = bus.ParseRoomID(parts[2])
+	}
+	if parts[3] != "" && err == nil {
+		about.Account, err = bus.ParseAppAccount(parts[3])
 	}
 	if from, to, both := strings.Cut(parts[0], "~"); both {
 		begin, parseErr := strconv.ParseInt(from, 10, 64)
 		end, endErr := strconv.ParseInt(to, 10, 64)
 		if parseErr != nil || endErr != nil || end <= begin {
-			return nil, "", "", bus.E(bus.Invalid, "the period must end after it begins")
+			return nil, about, bus.E(bus.Invalid, "the period must end after it begins")
 		}
-		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, parts[1], room, err
+		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, about, err
 	}
 	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
 	if parseErr != nil || hours < 1 || hours > maxAuditHours {
-		return nil, "", "", bus.E(bus.Invalid, "the period must be 1 to %d hours", maxAuditHours)
+		return nil, about, bus.E(bus.Invalid, "the period must be 1 to %d hours", maxAuditHours)
 	}
-	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, parts[1], room, err
+	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, about, err
 }
 
-// loadAuditPage returns the audit events of a period, filtered by user and room if they are set. Non-admins see
+// loadAuditPage returns the audit events of a period, filtered by the user, room and account of q. Non-admins see
 // only the changes in rooms that they own.
-func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string, room bus.RoomID) (any, error) {
+func (s *server) loadAuditPage(ctx context.Context, when timeRange, q bus.AuditQuery) (any, error) {
 	begin := when.begin.UTC().Truncate(time.Millisecond)
 	end := when.end
 	now := s.now().UTC().Truncate(time.Millisecond)
@@ -147,13 +146,17 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 	} else {
 		end = time.Time{}
 	}
-	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: auditPageSize}
+	q.Since = begin
+	q.Until = end
+	q.Limit = auditPageSize
 	if !s.manager.mayInspect() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
-		return auditPage{
-			Headline: "Changes in your rooms", Since: begin, Until: now,
-			Events: toAuditEvents(records, names), Truncated: truncated,
-		}, err
+		if err != nil {
+			return nil, err
+		}
+		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: now, Events: toAuditEvents(records, names), Truncated: truncated}
+		out.Deletions, err = s.loadDeletions(ctx, q, records, names)
+		return out, err
 	}
 	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
 	if err != nil {
@@ -178,8 +181,12 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 		out.Truncated = true
 		out.Since = out.Events[maxAuditEvents-1].At
 	}
+	if err := s.markMistypedRooms(ctx, out.Events); err != nil {
+		return nil, err
+	}
 	out.Headline = auditHeadline(out.Events)
-	return out, nil
+	out.Deletions, err = s.loadDeletions(ctx, q, all, names)
+	return out, err
 }
 
 // auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and the names of their
@@ -189,7 +196,7 @@ func (s *server) auditOfOwnedRooms(
 ) {
 	var rooms []*room
 	s.manager.mu.Lock()
-	if s.manager.me != nil {
+	if s.manager.me != nil && q.Account == "" { // no entry of a room is about an account
 		for _, g := range s.manager.me.Rooms {
 			isWanted := q.Room == "" || q.Room == g.Room
 			if r := s.manager.rooms[g.Room]; r != nil && isWanted && g.Role == bus.Owner {
@@ -358,6 +365,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		}
 	}
 	switch {
+	case streamRequests[r.Action] != "":
+		e.describeStreamRequest(r, who)
 	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
 		return e, false // the outcome is reported instead; and every new user publishes a key
 	case r.Kind == bus.AuditNode:
@@ -390,12 +399,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Kind = "no"
 		e.mergeKey = "deny " + r.User
 		setPhrase("%u was denied access")
-		if why, known := denialReasons[r.Detail]; known {
-			e.Detail = why[0]
-			if why[1] != "" {
-				e.Hint = bus.Command(why[1], nameOf(r.User))
-			}
-		}
+		e.explainRefusal(who)
 	case r.Kind == bus.AuditDenial && r.Action == "api":
 		e.Kind = "no"
 		e.mergeKey = "api " + r.User
@@ -408,6 +412,9 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 			e.user = "an operator"
 		}
 		setPhrase("%a could not " + words[1])
+		if r.Code == bus.NotFound && e.user != "" {
+			e.unfoundRoom = r.Room
+		}
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
 	default:
 		setPhrase(words[0])

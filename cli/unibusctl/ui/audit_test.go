@@ -90,12 +90,12 @@ func TestAuditFilterForOneDay(t *testing.T) {
 		t.Errorf("%d questions, back to %s: %v", read, oldest, err)
 	}
 	s := newTestServer(t).server
-	when, user, room, err := s.parseAuditFilter(fmt.Sprintf("%d~%d/bob/ops", begin.Unix(), end.Unix()))
-	if err != nil || user != "bob" || room != "ops" || !when().begin.Equal(begin) || !when().end.Equal(end) {
-		t.Errorf("%q %q: %v", user, room, err)
+	when, about, err := s.parseAuditFilter(fmt.Sprintf("%d~%d/bob/ops/shop", begin.Unix(), end.Unix()))
+	if err != nil || about != (bus.AuditQuery{User: "bob", Room: "ops", Account: "shop"}) || !when().begin.Equal(begin) || !when().end.Equal(end) {
+		t.Errorf("%+v: %v", about, err)
 	}
-	for _, wrong := range []string{"2~1", "x~9", "0", "-1", "24/bob/No Room"} {
-		if _, _, _, err := s.parseAuditFilter(wrong); err == nil {
+	for _, wrong := range []string{"2~1", "x~9", "0", "-1", "24/bob/No Room", "24///No Account"} {
+		if _, _, err := s.parseAuditFilter(wrong); err == nil {
 			t.Errorf("%q is a time", wrong)
 		}
 	}
@@ -142,7 +142,7 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 		{"n2 recovered", "", "", 1},
 		{"n2 failed", "nothing is heard of it", "", 1},
 		{"Somebody with an unknown key was denied access", "", "", 2},
-		{"ci was denied access", "their access has expired", "unibusctl user set ci --expires 90d", 84},
+		{"ci was denied access", "the user has expired", "unibusctl user set ci --expires 90d", 84},
 		{"alice added ci to ops", "as writer", "", 1},
 	}
 	if len(events) != len(want) {

@@ -121,21 +121,23 @@ func (st *eventStream) startView(at string) {
 	case "people":
 		if !st.manager.mayInspect() {
 			st.poll("mine", st.accessChanged, 15*time.Second, st.loadOwnAccess)
+			st.startDiagnosis(st.API.Key().NKey())
 			break
 		}
 		st.poll("people", st.accessChanged, 5*time.Second, st.loadUsersPage)
 		if rest != "" {
 			st.poll("person", st.accessChanged, 10*time.Second,
 				func(ctx context.Context) (any, error) { return st.API.User(ctx, rest) })
+			st.startDiagnosis(rest)
 		}
 	case "happened":
-		if when, user, room, err := st.parseAuditFilter(rest); err == nil {
+		if when, about, err := st.parseAuditFilter(rest); err == nil {
 			every := 5 * time.Second
 			if !st.manager.mayInspect() { // needs one request per room
 				every = 30 * time.Second
 			}
 			st.poll("happened", st.accessChanged, every,
-				func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, when(), user, room) })
+				func(ctx context.Context) (any, error) { return st.loadAuditPage(ctx, when(), about) })
 		} else {
 			st.workers.Go(func() { st.send(event{Kind: "happened", Error: newErrorResponse(err)}) })
 		}
@@ -155,6 +157,9 @@ func (st *eventStream) startConsoleView(page, rest string) {
 		st.startAccountView(rest)
 	case page == "accounts":
 		st.poll(page, st.accessChanged, accountPollInterval, func(ctx context.Context) (any, error) { return st.loadAccountsPage(ctx) })
+		if st.manager.mayInspect() {
+			st.poll("issuers", st.accessChanged, 2*accountPollInterval, st.loadIssuers)
+		}
 	case !st.manager.mayInspect(): // each refusal would be in the audit log
 	case page == "fleets":
 		st.poll(page, st.accessChanged, 5*time.Second, st.loadFleetsPage)
@@ -163,6 +168,10 @@ func (st *eventStream) startConsoleView(page, rest string) {
 	case page == "directory":
 		st.poll(page, st.accessChanged, 10*time.Second, func(ctx context.Context) (any, error) { return st.loadDirectory(ctx, rest) })
 	}
+}
+
+func (st *eventStream) startDiagnosis(user string) {
+	st.poll("diagnosis", st.accessChanged, 5*time.Second, func(ctx context.Context) (any, error) { return st.loadDiagnosis(ctx, user) })
 }
 
 // startAccountView starts the page of an account, or of a stream if at has the form ACCOUNT/STREAM.

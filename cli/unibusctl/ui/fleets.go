@@ -13,7 +13,13 @@ import (
 // inviteRow is an open invite, with what it is still good for.
 type inviteRow struct {
 	bus.InviteInfo
-	State string `json:"state"`
+	State  string         `json:"state"`
+	Grants []invitedGrant `json:"grants"`
+}
+
+type invitedGrant struct {
+	Account bus.AppAccount `json:"app_account"`
+	Rights  rightsView     `json:"rights"`
 }
 
 func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
@@ -22,7 +28,10 @@ func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
 
 // describeInvite returns the state of an invite in the words of unibusctl invite list.
 func describeInvite(i bus.InviteInfo, now time.Time) inviteRow {
-	row := inviteRow{i, string(i.Status)}
+	row := inviteRow{InviteInfo: i, State: string(i.Status)}
+	for _, a := range i.Accounts {
+		row.Grants = append(row.Grants, invitedGrant{a.Account, describeRights(a.AccountRights)})
+	}
 	switch {
 	case i.Status != bus.InviteOpen:
 	case !now.Before(i.ExpiresAt):

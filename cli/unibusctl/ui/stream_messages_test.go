@@ -90,10 +90,10 @@ func TestPayloadsAreBoundedText(t *testing.T) {
 		data, text    string
 		isDump, whole bool
 	}{
-		"empty":        {"", "", false, true},
-		"escape":       {"a\x1b[2J\n", "a\ufffd[2J\n", false, true},
-		"protobuf":     {"\x08\x01", "", true, true},
-		"not UTF-8":    {strings.Repeat("\xff", 1<<20), "", true, false},
+		"empty":         {"", "", false, true},
+		"escape":        {"a\x1b[2J\n", "a\ufffd[2J\n", false, true},
+		"protobuf":      {"\x08\x01", "", true, true},
+		"not UTF-8":     {strings.Repeat("\xff", 1<<20), "", true, false},
 		"cut in a sign": {"x" + strings.Repeat("€", 1<<18), "x" + strings.Repeat("€", (maxTextBytes-1)/3), false, false},
 	} {
 		m := newStoredMessage(1, time.Time{}, "s", nil, []byte(c.data))

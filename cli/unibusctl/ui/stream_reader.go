@@ -43,7 +43,9 @@ type streamReader struct {
 }
 
 // isStreamName reports whether name is exactly one token of a subject, and so cannot change what a request asks for.
-func isStreamName(name string) bool { return isSubjectFilter(name) && !strings.ContainsAny(name, ".*>") }
+func isStreamName(name string) bool {
+	return isSubjectFilter(name) && !strings.ContainsAny(name, ".*>")
+}
 
 func isSubjectFilter(filter string) bool {
 	hasNoSpace := func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\f") }

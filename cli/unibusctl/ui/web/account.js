@@ -70,7 +70,7 @@ export function heard({ data, fault }, top) {
   showGrants(page.grants, page.name, top);
   showTokens(page, page.name, top);
   showWorkloads(page.workloads ?? [], page.name, top);
-  if (page.connections) showConnections(page.connections, top, page.name);
+  if (page.connections) showConnections(page.connections, top, { ofAccount: true });
 }
 
 /** @param {Update<Figures>} update */

@@ -2,14 +2,17 @@
 import { doubt } from "./dom.js";
 import { act } from "./call.js";
 import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable, userTabs } from "./parts.js";
+import { remark } from "./rights.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
 /**
  * @typedef {{server: string, cid: number, nkey: string, handle: string, address: string, since: string, name: string, lang: string,
  *   version: string, subscriptions: number, in_msgs: number, out_msgs: number, in_bytes: number, out_bytes: number, line: boolean,
- *   suspended: boolean, app_account?: string}} Connection
+ *   suspended: boolean, pending_bytes: number, app_account?: string, workload?: string, instance?: string}} Connection
  * @typedef {{connections: Connection[], missing: string[]}} Connections
  */
+
+const slowBytes = 1 << 20;
 
 export const under = "people";
 /** @param {Top} top */
@@ -35,23 +38,39 @@ const userOf = c => c.handle || c.nkey.slice(0, 8);
 /** @param {number} messages @param {number} bytes */
 const traffic = (messages, bytes) => [count(messages), " ", soft(`(${sizeOf(bytes)})`)];
 
-/** Fills the section with the id connections. @param {Connections} list @param {Top} top */
-export function showConnections({ connections, missing }, top) {
+/** @param {Connection} c */
+const clientOf = c => [foreign(c.name), " ", el("small", {}, foreign(c.line ? "publish stream" : `${c.lang} ${c.version}`)), c.instance && remark(c.instance)];
+
+/** What waits for a client that reads too slowly. @param {Connection} c */
+const pending = c => c.pending_bytes >= slowBytes ? el("b", { class: "failed" }, sizeOf(c.pending_bytes)) : sizeOf(c.pending_bytes);
+
+/**
+ * Fills the section with the id connections. Clients that read too slowly come first.
+ * @param {Connections} list
+ * @param {Top} top
+ * @param {{ofAccount?: boolean, ofUser?: boolean, unlisted?: number}} [scope] what the page around it says already
+ */
+export function showConnections({ connections, missing }, top, { ofAccount, ofUser, unlisted = 0 } = {}) {
+  /** @type {Column<Connection>} */
+  const user = { title: "User", cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), !ofAccount && c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] };
   /** @type {Column<Connection>[]} */
   const columns = [
-    { title: "User", cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] },
-    { title: "Client", class: "text", cell: c => [foreign(c.name), " ", el("small", {}, foreign(c.line ? "publish stream" : `${c.lang} ${c.version}`))] },
+    ofUser ? { title: "Account", cell: c => c.app_account ?? "the rooms" } : user,
+    { title: "Client", class: "text", cell: clientOf },
     { title: "Node", cell: c => c.server },
     { title: "Address", class: "wide", cell: c => c.address },
-    { title: "Messages in", class: "n wide", cell: c => traffic(c.in_msgs, c.in_bytes) },
-    { title: "Messages out", class: "n wide", cell: c => traffic(c.out_msgs, c.out_bytes) },
-    { title: "Subscriptions", class: "n wide", cell: c => count(c.subscriptions) },
+    { title: "Messages in", class: "n wide traffic", cell: c => traffic(c.in_msgs, c.in_bytes) },
+    { title: "Messages out", class: "n wide traffic", cell: c => traffic(c.out_msgs, c.out_bytes) },
+    { title: "Pending", class: "n wide", cell: pending },
+    { title: "Subscriptions", class: "n wide traffic", cell: c => count(c.subscriptions) },
     { title: "Open for", class: "n wide", cell: c => age(c.since) },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: c => dangerButton(`close-${c.server}-${c.cid}`, "Close", () => close(c)) });
   showList({
-    id: "connections", title: "Connections", rows: connections, columns, empty: "Nobody is connected.",
-    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""}`, below: silentNodes(missing, "its connections are not listed"),
+    id: "connections", title: "Connections", columns, empty: ofUser ? "None is open." : "Nobody is connected.",
+    rows: connections.toSorted((a, b) => Number(b.pending_bytes >= slowBytes) - Number(a.pending_bytes >= slowBytes)),
+    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""} ${c.instance ?? ""}`,
+    below: [silentNodes(missing, "its connections are not listed"), unlisted > 0 && el("p", { class: "soft" }, `And ${count(unlisted)} more.`)],
   });
 }
 

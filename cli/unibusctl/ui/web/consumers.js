@@ -9,6 +9,7 @@ import { conditionPlate, streamPage } from "./streams.js";
  * @typedef {{app_account: string, stream: string, name: string, condition: string, durable: boolean, push: boolean, connected: boolean,
  *   pending: number, unacked: number, max_unacked: number, redelivered: number, deliveries: number, lost: number,
  *   last_delivery_at?: string, measured_at: string, backlog?: number[]}} Consumer
+ * @typedef {{account: string, stream: string, text: string, offset: number}} Query
  * @typedef {{consumers: Consumer[], offset: number, total: number, searched: number}} Page
  */
 
@@ -18,7 +19,7 @@ const minute = 60e3;
 const typingPause = 300;
 const maxPoints = 90;
 
-/** What is listed. Each change makes a new object, so a late response can tell that it is outdated. */
+/** What is listed. Each change makes a new object, so a late response can tell that it is outdated. @type {Query} */
 let query = { account: "", stream: "", text: "", offset: 0 };
 /** @type {Page | undefined} */
 let page;
@@ -43,7 +44,7 @@ export function refresh() {
   if (!query.text || Date.now() - askedAt > minute / 2) load({});
 }
 
-/** @param {Partial<typeof query>} change */
+/** @param {Partial<Query>} change */
 async function load(change) {
   const mine = query = { ...query, ...change };
   askedAt = Date.now();

@@ -10,12 +10,15 @@ import { showWorkloads } from "./workloads.js";
 /** @import {Connections} from "./connections.js" */
 /** @import {Workload} from "./workloads.js" */
 /**
- * @typedef {{at: string, times: number, what: string, where: string, advice: string, next: string, bad: boolean}} Incident
- * @typedef {{state: string, refusals: Incident[] | null, disconnects: Incident[] | null, unknown: string[] | null, logs: string,
- *   grants: Access[], tokens: Token[], workloads: Workload[] | null, connections: Connections | null}} Diagnosis
+ * @typedef {{summary: string, advice?: string, next?: string, count: number, first: string, last: string, app_account?: string,
+ *   token_id?: string, node: string, address: string, client?: string, unverified?: boolean, routine?: boolean,
+ *   recovered?: boolean}} Incident
+ * @typedef {{state: string, refusals: Incident[] | null, disconnects: Incident[] | null, known_since: string, logs: string,
+ *   grants: Access[], tokens: Token[], workloads: Workload[] | null, connections: Connections, unlisted: number}} Diagnosis
  */
 
 const sections = ["refusals", "disconnects", "grants", "tokens", "workloads", "connections"];
+const maxIncidents = 6;
 /** Continues a sentence that begins with the user's name. */
 let state = "";
 
@@ -31,27 +34,38 @@ export const summary = handle => [foreign(handle), state && ` ${state}.`];
 /** @param {Update<Diagnosis>} update @param {Top} top */
 export function heard({ data, fault }, top) {
   state = data?.state ?? "";
-  if (!data) return put(el("div", { id: "diagnosis", class: "console" }, trouble(fault)));
+  if (!data) return put(el("div", { id: "diagnosis", class: "console" }, fault ? trouble(fault) : soft("This node knows no more about this user.")));
   if (!document.getElementById("refusals")) put(el("div", { id: "diagnosis", class: "console" }, sections.map(hiddenSection)));
-  put(incidents("refusals", "Last refused logins", data.refusals ?? [], data.unknown?.map(text => el("p", { class: "soft" }, text))));
-  put(incidents("disconnects", "Last disconnects", data.disconnects ?? [],
-    data.logs && [el("p", { class: "soft" }, "Only the servers' logs have a publish or subscription that was not permitted:"), cmd(data.logs)]));
+  const none = `None since ${when(data.known_since)}.`;
+  put(incidents("refusals", "Last refused logins", data.refusals ?? [], none));
+  put(incidents("disconnects", "Last disconnects", data.disconnects ?? [], none,
+    data.logs && [el("p", { class: "soft" }, "A publish or subscription that was not permitted is only in the servers' logs:"), cmd(data.logs)]));
   showGrants(data.grants, "", top);
   showTokens(data, "", top);
   showWorkloads(data.workloads ?? [], "", top);
-  if (data.connections) showConnections(data.connections, top, "user");
+  showConnections(data.connections, top, { ofUser: true, unlisted: data.unlisted });
 }
 
-/** @param {string} id @param {string} title @param {Incident[]} all the newest first @param {unknown} below */
-function incidents(id, title, all, below) {
-  /** Repeated advice would bury the rest. @param {Incident} incident */
-  const isFirstOfKind = incident => all.find(other => other.advice === incident.advice && other.next === incident.next) === incident;
-  /** @param {Incident} i */
-  const item = i => el("li", {},
-    el("p", {}, el("b", { class: i.bad ? "failed" : "" }, foreign(sentence(i.what))), " ",
-      soft(i.times > 1 ? `${count(i.times)} times, last ${when(i.at)}` : when(i.at))),
-    i.where && el("p", { class: "soft" }, foreign(i.where)),
-    isFirstOfKind(i) && [i.advice && el("p", {}, foreign(sentence(i.advice))), i.next && cmd(i.next)]);
+/** @param {Incident} i */
+const circumstances = i => [
+  i.count > 1 ? `${count(i.count)} times since ${when(i.first)}, last at ${when(i.last)}` : when(i.last), i.app_account && "account " + i.app_account,
+  i.token_id && "token " + i.token_id, i.node && "on " + i.node, i.address && "from " + i.address, i.client && "client " + i.client,
+].filter(Boolean).join(" · ");
+
+/** @param {Incident} i */
+function incident(i) {
+  const isOpen = !i.routine && !i.recovered;
+  return el("li", {},
+    el("p", {}, el(i.routine ? "span" : "b", { class: isOpen ? "failed" : null }, foreign(sentence(i.summary))), " ",
+      i.recovered && !i.routine && el("span", { class: "plate" }, "connected since")),
+    el("p", { class: "soft" }, foreign(circumstances(i)), i.unverified && ". The client has not proven that it is this user."),
+    !i.routine && i.advice && el("p", {}, i.advice), isOpen && i.next && cmd(i.next));
+}
+
+/** @param {string} id @param {string} title @param {Incident[]} all the newest first @param {string} none @param {unknown} [below] */
+function incidents(id, title, all, none, below) {
+  const shown = all.toSorted((a, b) => Number(a.routine ?? false) - Number(b.routine ?? false)).slice(0, maxIncidents);
   return el("section", { id, class: "part", "aria-label": title }, el("header", {}, el("h2", {}, title)),
-    all.length ? el("ul", { class: "troubles" }, all.map(item)) : el("div", { class: "nothing" }, "None is known."), below);
+    all.length ? el("ul", { class: "troubles" }, shown.map(incident)) : el("div", { class: "nothing" }, none),
+    all.length > shown.length && el("p", { class: "soft" }, `And ${count(all.length - shown.length)} more.`), below);
 }

@@ -12,6 +12,8 @@ let chosen; // what the form says
 export function show(main, about) {
   at = [...about.split("/"), "", "", ""].slice(0, 4);
   at[0] ||= "24";
+  if (about.split("/")[4] === "delete") kind = "delete";
+  else if (kind === "delete" && !main.classList.contains("past")) kind = "all";
   if (!main.classList.contains("past")) {
     main.className = "page past";
     main.replaceChildren(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "Loading the audit log…")), filter(), el("section", { id: "story", class: "story" }));
@@ -67,7 +69,7 @@ function story() {
   if (!data) return;
   const refused = data.events.filter(e => e.is === "no").length;
   $("#kind-no").replaceChildren(kinds.no, refused ? el("span", { class: "count" }, refused) : "");
-  const shown = data.events.filter(e => kind === "all" || e.is === kind || kind === "change" && /node|down/.test(e.is) || kind === "delete" && e.deletes), opened = new Set([...document.querySelectorAll("#story [open]")].map(d => d.id));
+  const shown = kind === "delete" ? data.deletions : data.events.filter(e => kind === "all" || e.is === kind || kind === "change" && /node|down/.test(e.is)), opened = new Set([...document.querySelectorAll("#story [open]")].map(d => d.id));
   const parts = [];
   let last = "", list;
   for (const e of shown) {

@@ -64,7 +64,7 @@ export function heard({ data: page, fault }) {
 /** @param {Page} page */
 function whyNoFigures({ coverage }) {
   if (!coverage) return el("p", { class: "soft" }, "Its figures and consumers are for admins, auditors and users with full rights, on nodes of this release.");
-  return [el("p", {}, "It was deleted, or is too new for the figures. ", el("a", { href: `#/happened/24///${shown.account}` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
+  return [el("p", {}, "It was deleted, or is too new for the figures. ", el("a", { href: `#/happened/24///${shown.account}/delete` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
 }
 
 /** @param {Stream} s @param {Coverage | null} coverage */

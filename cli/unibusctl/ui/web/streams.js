@@ -82,7 +82,7 @@ export const streamColumns = withAccount => [
   { title: "Pending", class: "n", cell: s => s.consumers ? count(s.max_pending) : soft("–") },
 ];
 
-/** @param {Coverage} coverage */
+/** @param {{measured_at?: string}} coverage */
 export const measured = coverage => el("span", { class: "soft" }, coverage.measured_at ? ["measured ", ago(coverage.measured_at)] : "not measured yet");
 
 /** Says what the figures lack. @param {Coverage} coverage */

@@ -1,0 +1,75 @@
+package ui
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// rightsView is what a grant allows, with one preset or pattern to a line.
+type rightsView struct {
+	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
+	Groups   []rightsGroup `json:"groups"`  // none if the mode says it all
+	Warnings []string      `json:"warnings"`
+}
+
+type rightsGroup struct {
+	Label  string   `json:"label"`
+	Values []string `json:"values"`
+}
+
+func describeRights(r bus.AccountRights) rightsView {
+	view := rightsView{Summary: r.String(), Warnings: r.Warnings()}
+	add := func(label string, values ...string) {
+		if len(values) > 0 {
+			view.Groups = append(view.Groups, rightsGroup{label, values})
+		}
+	}
+	var presets []string
+	for _, p := range r.Presets {
+		presets = append(presets, string(p))
+	}
+	add("presets", presets...)
+	add("allow publish", r.Publish.Allow...)
+	add("deny publish", r.Publish.Deny...)
+	add("allow subscribe", nameQueueGroups(r.Subscribe.Allow)...)
+	add("deny subscribe", nameQueueGroups(r.Subscribe.Deny)...)
+	if !r.Responses.IsZero() {
+		add("responses", r.Responses.Text())
+		view.Warnings = append(view.Warnings, "a response may go to any subject that the caller names, even a denied one")
+	}
+	if r.Inbox != "" {
+		add("private inbox", r.Inbox)
+	}
+	if r.UsesDefaultInbox() {
+		view.Warnings = append(view.Warnings, "with the default inbox, this user can read everybody's replies")
+	}
+	return view
+}
+
+// nameQueueGroups spells out the queue group of a pattern, which would otherwise look like a second subject.
+func nameQueueGroups(patterns []string) (lines []string) {
+	for _, pattern := range patterns {
+		lines = append(lines, strings.Replace(pattern, " ", " in queue group ", 1))
+	}
+	return lines
+}
+
+// grantRow is a grant with its rights in words.
+type grantRow struct {
+	bus.GrantInfo
+	Rights     rightsView `json:"rights"`
+	NextRights string     `json:"afterwards_rights,omitempty"`
+}
+
+func describeGrants(grants []bus.GrantInfo) []grantRow {
+	rows := []grantRow{}
+	for _, g := range grants {
+		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights)}
+		if g.Afterwards != nil {
+			row.NextRights = g.Afterwards.AccountRights.String()
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}

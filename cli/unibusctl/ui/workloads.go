@@ -1,0 +1,33 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// loadWorkloads returns the workload logins of a machine, or of all if user is empty. Those that work come first.
+func (s *server) loadWorkloads(ctx context.Context, user string) ([]bus.WorkloadInfo, error) {
+	logins, err := s.API.WorkloadLogins(ctx, user)
+	if err != nil && bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has none
+		return nil, nil
+	}
+	slices.SortStableFunc(logins, func(a, b bus.WorkloadInfo) int {
+		return cmp.Or(cmp.Compare(a.Ended, b.Ended), cmp.Compare(a.Handle, b.Handle))
+	})
+	return logins, err
+}
+
+func (s *server) loadIssuers(ctx context.Context) (any, error) {
+	issuers, err := s.API.Issuers(ctx)
+	if err != nil && bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has none
+		return nil, nil
+	}
+	return issuers, err
+}
+
+func revokeWorkload(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	return s.API.RevokeWorkloadLogin(ctx, in.User, in.ID)
+}
