@@ -34,6 +34,9 @@ func TestUILoginToken(t *testing.T) {
 		c.visit("accounts/"+account, "Nobody may use this account yet.")
 		c.click("#grant")
 		c.fill("dialog [name=user]", "alice")
+		c.wantTexts("dialog option:checked", "choose…", "choose…")
+		c.fill("dialog [name=mode]", "full")
+		c.fill("dialog [name=hours]", "0")
 		c.confirm()
 		c.wantTexts("#grants tbody tr > :nth-child(-n+3)", "alice", "full", "never")
 		c.click("#new-token")
@@ -83,7 +86,8 @@ func TestUIAccounts(t *testing.T) {
 	}
 	page, _ := f.page(t, f.alice)
 	c := console{page.Tab, t}
-	c.visit("cluster", "Account shop has reached its limit of streams.")
+	c.visit("cluster", "Needs attention")
+	c.wantTexts("#attention .plate", "account limit")
 	c.visit("accounts", "1 of 2 accounts needs attention.")
 	c.wantTexts("#accounts tbody th", "shop at its limit", "ci")
 	f.checkLook(t, page, "accounts", 420)
@@ -91,16 +95,17 @@ func TestUIAccounts(t *testing.T) {
 	f.checkLook(t, page, "account-empty", 800)
 
 	c.visit("accounts/shop", "shop has reached its limit of streams.")
-	c.wantTexts("#streams tbody th", oddName, "KV_prices", "ORDERS")
+	c.wantCount("#streams tbody th", 3)
+	c.see(oddName)
 	c.wantMarkupAsText("#connections td")
 	cluster.WaitFor(t, consoleTimeout, "the figures of the command line", func() error {
 		printed := strings.Join(strings.Fields(f.runAs(t, f.alice, "account", "show", "shop")), " ")
 		shown := fmt.Sprint(c.Eval(`(([disk, memory, streams, , connections], orders) => [
 			"disk " + disk.replace(" of", ""), "memory " + memory.replace(" of", ""),
 			"streams " + streams.replace(" of", ""), "connections " + connections.replace(" of", ""),
-			"ORDERS file " + orders[2].match(/n\d/g).length + " " + orders.slice(3).join(" "),
+			"ORDERS file " + orders[2].match(/n\d/g).length + " " + [4, 3, 6].map(i => orders[i]).join(" "),
 		].join("|"))([...document.querySelectorAll("#usage dd")].map(e => e.textContent),
-			[...document.querySelector("#streams tbody tr:last-child").cells].map(e => e.textContent))`))
+			[...document.querySelector("#streams tr:has([href$=ORDERS])").cells].map(e => e.textContent))`))
 		for figure := range strings.SplitSeq(shown, "|") {
 			if !strings.Contains(printed, figure) {
 				return fmt.Errorf("the page has %q, and the command %q", figure, printed)
@@ -108,7 +113,7 @@ func TestUIAccounts(t *testing.T) {
 		}
 		return nil
 	})
-	f.checkLook(t, page, "account", 1000)
+	f.checkLook(t, page, "account-limit", 1000)
 
 	his, _ := f.page(t, f.bob)
 	member := console{his.Tab, t}

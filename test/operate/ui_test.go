@@ -36,6 +36,8 @@ func TestUI(t *testing.T) {
 	}
 	f.alicePage, _ = f.page(t, f.alice)
 	f.aliceProcess = f.lastProcess
+	f.alicePage.Wait(10*time.Second, `location.hash === "#/cluster"`) // an admin lands on the overview
+	navigate(f.alicePage, "rooms")
 	f.bobPage, _ = f.page(t, f.bob)
 	for _, s := range []struct {
 		name string
@@ -607,7 +609,7 @@ func (u *uiSuite) checkDenialReason(t *testing.T) {
 	u.alicePage.WaitForText(15*time.Second, "deploy was denied access")
 	u.alicePage.Click("#kind-no")
 	u.alicePage.Click(".ev.no summary")
-	u.alicePage.WaitForText(5*time.Second, "they are suspended")
+	u.alicePage.WaitForText(5*time.Second, "the user is suspended")
 	u.alicePage.WaitForText(5*time.Second, "unibusctl user resume deploy")
 	u.alicePage.SetViewport(browser.Viewport{Width: 380, Height: 800})
 	u.alicePage.Wait(5*time.Second, "[...document.querySelectorAll('#filter input, #filter select')].every(e => e.getBoundingClientRect().width > 60 && e.getBoundingClientRect().right <= 380)")

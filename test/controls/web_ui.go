@@ -1,0 +1,15 @@
+package controls
+
+// webUIControls has the controls for what the web UI reads in application accounts.
+var webUIControls = []Control{
+	{
+		"page-stream-name", "the name of a stream changes the request that the web UI sends with its user's grant",
+		[]Edit{{"cli/unibusctl/ui/stream_reader.go", ` && !strings.ContainsAny(name, ".*>")`, ""}},
+		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestStreamNamesCannotChangeRequest"}},
+	},
+	{
+		"page-inbox", "the messages that somebody reads in the web UI also reach the programs that subscribe to _INBOX.>",
+		[]Edit{{"cli/unibusctl/ui/account_conns.go", "mode == bus.AccountFull", "false"}},
+		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestInboxFollowsGrant"}},
+	},
+}
