@@ -32,6 +32,8 @@ type AppStreamList struct {
 	Streams []AppStreamInfo `json:"streams"`
 	Total   int             `json:"total"` // number of those that the query selects, before Offset and Limit
 	AppCoverage
+
+	History []AppStreamSample `json:"history,omitempty" doc:"of all streams together, if the query names only an account; last_seq counts new messages"`
 }
 
 // AppConsumerList lists consumers of application accounts, the worst first.

@@ -67,6 +67,9 @@ func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamLis
 	f := w.current()
 	visible, err := f.visibleAccounts(v, q)
 	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: f.coverage(visible)}
+	if q.Stream == "" && visible[q.Account] {
+		list.History = w.samples.Load().accounts[q.Account]
+	}
 	for _, s := range f.streams {
 		if !visible[s.Account] || !selects(q, s.Name, s.Name) {
 			continue
