@@ -1,7 +1,6 @@
 package ui
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -10,10 +9,8 @@ import (
 )
 
 const (
-	consumersPerPage  = 25
-	maxSearched       = 20 * bus.MaxAppFigures // consumers among which a name is searched
-	overviewStreams   = 8
-	maxSampledStreams = 100 // by the overview, so that their pages open with a graph
+	consumersPerPage = 25
+	overviewStreams  = 8
 )
 
 // maySeeFigures reports whether the API gives the user the figures of an account. Each refusal would be in the audit log.
@@ -35,7 +32,8 @@ func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {
 	return bus.GrantInfo{}, false
 }
 
-// loadStreams returns the figures of streams, and continues their graphs. The list is nil if the node is of an earlier release.
+// loadStreams returns the figures of streams. The list is nil if the node is of an earlier release, or does not know
+// the account yet.
 func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.AppStreamList, error) {
 	list, err := s.API.AppStreams(ctx, q)
 	switch {
@@ -45,7 +43,6 @@ func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.A
 		return nil, err
 	}
 	list.Streams = append([]bus.AppStreamInfo{}, list.Streams...)
-	s.streamHistory.record(list.Streams, s.now())
 	return &list, nil
 }
 
@@ -54,17 +51,12 @@ func (s *server) loadWorstStreams(ctx context.Context) (any, error) {
 	if !s.manager.hasAccounts() {
 		return nil, nil
 	}
-	list, err := s.loadStreams(ctx, bus.AppFiguresQuery{Limit: maxSampledStreams})
-	if list != nil {
-		list.Streams = list.Streams[:min(len(list.Streams), overviewStreams)]
-	}
-	return list, err
+	return s.loadStreams(ctx, bus.AppFiguresQuery{Limit: overviewStreams})
 }
 
 // accountFigures is the part of an account's page that the nodes measure in the background.
 type accountFigures struct {
 	List      *bus.AppStreamList `json:"list"` // nil: the user may not see it, or the node is of an earlier release
-	History   []streamSample     `json:"history"`
 	Attention []attentionItem    `json:"attention"`
 	Readable  []string           `json:"readable"` // the streams that a limited grant names
 	HasGrant  bool               `json:"has_grant"`
@@ -72,14 +64,13 @@ type accountFigures struct {
 
 func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount) (figures accountFigures, err error) {
 	grant, hasGrant := s.manager.grantFor(account)
-	figures = accountFigures{History: []streamSample{}, Attention: []attentionItem{}, Readable: namedStreams(grant.AccountRights), HasGrant: hasGrant}
+	figures = accountFigures{Attention: []attentionItem{}, Readable: namedStreams(grant.AccountRights), HasGrant: hasGrant}
 	if !s.manager.maySeeFigures(account) {
 		return figures, nil
 	}
 	if figures.List, err = s.loadStreams(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}); figures.List == nil {
 		return figures, err
 	}
-	figures.History = s.streamHistory.ofAccount(figures.List.Streams)
 	found, err := s.loadAttention(ctx)
 	if found != nil {
 		for _, item := range found.Items {
@@ -110,12 +101,11 @@ func namedStreams(rights bus.AccountRights) []string {
 type streamPage struct {
 	Stream   *bus.AppStreamInfo `json:"stream"` // nil: the figures are not known
 	Coverage *bus.AppCoverage   `json:"coverage"`
-	History  []streamSample     `json:"history"`
 	HasGrant bool               `json:"has_grant"`
 }
 
 func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (any, error) {
-	page := streamPage{History: []streamSample{}}
+	var page streamPage
 	_, page.HasGrant = s.manager.grantFor(account)
 	if !s.manager.maySeeFigures(account) {
 		return page, nil
@@ -127,7 +117,6 @@ func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, nam
 	page.Coverage = &list.AppCoverage
 	if len(list.Streams) > 0 {
 		page.Stream = &list.Streams[0]
-		page.History = s.streamHistory.ofStream(*page.Stream)
 	}
 	return page, nil
 }
@@ -136,18 +125,14 @@ func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, nam
 type consumerPage struct {
 	Consumers []bus.AppConsumerInfo `json:"consumers"`
 	Offset    int                   `json:"offset"`
-	Total     int                   `json:"total"`    // of those that match
-	Searched  int                   `json:"searched"` // set if a search has not seen all
+	Total     int                   `json:"total"` // of those that match
 }
 
-// listConsumers returns a page of the consumers whose name, or whose stream's name, contains the request's text.
+// listConsumers returns a page of the consumers whose name contains the request's text.
 func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Offset: max(0, in.Offset), Limit: consumersPerPage}
-	if in.Text != "" {
-		return searchConsumers(ctx, s.API.AppConsumers, q, in.Text)
-	}
+	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
 	list, err := s.API.AppConsumers(ctx, q)
 	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // consumers have gone
 		q.Offset = clampOffset(q.Offset, list.Total, consumersPerPage)
@@ -159,36 +144,4 @@ func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error
 // clampOffset returns offset, or the start of the last page if it is beyond that.
 func clampOffset(offset, total, pageSize int) int {
 	return max(0, min(offset, (total-1)/pageSize*pageSize))
-}
-
-func searchConsumers(
-	ctx context.Context, read func(context.Context, bus.AppFiguresQuery) (bus.AppConsumerList, error), q bus.AppFiguresQuery, text string,
-) (page consumerPage, err error) {
-	text = strings.ToLower(text)
-	found := []bus.AppConsumerInfo{}
-	seen := map[string]bool{} // the order can change between two requests
-	all := bus.AppFiguresQuery{Account: q.Account, Stream: q.Stream, Limit: bus.MaxAppFigures}
-	for total := 1; all.Offset < total; all.Offset += all.Limit {
-		if all.Offset >= maxSearched {
-			page.Searched = maxSearched
-			break
-		}
-		list, err := read(ctx, all)
-		if err != nil {
-			return page, err
-		}
-		total = list.Total
-		for _, c := range list.Consumers {
-			name := c.Stream + "/" + c.Name
-			searched := strings.TrimPrefix(name, cmp.Or(q.Stream, "/")+"/") // on a stream's page, its name would match all
-			if !seen[name] && strings.Contains(strings.ToLower(searched), text) {
-				seen[name] = true
-				found = append(found, c)
-			}
-		}
-	}
-	page.Total = len(found)
-	page.Offset = clampOffset(q.Offset, page.Total, q.Limit)
-	page.Consumers = found[page.Offset:min(page.Total, page.Offset+q.Limit)]
-	return page, nil
 }

@@ -86,7 +86,6 @@ type server struct {
 	queues        *queueMonitor
 	prefs         *prefsStore
 	accountConns  accountConns
-	streamHistory streamHistory
 	runCtx        context.Context //nolint:containedctx // the context of Run: it ends the open streams
 
 	mu      sync.Mutex

@@ -1,15 +1,15 @@
 // One application account: what is wrong in it, its usage, streams and consumers, what it shares, and who has access.
 import { put, trouble } from "./dom.js";
 import {
-  count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, layOut, perSecond, plural, rowLink, showList, silentNodes, sizeOf, soft, tiles,
-  unavailable, valueOf,
+  count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, layOut, perSecond, plural, ratesOf, rowLink, showList, silentNodes, sizeOf, soft,
+  tiles, unavailable, valueOf,
 } from "./parts.js";
 import { showGrants, showTokens } from "./access.js";
 import { itemList } from "./attention.js";
 import { showConnections } from "./connections.js";
 import * as consumers from "./consumers.js";
 import { showShares } from "./shares.js";
-import { gaps, kindOf, measured, streamColumns, streamPage } from "./streams.js";
+import { gaps, kindOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
 import { showWorkloads } from "./workloads.js";
 
 /** @import {Finding, Top, Update} from "./parts.js" */
@@ -17,7 +17,7 @@ import { showWorkloads } from "./workloads.js";
 /** @import {Item} from "./attention.js" */
 /** @import {Connections} from "./connections.js" */
 /** @import {Share} from "./shares.js" */
-/** @import {Sample, StreamList} from "./streams.js" */
+/** @import {StreamList} from "./streams.js" */
 /** @import {Workload} from "./workloads.js" */
 /**
  * @typedef {{disk: number, memory: number, streams: number, consumers: number, connections: number}} Limits
@@ -27,7 +27,7 @@ import { showWorkloads } from "./workloads.js";
  * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
  * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], tokens: Token[], workloads: Workload[] | null,
  *   connections: Connections | null, missing: string[]}} Page
- * @typedef {{list: StreamList | null, history: Sample[], attention: Item[], readable: string[], has_grant: boolean}} Figures
+ * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean}} Figures
  */
 
 const sections = ["usage", "attention", "streams", "account-consumers", "graphs", "shares", "grants", "tokens", "workloads", "connections"];
@@ -95,13 +95,14 @@ function stateOf(account, problems) {
 
 /** @param {Page} account */
 function drawFigures(account) {
-  const { list, history = [], attention = [] } = figures?.data ?? {};
+  const { list, attention = [] } = figures?.data ?? {};
+  const history = list?.history ?? [];
   headline([`${account.name} ${stateOf(account, attention.length)}.`, !figures && [" ", el("span", { class: "also checking" }, "Checking the rest…")]],
     list && measured(list));
   put(attention.length ? el("section", { id: "attention", class: "attention", "aria-label": "Needs attention" }, itemList(attention)) : hiddenSection("attention"));
   put(list?.total ? el("div", { id: "graphs", class: "figures" },
-    graph("New messages per second", history.slice(1).map(s => [s.at, s.rate]), perSecond),
-    graph("Most pending of one consumer", history.map(s => [s.at, s.pending]), count)) : hiddenSection("graphs"));
+    graph("New messages per second", ratesOf(pointsOf(history, "last_seq")), perSecond),
+    graph("Most pending of one consumer", pointsOf(history, "max_pending"), count)) : hiddenSection("graphs"));
   if (list) showStreams(account, list);
   else if (figures) showStreamNames(account, figures);
 }

@@ -1,7 +1,7 @@
 // The consumers of an account or of one stream. There may be many thousands, so the page holds only those that it shows.
 import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { ago, count, el, failures, foreign, graph, pager, perSecond, rowLink, smallGraph, soft, table } from "./parts.js";
+import { ago, count, el, failures, foreign, graph, pager, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
 import { conditionPlate, streamPage } from "./streams.js";
 
 /** @import {Column, Point} from "./parts.js" */
@@ -10,7 +10,7 @@ import { conditionPlate, streamPage } from "./streams.js";
  *   pending: number, unacked: number, max_unacked: number, redelivered: number, deliveries: number, lost: number,
  *   last_delivery_at?: string, measured_at: string, backlog?: number[]}} Consumer
  * @typedef {{account: string, stream: string, text: string, offset: number}} Query
- * @typedef {{consumers: Consumer[], offset: number, total: number, searched: number}} Page
+ * @typedef {{consumers: Consumer[], offset: number, total: number}} Page
  */
 
 const id = "account-consumers";
@@ -23,7 +23,6 @@ const maxPoints = 90;
 let query = { account: "", stream: "", text: "", offset: 0 };
 /** @type {Page | undefined} */
 let page;
-let askedAt = 0;
 let typing = 0;
 /** The name of the consumer whose graphs are shown; empty: the worst one. */
 let chosen = "";
@@ -35,19 +34,14 @@ export function begin(account, stream) {
   query = { account, stream, text: "", offset: 0 };
   page = undefined;
   chosen = "";
-  askedAt = 0;
   deliveries = new Map();
 }
 
-/** Loads the figures again. A search reads all consumers, so it is repeated less often. */
-export function refresh() {
-  if (!query.text || Date.now() - askedAt > minute / 2) load({});
-}
+export const refresh = () => load({});
 
 /** @param {Partial<Query>} change */
 async function load(change) {
   const mine = query = { ...query, ...change };
-  askedAt = Date.now();
   try {
     const found = await act("consumers", mine);
     if (mine !== query) return;
@@ -73,14 +67,9 @@ function remember(consumers) {
 
 /** Returns the nodes' value of each minute, which end with the present one. @param {Consumer} c @returns {Point[]} */
 function backlogOf(c) {
-  const values = [...(c.backlog ?? []).slice(0, -1), c.pending + c.unacked];
-  return values.map((value, i) => [Date.parse(c.measured_at) - (values.length - 1 - i) * minute, value]);
-}
-
-/** @param {Consumer} c @returns {Point[]} */
-function rateOf(c) {
-  const counts = deliveries.get(c.name) ?? [];
-  return counts.slice(1).map(([at, n], i) => [at, 1000 * (n - counts[i][1]) / (at - counts[i][0])]);
+  const values = [...c.backlog ?? [], c.pending + c.unacked];
+  // The newest sample is up to a minute old.
+  return values.map((value, i) => [Date.parse(c.measured_at) - Math.max(0, values.length - 1.5 - i) * minute, value]);
 }
 
 /** @param {unknown[]} content */
@@ -115,7 +104,7 @@ const unacked = c => [count(c.unacked), c.max_unacked > 0 && c.unacked >= c.max_
 
 function draw() {
   if (!page) return;
-  const { consumers, searched } = page;
+  const { consumers } = page;
   const drawn = consumers.find(c => c.name === chosen) ?? consumers.at(0);
   /** @type {Column<Consumer>[]} */
   const columns = [
@@ -130,8 +119,7 @@ function draw() {
   if (query.stream) columns.push({ title: "Backlog", class: "wide", cell: c => smallGraph("Backlog", backlogOf(c)) });
   put(section(
     consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No program has created one."),
-    pager(id, page, pageSize, offset => load({ offset })),
-    searched > 0 && el("p", { class: "soft" }, `Only the worst ${count(searched)} were searched.`)));
+    pager(id, page, pageSize, offset => load({ offset }))));
   put(el("div", { id: "consumer-graphs", class: "figures", hidden: !drawn }, drawn && graphsOf(drawn)));
 }
 
@@ -142,6 +130,6 @@ function graphsOf(c) {
   const note = c.durable ? "The nodes note it once a minute." : "The nodes keep no history of an ephemeral consumer.";
   return [
     backlog.length > 1 ? graph(title, backlog, count) : el("section", { class: "part" }, el("h2", {}, el("span", {}, title)), el("p", { class: "soft measuring" }, note)),
-    graph(["Deliveries per second of ", foreign(c.name)], rateOf(c), perSecond),
+    graph(["Deliveries per second of ", foreign(c.name)], ratesOf(deliveries.get(c.name) ?? []), perSecond),
   ];
 }

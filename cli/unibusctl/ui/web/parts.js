@@ -200,6 +200,14 @@ function curve(points, kind, label, top = 1.1 * Math.max(...points.map(p => p[1]
 /** @param {Point[]} points */
 export const periodOf = points => dom.lasts(points[points.length - 1][0] - points[0][0]);
 
+/** Returns how fast a counter has risen, per second. The first rate also stands at the start of its period. @param {Point[]} counts @returns {Point[]} */
+export function ratesOf(counts) {
+  const rising = counts.filter(([at], i) => !i || at > counts[i - 1][0]);
+  /** @type {Point[]} */
+  const rates = rising.slice(1).map(([at, n], i) => [at, 1000 * Math.max(0, n - rising[i][1]) / (at - rising[i][0])]);
+  return rates.length ? [[rising[0][0], rates[0][1]], ...rates] : [];
+}
+
 /** Returns a graph that fits into a row. @param {string} title @param {Point[]} points */
 export const smallGraph = (title, points) => points.length > 1 &&
   el("span", { class: "trend" }, curve(points, "rate", `${title} in the last ${periodOf(points)}`), soft(periodOf(points)));
@@ -223,7 +231,7 @@ export function axisTop(most, base) {
  */
 export function graph(title, points, format) {
   const name = el("span", {}, title);
-  if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, name), el("p", { class: "soft measuring" }, "Measuring. The first points come within half a minute."));
+  if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, name), el("p", { class: "soft measuring" }, "Measuring. The graph needs two readings."));
   const most = Math.max(...points.map(p => p[1]));
   const summary = `now ${format(points[points.length - 1][1])}, at most ${format(most)}`;
   const top = axisTop(most, format === sizeOf ? 1024 : 1000);

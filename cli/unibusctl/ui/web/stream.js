@@ -1,13 +1,13 @@
 // One stream or bucket of an application account: its figures, its consumers with graphs, and the way to its messages.
 import { put, trouble } from "./dom.js";
-import { ago, count, el, foreign, graph, headline, hiddenSection, layOut, perSecond, plural, sizeOf, soft, tiles } from "./parts.js";
+import { ago, count, el, foreign, graph, headline, hiddenSection, layOut, perSecond, plural, ratesOf, sizeOf, soft, tiles } from "./parts.js";
 import * as consumers from "./consumers.js";
 import * as stored from "./stored.js";
-import { againstLimit, gaps, isBucket, kindOf, measured, replicas, retentionOf, streamPage } from "./streams.js";
+import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, replicas, retentionOf, streamPage } from "./streams.js";
 
 /** @import {Update} from "./parts.js" */
-/** @import {Coverage, Sample, Stream} from "./streams.js" */
-/** @typedef {{stream: Stream | null, coverage: Coverage | null, history: Sample[], has_grant: boolean}} Page */
+/** @import {Coverage, Stream} from "./streams.js" */
+/** @typedef {{stream: Stream | null, coverage: Coverage | null, has_grant: boolean}} Page */
 
 const figureSections = ["account-consumers", "consumer-graphs", "graphs"];
 /** The view is empty for the consumers, or else messages or subjects. */
@@ -52,8 +52,8 @@ export function heard({ data: page, fault }) {
   if (stream && !view) {
     consumers.refresh();
     put(el("div", { id: "graphs", class: "figures" },
-      graph("New messages per second", page.history.slice(1).map(s => [s.at, s.rate]), perSecond),
-      graph("Size", page.history.map(s => [s.at, s.bytes]), sizeOf)));
+      graph("New messages per second", ratesOf(pointsOf(historyOf(stream), "last_seq")), perSecond),
+      graph("Size", pointsOf(historyOf(stream), "bytes"), sizeOf)));
   }
   if (!page || !view) return;
   if (!page.has_grant) stored.showNoGrant(account);

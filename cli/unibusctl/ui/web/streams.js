@@ -2,16 +2,16 @@
 import { lasts } from "./dom.js";
 import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } from "./parts.js";
 
-/** @import {Column} from "./parts.js" */
+/** @import {Column, Point} from "./parts.js" */
 /**
  * @typedef {{app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
  *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
  *   percent_full: number, subjects: number, first_seq: number, last_seq: number, last_at?: string, replicas: number,
  *   current_replicas: number, nodes: string[] | null, leader: string, consumers: number, losing_consumers: number,
- *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string}} Stream
+ *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string, history?: Sample[]}} Stream
  * @typedef {{measured_at?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
- * @typedef {Coverage & {streams: Stream[], total: number}} StreamList
- * @typedef {{at: number, messages: number, bytes: number, pending: number, rate: number}} Sample
+ * @typedef {Coverage & {streams: Stream[], total: number, history?: Sample[]}} StreamList
+ * @typedef {{at: string, bytes: number, last_seq: number, max_pending: number}} Sample
  */
 
 /** How grave each condition of a stream or consumer is. @type {Record<string, string>} */
@@ -93,6 +93,12 @@ export function gaps({ missing, incomplete }) {
   ].filter(Boolean);
   return sentences.length > 0 && el("p", { class: "soft", role: "status" }, sentences.join(" "));
 }
+
+/** @param {Sample[]} history @param {"bytes" | "last_seq" | "max_pending"} figure @returns {Point[]} */
+export const pointsOf = (history, figure) => history.map(sample => [Date.parse(sample.at), sample[figure]]);
+
+/** Returns the nodes' sample of each minute, and the present figures. @param {Stream} stream @returns {Sample[]} */
+export const historyOf = stream => [...(stream.history ?? []).filter(s => Date.parse(s.at) < Date.parse(stream.measured_at) - 5000), { ...stream, at: stream.measured_at }];
 
 /** Returns a part of the overview. @param {StreamList} list */
 export const worstStreams = list => el("section", { id: "worst-streams", class: "part wide-part console" },

@@ -1,0 +1,24 @@
+package ui
+
+import (
+	"testing"
+
+	"unibus.internal/bus"
+)
+
+// The overview says that something was not checked, and never that all is well.
+func TestOverviewNamesWhatIsNotKnownOfAccounts(t *testing.T) {
+	accounts := []accountRow{{AppAccountInfo: bus.AppAccountInfo{Name: "shop", Declared: true}}}
+	for name, found := range map[string]*bus.Attention{
+		"an earlier release": nil,
+		"a silent node":      {AppCoverage: bus.AppCoverage{Missing: []string{"n2"}}},
+		"too many consumers": {AppCoverage: bus.AppCoverage{Incomplete: []bus.AppAccount{"shop"}}},
+	} {
+		if got := accountAttention(accounts, found); len(got.Unknown) != 1 {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+	if got := accountAttention(accounts, &bus.Attention{}); len(got.Unknown) != 0 {
+		t.Errorf("with all figures: %+v", got)
+	}
+}
