@@ -32,7 +32,9 @@ type shopSuite struct {
 // The web UI finds what is wrong in an account, and shows its messages only with the viewer's own grant.
 func TestUIStreams(t *testing.T) {
 	tier.Long(t, tier.Area("ui"))
-	s := &shopSuite{uiSuite: newUISuite(t, cluster.Options{Accounts: []string{"shop"}})}
+	s := &shopSuite{uiSuite: newUISuite(t, cluster.Options{
+		Accounts: []string{"shop", "stats"}, Shares: []string{"from=shop to=stats subjects=sales.> as=shop.sales.>"},
+	})}
 	s.runAs(t, s.alice, "account", "grant", "shop", "bob")
 	s.fillShop(t)
 	s.adminPage, _ = s.page(t, s.alice)
@@ -49,6 +51,8 @@ func TestUIStreams(t *testing.T) {
 		{"many consumers", s.checkManyConsumers},
 		{"refused machine", s.checkRefusedMachine},
 		{"deleted stream", s.checkDeletedStream},
+		{"shares", s.checkShares},
+		{"workloads", s.checkWorkloads},
 		{"incidents", s.checkIncidents},
 	} {
 		t.Run(step.name, func(t *testing.T) {

@@ -82,6 +82,7 @@ var auditPhrases = map[string][2]string{
 	admin.TokenRevoke:    {"%a revoked a login token of %u", "revoke a login token of %u"},
 	admin.IssuerSet:      {"%a set an issuer of workload logins", "set an issuer"},
 	admin.IssuerRemove:   {"%a removed an issuer of workload logins", "remove an issuer"},
+	"issuer.keys":        {"An issuer of workload logins has new keys", "fetch the keys of an issuer"},
 	admin.WorkloadSet:    {"%a gave %u a workload login", "give %u a workload login"},
 	admin.WorkloadRevoke: {"%a revoked a workload login of %u", "revoke a workload login of %u"},
 	bus.AuditShareAdd:    {"The cluster has a new share", "add a share"},

@@ -42,7 +42,7 @@ func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 	if !s.manager.mayInspect() {
 		return page, nil
 	}
-	page.LogsCommand = bus.Command("unibusctl cluster logs --user %s", string(d.User.Handle))
+	page.LogsCommand = bus.Command("unibusctl logs --user %s", string(d.User.Handle))
 	if d.User.Machine {
 		page.Workloads, err = s.loadWorkloads(ctx, d.User.NKey)
 	}
