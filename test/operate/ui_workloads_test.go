@@ -4,8 +4,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -30,11 +28,9 @@ func (s *shopSuite) checkWorkloads(t *testing.T) {
 	const issuer, subject = "https://127.0.0.1:1", "system:serviceaccount:shop:mailer" // with pasted keys, nothing is fetched
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	noFailure(t, err)
-	keys := filepath.Join(t.TempDir(), "keys.json")
 	public := jose.JSONWebKey{Key: key.Public(), KeyID: "one", Algorithm: string(jose.ES256), Use: "sig"}
-	noFailure(t, os.WriteFile(keys, []byte(toJSON(dict{"keys": []jose.JSONWebKey{public}})), 0o600))
 	s.runAs(t, s.alice, "credential", "create", "mailer", "--account", "shop")
-	s.runAs(t, s.alice, "issuer", "add", "k8s", "--url", issuer, "--keys", keys)
+	s.MustAdminRequest(t, "PUT", "/v1/issuers/k8s", dict{"url": issuer, "keys": toJSON(dict{"keys": []jose.JSONWebKey{public}})})
 	s.MustAdminRequest(t, "PUT", "/v1/users/mailer/workloads/pods", dict{
 		"issuer": "k8s", "app_account": "shop", "claims": []bus.Claim{{Name: "sub", Value: subject}},
 	})
