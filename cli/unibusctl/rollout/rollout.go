@@ -151,6 +151,9 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 		}
 	}
 	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
+	for _, s := range addedShares {
+		g.Infof("The rollout adds the share %q.", s)
+	}
 	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
 	return running, nil
 }
