@@ -46,21 +46,30 @@ func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error 
 func checkServiceCircles(shares []AppShare) error {
 	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
 	for _, s := range services {
-		reached := []AppAccount{s.To, s.From}
-		for i := 1; i < len(reached); i++ {
-			for _, next := range services {
-				if next.To != reached[i] || !wildcard.Overlaps(next.Subject, s.ImportedAs()) || slices.Contains(reached[i+1:], next.From) {
-					continue
-				}
-				if slices.Contains(reached, next.From) {
-					return E(Invalid, "nats-server could take the service %s of %s for a circle with %s of %s: give it another name in %s with as",
-						s.Subject, s.From, next.Subject, next.From, s.To)
-				}
-				reached = append(reached, next.From)
-			}
+		if again, isCircle := s.followName(services, s.From, map[AppAccount]bool{s.To: true}); isCircle {
+			return E(Invalid, "nats-server could take the service %s of %s for a circle with %s of %s: give it another name in %s with as",
+				s.Subject, s.From, again.Subject, again.From, s.To)
 		}
 	}
 	return nil
+}
+
+// followName follows those imports of an account whose exporter calls them as the importer of s calls s. It returns the first that
+// leads to an account that it has left before.
+func (s AppShare) followName(services []AppShare, account AppAccount, isLeft map[AppAccount]bool) (again AppShare, isCircle bool) {
+	for _, next := range services {
+		if next.To != account || !wildcard.Overlaps(next.Subject, s.ImportedAs()) {
+			continue
+		}
+		if isLeft[next.From] {
+			return next, true
+		}
+		isLeft[account] = true
+		if again, isCircle = s.followName(services, next.From, isLeft); isCircle {
+			return again, true
+		}
+	}
+	return AppShare{}, false
 }
 
 func (s AppShare) checkConflict(other AppShare) error {
