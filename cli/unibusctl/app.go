@@ -36,6 +36,8 @@ func allCommands(a *app) []*cli.Command {
 		inviteCommand(a),
 		accountCommand(a),
 		tokenCommand(a),
+		workloadCommand(a),
+		issuerCommand(a),
 		credentialCommand(a),
 		roomCommand(a),
 		requestCommand(a),

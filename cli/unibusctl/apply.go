@@ -34,7 +34,7 @@ func applyCommand(a *app) *cli.Command {
 			},
 			&cli.GenericFlag{
 				Name: "prune", Value: &p,
-				Usage: "suspend users, and remove members, hooks, queues and invites that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+				Usage: "suspend users, and remove members, hooks, queues, invites, workload logins and issuers that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
 			},
 			&cli.BoolFlag{
 				Name: "strict", Destination: &o.Strict,
@@ -97,6 +97,7 @@ func applyCommand(a *app) *cli.Command {
 			defer b.Close()
 			o.Accounts = ssoAdminOf(b)
 			o.Grants = b
+			o.Workloads = b
 			o.Invites = b
 			o.Queues = queuesOf(b)
 			o.AfterWrite = func(ctx context.Context) string { return replicaStatusLine(ctx, b) }
@@ -232,6 +233,9 @@ func runAccessExport(ctx context.Context, a *app) error {
 		return err
 	}
 	if err := s.ReadGrants(ctx, b); err != nil {
+		return err
+	}
+	if err := s.ReadWorkloads(ctx, b); err != nil {
 		return err
 	}
 	if err := s.ReadQueues(ctx, queuesOf(b)); err != nil {

@@ -20,6 +20,7 @@ type backend interface {
 	// RenewInvite gives a reusable invite a new token.
 	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
 	loginBackend
+	workloadBackend
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// UserAccess returns what a user has and has seen, for the preview of a change.

@@ -133,7 +133,7 @@ func statusCommandFor(a *app) string {
 	switch noun := words[1]; {
 	case about != "" && slices.Contains([]string{"user", "room", "account"}, noun):
 		return bus.Command("unibusctl %s show %s", noun, about)
-	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token":
+	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token", noun == "workload", noun == "issuer":
 		return "unibusctl " + noun + " list"
 	case noun == "bootstrap":
 		return "unibusctl user list"

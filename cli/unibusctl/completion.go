@@ -49,6 +49,19 @@ func completeNames(ctx context.Context, a *app, command, noun string, before []s
 			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
 			return collectNames(list.Accounts, func(x bus.AppAccountInfo) (bus.AppAccount, bool) { return x.Name, true }), err
 		}
+	case noun == "ISSUER" && verb != "add":
+		query = func(ctx context.Context, b backend) ([]string, error) {
+			if me, _ := b.Me(ctx); !a.settings.direct && !me.Role.MayInspect() { // the audit log would record a denial
+				return nil, nil
+			}
+			issuers, err := b.Issuers(ctx)
+			return collectNames(issuers, func(i bus.IssuerInfo) (bus.IssuerName, bool) { return i.Name, true }), err
+		}
+	case noun == "NAME" && group == "workload" && verb != "create":
+		query = func(ctx context.Context, b backend) ([]string, error) {
+			logins, err := b.WorkloadLogins(ctx, "")
+			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err
+		}
 	case noun == "ID" && group == "invite":
 		query = func(ctx context.Context, b backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
 	case noun == "ID" && group == "token":

@@ -113,7 +113,11 @@ func describeClient(c bus.ConnectionInfo) string {
 	if c.Line {
 		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
-	return term.OneLine(strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version)))
+	client := strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version))
+	if c.Instance != "" { // first, because its issuer has signed it, while the client chooses the rest
+		client = c.Instance + ": " + client
+	}
+	return term.OneLine(client)
 }
 
 func formatTraffic(msgs, bytes int64) string {

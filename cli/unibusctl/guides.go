@@ -48,6 +48,7 @@ var guideTopics = map[string][]string{
 	"requests":                {"requests", "request-reply", "rpc", "responders"},
 	"rooms":                   {"rooms", "retention"},
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
+	"workload-logins":         {"workload-logins", "kubernetes", "k8s", "github-actions", "workload-identity"},
 }
 
 // showGuide returns the embedded guide with the given name or alias, wrapped to width. ok is false if there is no such guide.

@@ -330,6 +330,7 @@ func printRestore(a *app, report backup.Report) error {
 		}
 	}
 	printRestoredTokens(a, report.Tokens)
+	printRestoredWorkloads(a, report.Workloads)
 	for _, p := range report.Unknown {
 		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
 	}

@@ -29,7 +29,8 @@ func commandSyntax() term.Syntax {
 			"serviceaccount create": "credential create", "service-account create": "credential create",
 			"create serviceaccount": "credential create",
 			"tokens":                "token list",
-			"backup restore":        "restore", "cluster doctor": "doctor",
+			"workloads":             "workload list", "issuers": "issuer list", "issuer create": "issuer add", "workload add": "workload create",
+			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
@@ -62,7 +63,7 @@ func commandGroups() map[string][]term.Group {
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
-			group("Users and access", "user", "invite", "account", "token", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
+			group("Users and access", "user", "invite", "account", "token", "workload", "issuer", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import", "migrate"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),

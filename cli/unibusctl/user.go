@@ -22,6 +22,7 @@ func userCommand(a *app) *cli.Command {
 		done, err := b.ResumeUser(ctx, user)
 		if err == nil {
 			noteEndedTokens(ctx, a, b, user)
+			noteOutdatedWorkloads(ctx, a, b, user)
 		}
 		return done, err
 	}

@@ -82,6 +82,8 @@ type appliedStep struct {
 
 	Left bus.Credentials `json:"left,omitzero"` // all that they have made or seen, and that stays valid: see bus.Consequences
 
+	Audience string `json:"audience,omitempty"` // of the workload login that the step has set
+
 	Changes      bool     `json:"changes,omitempty"` // see Step
 	Irreversible bool     `json:"irreversible,omitempty"`
 	Remarks      []string `json:"remarks,omitempty"`
@@ -217,6 +219,9 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	}
 	if err == nil { // a file of any version can end grants and tokens
 		err = cmp.Or(s.ReadGrants(ctx, a.Grants), s.readTokens(ctx, a.Grants))
+	}
+	if err == nil && a.Workloads != nil {
+		err = s.ReadWorkloads(ctx, a.Workloads)
 	}
 	if err == nil {
 		s.readSeenKeys(ctx, a.cluster, a.file, a.Options)
@@ -430,6 +435,10 @@ func (a *applier) reportStep(s Step, done StepResult) error {
 		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
 	}
 	a.PrintExposedHooks(done.Change)
+	if w := done.Change.Workload; w != nil {
+		a.result.Steps[len(a.result.Steps)-1].Audience = w.Audience
+		return a.printLine("%saudience %s", detailIndent, w.Audience)
+	}
 	if done.Invite != nil {
 		a.isOwnInvite[done.Invite.ID] = !a.isOldInvite[done.Invite.ID]
 		return a.reportInvite(done.Invite)

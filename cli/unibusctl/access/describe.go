@@ -207,6 +207,12 @@ func describeCredentials(e Effect) (lines []string) {
 		for _, t := range c.Tokens {
 			lines = append(lines, prefix+describeToken(t))
 		}
+		for _, w := range c.Workloads {
+			lines = append(lines, prefix+w.String())
+		}
+		for _, name := range c.Issuers {
+			lines = append(lines, prefix+"issuer "+string(name))
+		}
 		for _, hook := range c.Hooks {
 			lines = append(lines, prefix+hookLabel(hook.Room, hook.Name))
 		}

@@ -33,6 +33,8 @@ type File struct {
 	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fullVersion on
 	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // likewise
 
+	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fullVersion on
+
 	Tests Tests `yaml:"tests,omitempty" json:"-"`
 
 	source *source // nil unless it is from ParseNamed
@@ -70,6 +72,8 @@ type User struct {
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
+
+	WorkloadLogins map[string]WorkloadLogin `yaml:"workload_logins,omitempty" json:"workload_logins,omitempty"` // from fullVersion on
 }
 
 // Room is one room's entry in an access file. Durable and Encrypted cannot change after the room is created.
@@ -217,7 +221,9 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", fullVersion)
 	case f.Version < fullVersion && f.namesQueuesOrInvites():
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)
-	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // it would match every cluster
+	case f.Version < fullVersion && f.namesWorkloads():
+		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d", fullVersion)
+	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // it would match every cluster
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
@@ -310,6 +316,9 @@ func isScalarSetting(path []string) bool {
 	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" { // rooms NAME queues NAME topics
 		return len(path) == 5
 	}
+	if len(path) > 2 && path[0] == "users" && path[2] == "workload_logins" { // users NAME workload_logins NAME, and all below it
+		return len(path) >= 4
+	}
 	switch len(path) {
 	case 1:
 		return path[0] == "version"
@@ -353,6 +362,7 @@ func Export(s State) File {
 	exportHooks(&f, s)
 	exportInvitedUsers(&f, s)
 	exportAccounts(&f, s)
+	exportWorkloads(&f, s)
 	if f.namesQueuesOrInvites() || f.namesAuditors() {
 		f.Version = fullVersion
 	}

@@ -173,6 +173,7 @@ func (p *planner) indexHoldings() map[bus.Handle]*holdings {
 			creator.Seen.Tokens = append(creator.Seen.Tokens, t)
 		}
 	}
+	p.indexWorkloads(ofKey)
 	for _, i := range p.Invites {
 		creator := ofKey(i.CreatedBy)
 		creator.Seen.Invites = append(creator.Seen.Invites, i)
@@ -334,6 +335,9 @@ func withoutEnded(h holdings, ended bus.Credentials) holdings {
 	h.Tokens = slices.DeleteFunc(slices.Clone(h.Tokens), func(t bus.LoginTokenInfo) bool {
 		return slices.ContainsFunc(ended.Tokens, func(gone bus.LoginTokenInfo) bool { return gone.ID == t.ID })
 	})
+	for _, w := range ended.Workloads {
+		h.removeWorkload(w.Name)
+	}
 	h.Seen.Hooks = slices.DeleteFunc(slices.Clone(h.Seen.Hooks), func(hook bus.HookInfo) bool {
 		return slices.ContainsFunc(ended.Hooks, func(gone bus.HookInfo) bool { return gone.Handle == hook.Handle })
 	})
@@ -356,5 +360,5 @@ func (s *Step) addEffect(e Effect) {
 }
 
 func countCredentials(c bus.Credentials) int {
-	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites)
+	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites) + len(c.Workloads)
 }

@@ -45,6 +45,9 @@ func findClashes(first, second File) (clashes []string) {
 	for _, h := range commonKeys(first.Users, second.Users) {
 		report(fmt.Sprintf("user %.40s", h), "users", h)
 	}
+	for _, name := range commonKeys(first.Issuers, second.Issuers) {
+		report(fmt.Sprintf("issuer %.40s", name), "issuers", name)
+	}
 	for _, id := range commonKeys(first.Rooms, second.Rooms) {
 		report(fmt.Sprintf("room %.40s", id), "rooms", id)
 	}
@@ -79,6 +82,7 @@ func commonKeys[M ~map[K]V, K cmp.Ordered, V any](a, b M) (keys []K) {
 func (f *File) add(part File) {
 	f.SSO = cmp.Or(f.SSO, part.SSO)
 	f.Users = union(f.Users, part.Users)
+	f.Issuers = union(f.Issuers, part.Issuers)
 	f.Rooms = union(f.Rooms, part.Rooms)
 	for name, account := range part.Accounts {
 		have := f.Accounts[name]

@@ -36,6 +36,8 @@ type State struct {
 	SSO         bus.SSOSettings // the single sign-on settings; read only if the plan depends on them
 	Grants      []bus.GrantInfo
 	Tokens      []bus.LoginTokenInfo
+	Issuers     []bus.IssuerInfo
+	Workloads   []bus.WorkloadInfo
 
 	// Queues and UnreadQueues are read only if the file has fullVersion: see ReadQueues.
 	Queues       map[bus.RoomID][]bus.ConfiguredQueue
@@ -92,6 +94,8 @@ type Options struct {
 	Grants   Grants
 	Queues   Queues // nil with --direct
 	Invites  InviteRenewer
+
+	Workloads Workloads
 }
 
 // InviteRenewer gives a reusable invite a new token.
@@ -359,6 +363,7 @@ func runPlanner(f File, s State, o Options) *planner {
 		p.planInvite(h, f.Users[h])
 	}
 	p.planReusableInvites()
+	p.planWorkloads()
 	p.enter()
 	p.checkLimits()
 	p.orderSteps(adminsBefore)

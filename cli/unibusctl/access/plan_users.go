@@ -218,7 +218,7 @@ func (p *planner) planMachine(have bus.UserInfo, want User) {
 	}
 	edit := func(u *holdings) { u.User.Machine = isMachine }
 	stepPhase := phaseUsers
-	if len(p.consequencesOf(have.Handle, edit).Ended.Tokens) > 0 {
+	if countCredentials(p.consequencesOf(have.Handle, edit).Ended) > 0 {
 		stepPhase = p.revokePhaseFor(have.Handle)
 	}
 	p.addStep(stepPhase, have.Handle, what, bus.Command("unibusctl user set %s --machine=false", have.Handle),

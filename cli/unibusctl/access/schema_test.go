@@ -25,6 +25,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"rooms":    "Rooms by name.",
 		"accounts": "Who may use each application account.",
 		"invites":  "Reusable invites, with which hosts enrol themselves.",
+		"issuers":  "The platforms whose tokens workload logins accept, by name.",
 	},
 	reflect.TypeFor[User](): {
 		"key":             "The public key, U... Without it, apply creates an invite.",
@@ -35,6 +36,18 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"machine":         "The user is a host or a program.",
 		"default_account": "The application account to which the user's bare nkey leads.",
 		"expires_after":   "How long an invited user's access lasts, such as 30d.",
+		"workload_logins": "Which pods or jobs log in as this machine, by name.",
+	},
+	reflect.TypeFor[Issuer](): {
+		"url":  "The claim iss of its tokens.",
+		"keys": "A JSON Web Key Set: its file, from the directory of this one, or its text. Default: the nodes fetch the keys.",
+		"ca":   "The CA with which the nodes fetch, in PEM. Default: those of the system.",
+	},
+	reflect.TypeFor[WorkloadLogin](): {
+		"issuer":      "The name of the issuer.",
+		"account":     "The application account to which it leads.",
+		"claims":      "What each token must say, exactly. Name sub, or for GitHub repository_id, or for GitLab project_id.",
+		"max_session": "A connection is closed within this time, such as 1h, and needs a valid token again.",
 	},
 	reflect.TypeFor[Room](): {
 		"description":     "Default: unchanged.",
@@ -206,6 +219,10 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	for _, s := range []*jsonschema.Schema{room, room.Properties["members"], room.Properties["hooks"], room.Properties["queues"]} {
 		allowEmpty(s)
 	}
+	addEntry[Issuer](g, nil)
+	addEntry[WorkloadLogin](g, fields{
+		"claims": {Type: "object", AdditionalProperties: &jsonschema.Schema{Types: []string{"string", "integer", "boolean"}}},
+	})
 	allowEmpty(addEntry[User](g, defaultAccount))
 	allowEmpty(addEntry[Account](g, nil))
 	addEntry[Invite](g, defaultAccount)

@@ -1,9 +1,11 @@
 package access
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -42,7 +44,7 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	failure, failed := errors.AsType[*bus.Error](err)
 	if !failed {
 		f.source = &source{name: name, root: root}
-		return f, err
+		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))
 	}
 	text := strings.TrimPrefix(failure.Error(), nothingChanged)
 	text = linePattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(name, "$", "$$")+":${2}:")

@@ -61,6 +61,9 @@ func describeEnded(when string, ended bus.Credentials) (notes []Note) {
 	for _, t := range ended.Tokens {
 		notes = append(notes, Note{Text: when + ": " + nameToken(t)})
 	}
+	for _, w := range ended.Workloads {
+		notes = append(notes, Note{Text: when + ": " + w.String()})
+	}
 	for _, h := range ended.Hooks {
 		note := Note{Text: fmt.Sprintf("%s: hook %s of room %s", when, h.Name, h.Room)}
 		if h.Reads {
@@ -98,6 +101,12 @@ func describeLeft(left bus.Credentials) (notes []Note) {
 	}
 	for _, t := range left.Tokens {
 		warn(bus.Command("unibusctl token revoke %s", t.ID), "they have seen the %s, which stays valid. Replace it, and then", nameToken(t))
+	}
+	for _, w := range left.Workloads {
+		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "they have created the %s, which stays valid. Check whom it admits", w)
+	}
+	for _, name := range left.Issuers {
+		warn(bus.Command("unibusctl issuer show %s", name), "they have set up issuer %s, which stays valid. Check its URL and keys", name)
 	}
 	for _, h := range left.Hooks {
 		kind := "hook"

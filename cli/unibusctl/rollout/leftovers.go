@@ -88,6 +88,9 @@ func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 	if len(left.Tokens) > 0 {
 		c.Infof("- login tokens: %s. Each ends with its user's grant", nameFirst(left.Tokens))
 	}
+	if len(left.Workloads) > 0 {
+		c.Infof("- workload logins: %s. Each ends with its machine's grant", nameFirst(left.Workloads))
+	}
 	if len(left.Defaults) > 0 {
 		c.Infof("- users whose default account it is: %s. To change one: %s", nameFirst(left.Defaults),
 			bus.Command("unibusctl user set %s --no-default-account", left.Defaults[0]))

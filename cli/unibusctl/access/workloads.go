@@ -1,0 +1,137 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// Issuer is the entry of a platform whose tokens workload logins accept.
+type Issuer struct {
+	URL string `yaml:"url" json:"url"`
+	CA  Text   `yaml:"ca,omitempty" json:"ca,omitempty"` // PEM
+
+	// Keys is the text of a JSON Web Key Set, or the name of its file, which ParseNamed replaces with the text. Empty: the nodes fetch them.
+	Keys Text `yaml:"keys,omitempty" json:"keys,omitempty"`
+}
+
+func (i Issuer) settings() bus.IssuerSettings {
+	return bus.IssuerSettings{URL: i.URL, CA: string(i.CA), Keys: string(i.Keys)}
+}
+
+// WorkloadLogin is the entry of one workload login of a machine.
+type WorkloadLogin struct {
+	Issuer     bus.IssuerName    `yaml:"issuer" json:"issuer"`
+	Account    bus.AppAccount    `yaml:"account" json:"account"`
+	Claims     map[string]string `yaml:"claims" json:"claims"`
+	MaxSession string            `yaml:"max_session,omitempty" json:"max_session,omitempty"` // a duration; empty: as for any connection
+}
+
+func (w WorkloadLogin) rule() (r bus.WorkloadRule, err error) {
+	r = bus.WorkloadRule{Issuer: w.Issuer, Account: w.Account}
+	for _, name := range slices.Sorted(maps.Keys(w.Claims)) {
+		r.Claims = append(r.Claims, bus.Claim{Name: name, Value: w.Claims[name]})
+	}
+	if w.MaxSession != "" {
+		r.MaxSessionSeconds, err = parseSeconds(w.MaxSession)
+	}
+	return r, cmp.Or(err, r.Validate())
+}
+
+// namesWorkloads reports whether f has issuers or workload logins, which need fullVersion.
+func (f File) namesWorkloads() bool {
+	hasLogins := func(u User) bool { return u.WorkloadLogins != nil }
+	return f.Issuers != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasLogins)
+}
+
+// readKeyFiles replaces each name of a file of keys with its text. A relative name begins in dir.
+func (f File) readKeyFiles(dir string) error {
+	for _, name := range slices.Sorted(maps.Keys(f.Issuers)) {
+		entry := f.Issuers[name]
+		path := strings.TrimSpace(string(entry.Keys))
+		if entry.Keys == "" || strings.HasPrefix(path, "{") {
+			continue
+		}
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		text, err := readKeyFile(path)
+		if err != nil {
+			return bus.E(bus.Invalid, "%s%sthe keys of issuer %.32s: %w", nothingChanged, f.source.locate([]any{"issuers", name, "keys"}), name, err)
+		}
+		entry.Keys = Text(text)
+		f.Issuers[name] = entry
+	}
+	return nil
+}
+
+// readKeyFile returns only a valid key set. An empty text would mean that the nodes fetch the keys.
+func readKeyFile(path string) (string, error) {
+	const maxSize = 1 << 20
+	file, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close() //nolint:errcheck // read only
+	text, err := io.ReadAll(io.LimitReader(file, maxSize))
+	if err != nil {
+		return "", err
+	}
+	keys, err := bus.ParseIssuerKeys(text)
+	return bus.FormatIssuerKeys(keys), err
+}
+
+// exportWorkloads adds the issuers, and the workload logins of f's users, to f.
+func exportWorkloads(f *File, s State) {
+	for _, i := range s.Issuers {
+		settings := i.Settings()
+		f.Issuers = union(f.Issuers, map[bus.IssuerName]Issuer{i.Name: {URL: settings.URL, CA: Text(settings.CA), Keys: Text(settings.Keys)}})
+	}
+	for _, w := range s.Workloads {
+		u, isNamed := f.Users[w.Handle]
+		if !isNamed || w.Ended != "" {
+			continue
+		}
+		entry := WorkloadLogin{Issuer: w.Issuer, Account: w.Account, Claims: map[string]string{}}
+		for _, c := range w.Claims {
+			entry.Claims[c.Name] = c.Value
+		}
+		if w.MaxSessionSeconds != 0 {
+			entry.MaxSession = formatSeconds(w.MaxSessionSeconds)
+		}
+		u.WorkloadLogins = union(u.WorkloadLogins, map[string]WorkloadLogin{w.Name: entry})
+		f.Users[w.Handle] = u
+	}
+	if f.namesWorkloads() {
+		f.Version = fullVersion
+	}
+}
+
+// Workloads reads and changes issuers and workload logins.
+type Workloads interface {
+	Issuers(ctx context.Context) ([]bus.IssuerInfo, error)
+	SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error)
+	RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error)
+	WorkloadLogins(ctx context.Context, user string) ([]bus.WorkloadInfo, error)
+	SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error)
+	RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error)
+}
+
+// ReadWorkloads reads the cluster's issuers and workload logins into s. It leaves s unchanged on clusters of older releases, which
+// have none.
+func (s *State) ReadWorkloads(ctx context.Context, from Workloads) (err error) {
+	if s.Issuers, err = from.Issuers(ctx); err == nil && len(s.Issuers) > 0 { // without an issuer, all logins have ended
+		s.Workloads, err = from.WorkloadLogins(ctx, "")
+	}
+	if bus.CodeOf(err) == bus.NotFound {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,322 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/workload"
+)
+
+// workloadBackend executes the commands for issuers and workload logins.
+type workloadBackend interface {
+	Issuers(ctx context.Context) ([]bus.IssuerInfo, error)
+	SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error)
+	RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error)
+	WorkloadLogins(ctx context.Context, user string) ([]bus.WorkloadInfo, error)
+	SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error)
+	RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error)
+	TestWorkloadToken(ctx context.Context, token string) (bus.WorkloadTest, error)
+}
+
+// TestWorkloadToken does what a node does, with the clock of this machine.
+func (d *directBackend) TestWorkloadToken(_ context.Context, token string) (bus.WorkloadTest, error) {
+	return workload.Explain(d.View.State(), token), nil
+}
+
+func workloadCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "workload", Usage: "logins for pods and CI jobs, without a stored secret",
+		Description: "A workload login lets the pods or jobs that it names connect as one machine to one application account,\n" +
+			"with their platform's token as token or password: see unibusctl help workload-logins.",
+		Subcommands: []*cli.Command{
+			workloadCreateCommand(a), workloadListCommand(a), workloadShowCommand(a), workloadRevokeCommand(a), workloadTestCommand(a),
+		},
+	}
+}
+
+// workloadRef names one workload login.
+type workloadRef struct{ user, name string }
+
+func (r *workloadRef) parseArgs() cli.BeforeFunc {
+	return parseArgs(parseInto(&r.user, parseUserName), parseInto(&r.name, bus.ParseWorkloadName))
+}
+
+func workloadCreateCommand(a *app) *cli.Command {
+	var ref workloadRef
+	var rule bus.WorkloadRule
+	var session time.Duration
+	var replace bool
+	return &cli.Command{
+		Name: "create", ArgsUsage: "USER NAME", Usage: "give a machine a workload login, and print its audience",
+		Description: "A token must be from the issuer, for that audience alone, and have each claim with exactly that value. Name\n" +
+			"sub, or for GitHub repository_id, or for GitLab project_id. Tokens from before the login do not work.\n\n" +
+			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
+			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "issuer", Usage: "the `ISSUER` of its tokens", Action: parseInto(&rule.Issuer, bus.ParseIssuerName)},
+			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT` to which it leads", Action: parseInto(&rule.Account, bus.ParseAppAccount)},
+			&cli.StringSliceFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Action: parseIntoList(&rule.Claims, bus.ParseClaim)},
+			&cli.StringFlag{
+				Name: "max-session", Usage: "close each connection within this `DURATION`, so that it needs a valid token again",
+				Action: parseInto(&session, bus.ParseSeconds),
+			},
+			&cli.BoolFlag{Name: "replace", Usage: "replace the whole rule of an existing login, and close its connections", Destination: &replace},
+		},
+		Before: ref.parseArgs(),
+		Action: func(c *cli.Context) error {
+			if rule.Issuer == "" || rule.Account == "" {
+				return term.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
+			}
+			rule.MaxSessionSeconds = int64(session / time.Second)
+			return runWorkloadCreate(c.Context, a, ref, rule, replace)
+		},
+	}
+}
+
+func runWorkloadCreate(ctx context.Context, a *app, ref workloadRef, rule bus.WorkloadRule, replace bool) error {
+	if err := rule.Validate(); err != nil {
+		return err
+	}
+	var created *bus.WorkloadInfo
+	err := a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) {
+		done, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
+		created = done.Workload
+		return done, err
+	})
+	if created == nil || a.JSON {
+		return err
+	}
+	if wait := created.NotBefore.Sub(clusterNow(a)); wait > 0 {
+		a.Infof("Only tokens that are issued from %s on work, because of an earlier revoke or suspension.", term.FormatTime(&created.NotBefore))
+	}
+	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
+}
+
+// createWorkloadCommand returns the command that creates w again.
+func createWorkloadCommand(w bus.WorkloadInfo) string {
+	command := bus.Command("unibusctl workload create %s %s --issuer %s --account %s", w.Handle, w.Name, w.Issuer, w.Account)
+	for _, c := range w.Claims {
+		command += bus.Command(" --claim %s", c)
+	}
+	if w.MaxSessionSeconds != 0 {
+		command += bus.Command(" --max-session %ds", w.MaxSessionSeconds)
+	}
+	return command
+}
+
+func printRestoredWorkloads(a *app, logins []bus.WorkloadInfo) {
+	for _, w := range logins {
+		a.Printf("%s is restored as ended; unless it was revoked since the backup, apply your access file, or: %s", w, createWorkloadCommand(w))
+	}
+}
+
+type workloadFilter struct {
+	user    string
+	account bus.AppAccount
+	issuer  bus.IssuerName
+}
+
+func listWorkloads(ctx context.Context, a *app, f workloadFilter) ([]bus.WorkloadInfo, error) {
+	logins, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.WorkloadInfo, error) { return b.WorkloadLogins(ctx, f.user) })
+	logins = slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool {
+		return (f.account != "" && w.Account != f.account) || (f.issuer != "" && w.Issuer != f.issuer)
+	})
+	slices.SortStableFunc(logins, func(x, y bus.WorkloadInfo) int { return cmp.Compare(x.Handle, y.Handle) })
+	return logins, err
+}
+
+func workloadListCommand(a *app) *cli.Command {
+	var f workloadFilter
+	return &cli.Command{
+		Name: "list", Usage: "list workload logins",
+		Description: "One that has ended stays listed, with the reason, until another takes its name or its place. --verbose adds\n" +
+			"the audience.\n\n   unibusctl workload list --account shop",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&f.user, parseUserName))},
+			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: skipIfEmpty(parseInto(&f.account, bus.ParseAppAccount))},
+			&cli.StringFlag{Name: "issuer", Usage: "only those of `ISSUER`", Action: skipIfEmpty(parseInto(&f.issuer, bus.ParseIssuerName))},
+		},
+		Action: func(c *cli.Context) error {
+			logins, err := listWorkloads(c.Context, a, f)
+			if err != nil {
+				return err
+			}
+			if len(logins) == 0 && !a.JSON {
+				a.Infof("no workload logins; unibusctl workload create makes one")
+			}
+			return printWorkloads(a, logins)
+		},
+	}
+}
+
+func printWorkloads(a *app, logins []bus.WorkloadInfo) error {
+	header := table.Row{"user", "name", "account", "issuer", "status", "audience", "claims"}
+	if a.IsBrief() {
+		header = header[:5]
+	}
+	return term.PrintRows(&a.Console, map[string]any{"workload_logins": logins}, logins, header, func(w bus.WorkloadInfo) table.Row {
+		return table.Row{w.Handle, w.Name, w.Account, w.Issuer, workloadStatus(w), w.Audience, joinClaims(w.Claims)}[:len(header)]
+	})
+}
+
+func workloadStatus(w bus.WorkloadInfo) string { return cmp.Or(describeTokenEnd(w.Ended), "valid") }
+
+func joinClaims(claims []bus.Claim) string {
+	words := make([]string, len(claims))
+	for i, c := range claims {
+		words[i] = c.String()
+	}
+	return strings.Join(words, " ")
+}
+
+func workloadShowCommand(a *app) *cli.Command {
+	var ref workloadRef
+	return &cli.Command{
+		Name: "show", ArgsUsage: "USER NAME", Usage: "show a workload login, with its audience and claims",
+		Description: "   unibusctl workload show billing k8s",
+		Before:      ref.parseArgs(),
+		Action:      func(c *cli.Context) error { return runWorkloadShow(c.Context, a, ref) },
+	}
+}
+
+func runWorkloadShow(ctx context.Context, a *app, ref workloadRef) error {
+	logins, err := listWorkloads(ctx, a, workloadFilter{user: ref.user})
+	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name })
+	switch {
+	case err != nil:
+		return err
+	case i < 0:
+		return bus.E(bus.NotFound, "%s has no workload login %s", ref.user, ref.name).WithHint("unibusctl workload list")
+	case a.JSON:
+		return a.Print(map[string]any{"workload_login": logins[i]}, nil)
+	}
+	w := logins[i]
+	var fields fieldList
+	fields.add("login", fmt.Sprintf("%s of %s", w.Name, w.Handle))
+	fields.add("status", workloadStatus(w))
+	fields.add("account", w.Account)
+	fields.add("issuer", w.Issuer)
+	fields.add("audience", w.Audience)
+	for _, c := range w.Claims {
+		fields.add("claim", c)
+	}
+	if w.MaxSessionSeconds != 0 {
+		fields.add("max session", term.FormatDuration(time.Duration(w.MaxSessionSeconds)*time.Second))
+	}
+	if w.Ended == "" {
+		fields.add("tokens from", term.FormatTime(&w.NotBefore))
+	} else {
+		defer a.Infof("To create it again: %s", createWorkloadCommand(w))
+	}
+	return a.PrintFields(fields)
+}
+
+func workloadRevokeCommand(a *app) *cli.Command {
+	var ref workloadRef
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "USER NAME", Usage: "end a workload login, and close its connections",
+		Description: "Returns when its connections are closed on every node; repeat it to confirm that again. No token from\n" +
+			"before works again, even if you create the login anew.\n\n   unibusctl workload revoke billing k8s --yes",
+		Before: ref.parseArgs(),
+		Action: func(c *cli.Context) error {
+			return a.promptAndMakeChange(c.Context, fmt.Sprintf("revoke workload login %s of %s?", ref.name, ref.user),
+				func(ctx context.Context, b backend) (bus.Change, error) {
+					return b.RevokeWorkloadLogin(ctx, ref.user, ref.name)
+				})
+		},
+	}
+}
+
+// noteOutdatedWorkloads tells an admin who has resumed a machine that its pods are still locked out.
+func noteOutdatedWorkloads(ctx context.Context, a *app, b backend, user string) {
+	logins, _ := b.WorkloadLogins(ctx, user) // only for a note, and an older cluster has none
+	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
+		a.Infof("Pods of %s need a token from after the suspension: wait until it is renewed, or replace them.", user)
+	}
+}
+
+func workloadTestCommand(a *app) *cli.Command {
+	var file string
+	return &cli.Command{
+		Name: "test", ArgsUsage: "FILE", Usage: "say which check a platform's token fails",
+		Description: "FILE has the token; - is stdin. It logs nobody in. The exit code is 1 if the token would not be admitted.\n" +
+			"--verbose lists the token's claims, which a workload login can name.\n\n   unibusctl workload test token.txt",
+		Before: parseArgs(stringArg(&file)),
+		Action: func(c *cli.Context) error {
+			token, err := readWorkloadToken(a, file)
+			if err != nil {
+				return err
+			}
+			result, err := queryBackend(c.Context, a, func(ctx context.Context, b backend) (bus.WorkloadTest, error) {
+				return b.TestWorkloadToken(ctx, token)
+			})
+			if err != nil {
+				return err
+			}
+			return printWorkloadTest(a, result)
+		},
+	}
+}
+
+// readWorkloadToken sends no other secret to a node, such as a seed whose file was named by mistake.
+func readWorkloadToken(a *app, name string) (string, error) {
+	const maxSize = 32 << 10
+	in := a.Stdin()
+	if name != "-" {
+		file, err := os.Open(name)
+		if err != nil {
+			return "", bus.E(bus.Invalid, "%w", err)
+		}
+		defer file.Close() //nolint:errcheck // read only
+		in = file
+	}
+	text, err := io.ReadAll(io.LimitReader(in, maxSize))
+	if err != nil {
+		return "", bus.E(bus.Invalid, "%w", err)
+	}
+	token := strings.TrimSpace(string(text))
+	if !bus.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
+		return "", bus.E(bus.Invalid, "the file must hold only the token: three parts with dots between them, beginning with ey")
+	}
+	return token, nil
+}
+
+func printWorkloadTest(a *app, result bus.WorkloadTest) error {
+	var fields fieldList
+	if result.Login != nil {
+		fields.add("login", fmt.Sprintf("%s of %s, for account %s", result.Login.Name, result.Login.Handle, result.Login.Account))
+	}
+	fields.add("token of", result.Instance)
+	for _, c := range result.Claims {
+		if a.Verbose {
+			fields.add("claim", c)
+		}
+	}
+	fields.add("passes", strings.Join(result.Passed, ", "))
+	fields.add("fails", result.Failed)
+	var err error
+	if a.JSON {
+		err = a.Print(result, nil)
+	} else {
+		err = a.PrintFields(fields)
+	}
+	if err != nil || result.Admitted {
+		return err
+	}
+	outcome := "is refused"
+	if result.Temporary {
+		outcome = "is not admitted now, and its client tries again"
+	}
+	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
+}
