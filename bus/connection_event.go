@@ -59,6 +59,8 @@ type UserDiagnosis struct {
 	Grants []GrantInfo      `json:"grants" doc:"also the last grant for each account that the user has lost"`
 	Tokens []LoginTokenInfo `json:"tokens" doc:"also those that have ended"`
 
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"also those that have ended"`
+
 	Connections     []ConnectionInfo `json:"connections" doc:"the 100 with the most pending bytes"`
 	ConnectionCount int              `json:"connection_count"`
 	Missing         []string         `json:"missing" doc:"the nodes that have not listed their connections"`

@@ -16,6 +16,9 @@ type Explanation struct {
 // For a reason that this release does not know, the summary is that reason.
 func (e ConnectionEvent) Explain() Explanation {
 	x, isKnown := accessReasons()[e.Reason]
+	if !isKnown {
+		x, isKnown = workloadReasons()[e.Reason]
+	}
 	switch {
 	case isKnown:
 	case e.Kind == Disconnect:

@@ -122,6 +122,7 @@ var Fields = []Field{
 	{"User.Grants", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.DefaultAccount", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Tokens", Secret, notImportable, Kept, unaffected, boundToKey},
+	{"User.Workloads", "the file has those that work, and apply creates them anew", notImportable, Kept, unaffected, Kept},
 	{"User.RotatedTo", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.Rotates", droppedHistory, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.Becomes", droppedInternal, droppedInternal, Kept, unaffected, droppedInternal},

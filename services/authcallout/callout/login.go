@@ -145,10 +145,7 @@ func (r Request) describeLogin() (words string) {
 		words += ", token " + r.tokenID
 	}
 	if r.workloadName != "" {
-		words += ", workload login " + r.workloadName
-	}
-	if r.workload.Instance != "" {
-		words += ", " + r.workload.Instance
+		words += ", " + r.describeWorkload()
 	}
 	return words
 }

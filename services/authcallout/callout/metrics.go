@@ -54,8 +54,10 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			m.requests.WithLabelValues(result, reason)
 		}
 	}
+	for _, reason := range []string{workload.UnknownKey, workload.Outdated, workload.Early, workload.Restored} {
+		m.closedLogins.WithLabelValues(reason)
+	}
 	m.requests.WithLabelValues("deny", workload.Expired)
-	m.requests.WithLabelValues("error", workload.UnknownKey)
 	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins)
 	return m
 }

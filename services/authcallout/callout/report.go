@@ -37,12 +37,16 @@ func (s *Service) reportRefusal(c *authRequest, out outcome) {
 	login.Reason = out.reason
 	s.cfg.Reports.NoteRefusal(connreport.Refusal{
 		Login: login, At: s.cfg.Now(), Node: c.serverName, Address: c.host, Client: truncateName([]byte(bus.RedactSecrets(c.clientName))),
+		Detail: c.request.describeWorkload(),
 	})
 }
 
 // findRefusedUser returns whom a refused client has claimed to be, if that is a user. It takes nothing from a client that has not
-// proven itself but a key or a token's ID that the records have.
+// proven itself but a key, a token's ID or an audience that the records have.
 func (r *authRequest) findRefusedUser(state access.State) connreport.Login {
+	if r.request.workloadName != "" { // its audience has named the machine
+		return connreport.Login{User: r.request.User.NKey(), Account: r.request.account, Unverified: !r.isVerified}
+	}
 	if id, _ := r.findTokenRemains(); id != "" && r.request.tokenID == "" {
 		if holder, ok := state.TokenHolder(id); ok {
 			token, _ := holder.LoginToken(id)

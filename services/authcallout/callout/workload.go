@@ -21,6 +21,7 @@ func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (r
 		v.Reason = "ambiguous"
 	}
 	req = Request{User: v.Machine.Key, account: v.Workload.Account, workload: v.Login.Workload, workloadName: v.Workload.Name}
+	c.request = req
 	c.login = req.describeLogin()
 	if v.IsOwn { // only this reaches the audit log, which strangers must not be able to fill
 		c.nkey = v.Machine.Key.NKey()
@@ -35,6 +36,17 @@ func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (r
 		s.requestKeys(v.Workload.Issuer)
 	}
 	return req, workloadOutcome(v.Reason), false
+}
+
+// describeWorkload names the workload login, and the pod or run if the token has proven one. It is empty for other logins.
+func (r Request) describeWorkload() string {
+	switch {
+	case r.workloadName == "":
+		return ""
+	case r.workload.Instance == "":
+		return "workload login " + r.workloadName
+	}
+	return "workload login " + r.workloadName + ", " + r.workload.Instance
 }
 
 // workloadOutcome is the outcome for a platform's token that is not admitted.

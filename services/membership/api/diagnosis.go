@@ -30,6 +30,9 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 		return d, err
 	}
 	a.presence.FillLastUse(ctx, d.Tokens)
+	if d.Workloads, err = c.admin.WorkloadLogins(ctx, user); err != nil {
+		return d, err
+	}
 
 	open, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: user})
 	if err != nil {

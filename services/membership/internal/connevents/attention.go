@@ -59,7 +59,7 @@ func isOwnFault(e event) bool {
 	switch e.Reason {
 	case "no_lease", "no_barrier", "lease_lost", "unswept", "no_users", "restoring", "pace", "suspended":
 		return false
-	case "token", "malformed_token":
+	case "token", "malformed_token", "workload_unknown_key": // nothing else tells of pasted keys that are stale
 		return true
 	}
 	return e.User != "" && !e.Unverified // anybody can name a public key
