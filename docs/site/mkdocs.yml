@@ -65,6 +65,7 @@ nav:
       - use/accounts.md
       - use/account-logins.md
       - use/sharing.md
+      - use/account-rights.md
       - use/differences.md
       - use/moving-an-application.md
   - Write programs:

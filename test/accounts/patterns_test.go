@@ -138,20 +138,32 @@ func (w loginWorld) testCanIInAccount(full *team.Person) {
 	// The first rights and uses have the rare kinds of answers, whatever the seed.
 	rights := bus.AccountRights{
 		Mode:    bus.AccountPatterns,
-		Publish: bus.SubjectPatterns{Allow: []string{"a.*"}}, Subscribe: bus.SubjectPatterns{Allow: []string{"a.*", "a.*.b"}},
+		Publish: bus.SubjectPatterns{Allow: []string{"a.*"}}, Subscribe: bus.SubjectPatterns{Allow: []string{"a.*", "a.*.b", "b q"}},
+		Responses: bus.NewResponses(0, 0),
 	}
-	uses := []bus.SubjectUse{{Subject: "a.a.a"}, {Publish: true, Subject: "a.a"}, {Publish: true, Subject: "b"}}
+	uses := []bus.SubjectUse{
+		{Subject: "a.a.a"},
+		{Subject: "b"},
+		{Subject: "b", Queue: "v.1"},
+		{Publish: true, Subject: "a.a"},
+		{Publish: true, Subject: "b"},
+		{Publish: true, Subject: "$NRG.a"},
+	}
 	for i := 0; i < count && !w.t.Failed(); i++ {
 		p := w.granted(fmt.Sprint("random-", i), rightsAsFlags(rights)...)
 		c.Compare(w.t, patterns.User{
-			Rights:  rights,
+			Rights:  rights.For(bus.Handle(p.Name)),
 			Connect: func(options ...nats.Option) *nats.Conn { return w.enterShop(p, options...) },
 			Decide: func(use bus.SubjectUse) bus.SubjectDecision {
-				return w.canI("--account", "shop", p.Name, map[bool]string{true: "publish", false: "subscribe"}[use.Publish], use.Subject)
+				args := []string{"--account", "shop", p.Name, map[bool]string{true: "publish", false: "subscribe"}[use.Publish], use.Subject}
+				if use.Queue != "" {
+					args = append(args, "--queue", use.Queue)
+				}
+				return w.canI(args...)
 			},
 		}, uses)
 		rights = random.Rights()
-		uses = random.Uses(rights, 6, 3)
+		uses = random.Uses(rights.For(bus.Handle(fmt.Sprint("random-", i+1))), 6, 3)
 	}
 	c.WantEveryKind(w.t)
 }
@@ -167,6 +179,15 @@ func rightsAsFlags(r bus.AccountRights) (flags []string) {
 		for _, pattern := range list {
 			flags = append(flags, flag, pattern)
 		}
+	}
+	for _, preset := range r.Presets {
+		flags = append(flags, "--preset", string(preset))
+	}
+	if !r.Responses.IsZero() {
+		flags = append(flags, "--allow-responses", r.Responses.Text())
+	}
+	if r.Inbox != "" {
+		flags = append(flags, "--private-inbox")
 	}
 	return flags
 }
@@ -184,6 +205,7 @@ func (w loginWorld) testCanIInRoom() {
 	for i := range 3 {
 		p := w.AddUser(fmt.Sprint("member-", i))
 		topics := bus.AccountRights{
+			Mode:    bus.AccountPatterns,
 			Publish: bus.SubjectPatterns{Allow: []string{topicPattern()}}, Subscribe: bus.SubjectPatterns{Allow: []string{topicPattern(), topicPattern()}},
 		}
 		w.admin("room", "add", "ops", p.Name, "--role", "writer", "--publish", topics.Publish.Allow[0],

@@ -74,6 +74,9 @@ var (
 		{Mode: bus.AccountSubscribeOnly},
 		{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"a.>", "b"}}},
 		{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"b"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"c"}}},
+		{Mode: bus.AccountPatterns, Presets: []bus.Preset{"write-bucket:home-{handle}", "call:a"}, Inbox: bus.PrivateInbox},
+		{Mode: bus.AccountPatterns, Presets: []bus.Preset{"call:a"}, Inbox: bus.PrivateInbox},
+		{Mode: bus.AccountPatterns, Responses: bus.NewResponses(2, 0), Subscribe: bus.SubjectPatterns{Allow: []string{"a.{handle} workers"}}},
 	}
 )
 
@@ -187,7 +190,17 @@ func (r *planRun) someGrant() dict {
 	if rights.Mode != bus.AccountPatterns {
 		return dict{"access": rights.Mode}
 	}
-	entry := dict{"publish": rights.Publish}
+	entry := dict{}
+	if !rights.Publish.IsZero() {
+		entry["publish"] = rights.Publish
+	}
+	if len(rights.Presets) > 0 {
+		entry["presets"] = rights.Presets
+		entry["private_inbox"] = rights.Inbox != ""
+	}
+	if !rights.Responses.IsZero() {
+		entry["responses"] = rights.Responses.Text()
+	}
 	if !rights.Subscribe.IsZero() {
 		entry["subscribe"] = rights.Subscribe
 	}

@@ -46,6 +46,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 		t.Errorf("a grant's limit of connections at level 9: %+v", r)
 	}
 	grantWorld{w, t}.want(1, "account grant shop revoked --subscribe-only --expires 1h", "level 10")
+	checkExtendedRights := refuseExtendedRights(grantWorld{w, t}, old)
 
 	checkLaterShare := refuseShareAtLevel9(t, w)
 
@@ -63,6 +64,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
 	checkLaterGrants()
 	checkLaterShare()
+	checkExtendedRights()
 }
 
 // useGrantsOfLevel9 lets the older services store a revoke of a group's member, and a short grant that the unibusctl in the

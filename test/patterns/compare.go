@@ -1,9 +1,11 @@
 package patterns
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -34,23 +36,27 @@ func (c *Comparison) Compare(t testing.TB, u User, uses []bus.SubjectUse) {
 	if c.Counts == nil {
 		c.Counts = map[string]int{}
 	}
-	var messages, filters []string
+	var messages []string
+	var subscriptions []bus.SubjectUse
 	for _, use := range uses {
 		if use.Publish {
 			messages = append(messages, use.Subject)
 		} else {
-			filters = append(filters, use.Subject)
+			subscriptions = append(subscriptions, use)
 		}
 	}
 	c.compareMessages(t, u, messages)
-	c.compareSubscriptions(t, u, filters)
+	c.compareSubscriptions(t, u, subscriptions)
 }
 
 // WantEveryKind fails the test unless the random cases had each kind of answer.
 func (c *Comparison) WantEveryKind(t testing.TB) {
 	t.Helper()
 	t.Logf("compared with nats-server %s: %v", c.Full.ConnectedServerVersion(), c.Counts)
-	for _, kind := range []string{"published", "not published", "accepted", "refused", "left out", "unnamed", "through", "newer differ"} {
+	for _, kind := range []string{
+		"published", "not published", "accepted", "refused", "left out", "unnamed", "through", "newer differ",
+		"response", "no response", "in a queue", "not in a queue", "through a queue",
+	} {
 		if c.Counts[kind] == 0 {
 			t.Errorf("no answer was of the kind %q", kind)
 		}
@@ -74,6 +80,7 @@ func (c *Comparison) compareMessages(t testing.TB, u User, messages []string) {
 	}
 	must(t, errors.Join(nc.Flush(), c.Full.Flush()))
 	received := drain(t, all)
+	responded, isAsked := c.respond(t, u, nc, messages)
 	must(t, all.Unsubscribe())
 	for _, subject := range messages {
 		d := u.Decide(bus.SubjectUse{Publish: true, Subject: subject})
@@ -82,7 +89,37 @@ func (c *Comparison) compareMessages(t testing.TB, u User, messages []string) {
 		if d.Allowed != received[subject] {
 			t.Errorf("%s: publish %s: unibus says %t, and the server %t", u.Rights, subject, d.Allowed, received[subject])
 		}
+		c.count("response", isAsked && d.AsResponse)
+		c.count("no response", isAsked && !d.Allowed && !d.AsResponse)
+		if isAsked && !d.Allowed && d.AsResponse != responded[subject] {
+			t.Errorf("%s: respond to %s: unibus says %t, and the server %t", u.Rights, subject, d.AsResponse, responded[subject])
+		}
 	}
+}
+
+// respond sends the user a request with each reply subject, lets them publish there, and returns what has arrived. isAsked is false if
+// the user receives nothing without a queue group.
+func (c *Comparison) respond(t testing.TB, u User, nc *nats.Conn, replies []string) (responded map[string]bool, isAsked bool) {
+	t.Helper()
+	permissions := u.Rights.CredentialPermissions()
+	i := slices.IndexFunc(subjects, func(subject string) bool { return permissions.Decide(bus.SubjectUse{Subject: subject}).Allowed })
+	if i < 0 {
+		return nil, false
+	}
+	all, allErr := c.Full.SubscribeSync(">")
+	requests, err := nc.SubscribeSync(subjects[i])
+	must(t, errors.Join(allErr, err, nc.Flush()))
+	for _, reply := range replies {
+		must(t, c.Full.PublishRequest(subjects[i], reply, nil))
+	}
+	must(t, c.Full.Flush())
+	for _, reply := range replies {
+		must(t, nc.Publish(reply, []byte(payload)))
+	}
+	must(t, errors.Join(requests.Unsubscribe(), nc.Flush(), c.Full.Flush()))
+	responded = drain(t, all)
+	must(t, all.Unsubscribe())
+	return responded, true
 }
 
 // outcome is what the server has done with one subscription.
@@ -91,75 +128,92 @@ type outcome struct {
 	received   map[string]bool
 }
 
-func (c *Comparison) compareSubscriptions(t testing.TB, u User, filters []string) {
+func (c *Comparison) compareSubscriptions(t testing.TB, u User, uses []bus.SubjectUse) {
 	t.Helper()
-	decisions := map[string]bus.SubjectDecision{}
-	for i := 0; i < len(filters); i++ {
-		if _, isDecided := decisions[filters[i]]; isDecided {
+	decisions := map[bus.SubjectUse]bus.SubjectDecision{}
+	for i := 0; i < len(uses); i++ {
+		if _, isDecided := decisions[uses[i]]; isDecided {
 			continue
 		}
-		d := u.Decide(bus.SubjectUse{Subject: filters[i]})
-		decisions[filters[i]] = d
+		d := u.Decide(uses[i])
+		decisions[uses[i]] = d
 		if d.ReceivedThrough != "" {
-			filters = append(filters, d.ReceivedThrough)
+			uses = append(uses, widerUse(uses[i], d))
 		}
 	}
-	outcomes := c.subscribe(t, u, decisions)
-	for filter, d := range decisions {
+	outcomes := map[bus.SubjectUse]outcome{}
+	var plain []bus.SubjectUse
+	for use := range decisions {
+		if use.Queue == "" {
+			plain = append(plain, use)
+		} else { // alone, or the members of the group would share the messages
+			c.subscribe(t, u, outcomes, use)
+		}
+	}
+	c.subscribe(t, u, outcomes, plain...)
+	for use, d := range decisions {
 		c.count("accepted", d.Allowed)
 		c.count("refused", !d.Allowed)
 		c.count("left out", len(d.LeftOut) > 0)
 		c.count("unnamed", len(d.Unnamed) > 0)
 		c.count("through", d.ReceivedThrough != "")
 		c.count("newer differ", d.NewerServersDiffer)
-		problem := checkPinned(u.Rights, filter, d, outcomes)
+		c.count("in a queue", use.Queue != "" && d.Allowed)
+		c.count("not in a queue", use.Queue != "" && !d.Allowed)
+		c.count("through a queue", d.ThroughQueue != "")
+		problem := checkPinned(u.Rights, use, d, outcomes)
 		if semver.Compare("v"+c.Full.ConnectedServerVersion(), "v2.15.4") >= 0 {
-			problem = checkNewer(u.Rights, filter, d, outcomes[filter])
+			problem = checkNewer(u.Rights, use, d, outcomes[use])
 		}
 		if problem != "" {
-			t.Errorf("%s: subscribe %s: unibus says %+v, but %s", u.Rights, filter, d, problem)
+			t.Errorf("%s: subscribe %s %s: unibus says %+v, but %s", u.Rights, use.Subject, use.Queue, d, problem)
 		}
 	}
 }
 
-// subscribe tries each filter on a connection of its own, because a server applies denies only once a subscription needs them.
-func (c *Comparison) subscribe(t testing.TB, u User, filters map[string]bus.SubjectDecision) map[string]outcome {
+// widerUse returns the subscription that d names in place of the refused use.
+func widerUse(use bus.SubjectUse, d bus.SubjectDecision) bus.SubjectUse {
+	return bus.SubjectUse{Subject: d.ReceivedThrough, Queue: cmp.Or(d.ThroughQueue, use.Queue)}
+}
+
+// subscribe tries each use on a connection of its own, because a server applies denies only once a subscription needs them.
+func (c *Comparison) subscribe(t testing.TB, u User, outcomes map[bus.SubjectUse]outcome, uses ...bus.SubjectUse) {
 	t.Helper()
-	conns := map[string]*nats.Conn{}
-	subs := map[string]*nats.Subscription{}
-	for filter := range filters {
+	conns := map[bus.SubjectUse]*nats.Conn{}
+	subs := map[bus.SubjectUse]*nats.Subscription{}
+	for _, use := range uses {
 		nc := connect(u)
 		defer nc.Close()
-		sub, err := nc.SubscribeSync(filter)
+		sub, err := nc.QueueSubscribeSync(use.Subject, use.Queue)
 		must(t, errors.Join(err, nc.Flush()))
-		conns[filter] = nc
-		subs[filter] = sub
+		conns[use] = nc
+		subs[use] = sub
 	}
 	for _, subject := range subjects {
 		must(t, c.Full.Publish(subject, []byte(payload)))
 	}
 	must(t, c.Full.Flush())
-	outcomes := map[string]outcome{}
-	for filter, nc := range conns {
+	for use, nc := range conns {
 		must(t, nc.Flush())
-		outcomes[filter] = outcome{!errors.Is(nc.LastError(), nats.ErrPermissionViolation), drain(t, subs[filter])}
+		outcomes[use] = outcome{!errors.Is(nc.LastError(), nats.ErrPermissionViolation), drain(t, subs[use])}
+		must(t, errors.Join(subs[use].Unsubscribe(), nc.Flush())) // the server notices a closed connection only later
 	}
-	return outcomes
 }
 
 // checkPinned returns how nats-server 2.15.3 contradicts d, or "".
-func checkPinned(rights bus.AccountRights, filter string, d bus.SubjectDecision, outcomes map[string]outcome) string {
-	got := outcomes[filter]
+func checkPinned(rights bus.AccountRights, use bus.SubjectUse, d bus.SubjectDecision, outcomes map[bus.SubjectUse]outcome) string {
+	got := outcomes[use]
 	switch {
 	case got.isAccepted != d.Allowed:
 		return fmt.Sprintf("the server says %t", got.isAccepted)
 	case !d.Allowed:
-		return checkRefused(filter, d, outcomes)
+		return checkRefused(use, d, outcomes)
 	}
 	hasUnnamed := false
-	for _, subject := range matching(filter) {
+	isNamed := namedBy(rights, use.Queue)
+	for _, subject := range matching(use.Subject) {
 		isReceived := got.received[subject]
-		isUnnamed := isReceived && !isNamed(rights, subject)
+		isUnnamed := isReceived && !isNamed(subject)
 		hasUnnamed = hasUnnamed || isUnnamed
 		switch {
 		case isReceived == anyMatches(d.LeftOut, subject):
@@ -168,57 +222,66 @@ func checkPinned(rights bus.AccountRights, filter string, d bus.SubjectDecision,
 			return subject + " arrives, which the grant does not name"
 		case isUnnamed && slices.Contains(ownSubjects, subject):
 			return subject + " arrives, which belongs to unibus"
-		case !isReceived && isNamed(rights, subject):
+		case !isReceived && isNamed(subject):
 			return subject + " does not arrive, although the grant names it"
 		}
 	}
-	if len(d.Unnamed) > 0 && !hasUnnamed && !isOnlySampled(filter) {
+	if len(d.Unnamed) > 0 && !hasUnnamed && !isOnlySampled(use.Subject) {
 		return "only named subjects arrive"
 	}
 	return ""
 }
 
-func checkRefused(filter string, d bus.SubjectDecision, outcomes map[string]outcome) string {
+func checkRefused(use bus.SubjectUse, d bus.SubjectDecision, outcomes map[bus.SubjectUse]outcome) string {
 	if d.ReceivedThrough != "" {
-		wider := outcomes[d.ReceivedThrough]
+		wider := outcomes[widerUse(use, d)]
 		isReceived := func(subject string) bool { return wider.received[subject] }
-		if !isOnlySampled(filter) && !slices.ContainsFunc(matching(filter), isReceived) {
+		if !isOnlySampled(use.Subject) && !slices.ContainsFunc(matching(use.Subject), isReceived) {
 			return "the wider subscription receives none of its messages"
 		}
 		return ""
 	}
 	for other, got := range outcomes {
-		if got.received[filter] {
-			return "it arrives through " + other
+		isComparable := use.Queue == "" || use.Queue == other.Queue
+		if isComparable && got.received[use.Subject] {
+			return fmt.Sprintf("it arrives through %s %s", other.Subject, other.Queue)
 		}
 	}
 	return ""
 }
 
 // checkNewer returns how a later server contradicts d, or "". Such a server delivers exactly what the grant names.
-func checkNewer(rights bus.AccountRights, filter string, d bus.SubjectDecision, got outcome) string {
+func checkNewer(rights bus.AccountRights, use bus.SubjectUse, d bus.SubjectDecision, got outcome) string {
 	if want := d.Allowed != d.NewerServersDiffer; got.isAccepted != want {
 		return fmt.Sprintf("the server says %t", got.isAccepted)
 	}
-	for _, subject := range matching(filter) {
-		if got.isAccepted && got.received[subject] != isNamed(rights, subject) {
+	isNamed := namedBy(rights, use.Queue)
+	for _, subject := range matching(use.Subject) {
+		if got.isAccepted && got.received[subject] != isNamed(subject) {
 			return fmt.Sprintf("the delivery of %s is %t", subject, got.received[subject])
 		}
 	}
 	return ""
 }
 
-// isNamed reports whether the manual lets a user with these rights receive subject.
-func isNamed(rights bus.AccountRights, subject string) bool {
+// namedBy returns whether the manual lets a user with these rights receive a subject in a queue group, or in none.
+func namedBy(rights bus.AccountRights, queue string) func(subject string) bool {
 	_, p := rights.Permissions()
-	isKeptPrivate := rights.Mode != bus.AccountFull && slices.Contains(ownSubjects, subject)
-	isAllowed := len(p.Allow) == 0 || anyMatches(p.Allow, subject)
-	return isAllowed && !anyMatches(p.Deny, subject) && !isKeptPrivate
+	return func(subject string) bool {
+		applies := func(entry string) bool {
+			pattern, group, hasGroup := strings.Cut(entry, " ")
+			isInGroup := queue != "" && wildcard.Matches(group, queue)
+			return wildcard.Matches(pattern, subject) && (!hasGroup || isInGroup)
+		}
+		isKeptPrivate := rights.Mode != bus.AccountFull && slices.Contains(ownSubjects, subject)
+		isAllowed := len(p.Allow) == 0 || slices.ContainsFunc(p.Allow, applies)
+		return isAllowed && !slices.ContainsFunc(p.Deny, applies) && !isKeptPrivate
+	}
 }
 
 // isOnlySampled reports whether subjects may lack a kind of subject that filter matches.
 func isOnlySampled(filter string) bool {
-	return wildcard.Covers("_INBOX.>", filter) || wildcard.Covers("$JS.>", filter)
+	return wildcard.Covers("_INBOX.>", filter) || strings.HasPrefix(filter, "$")
 }
 
 func matching(filter string) []string {

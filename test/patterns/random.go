@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/wildcard"
@@ -22,7 +23,7 @@ var subjects = func() []string {
 	for i := 0; strings.Count(all[i], ".") < maxTokens; i++ {
 		all = append(all, all[i]+".a", all[i]+".b", all[i]+".c")
 	}
-	return slices.Concat(all, ownSubjects, []string{"_INBOX.c", "_INBOX.c.c", "$KV.c.c"})
+	return slices.Concat(all, ownSubjects, []string{"_INBOX.c", "_INBOX.c.c", "_INBOX.b.c", "$KV.c.c"})
 }()
 
 // Random makes seeded choices.
@@ -59,25 +60,56 @@ func (r Random) Rights() bus.AccountRights {
 		Publish:   bus.SubjectPatterns{Allow: r.patterns(3), Deny: r.patterns(2)},
 		Subscribe: bus.SubjectPatterns{Allow: r.patterns(5), Deny: r.patterns(2)},
 	}
+	if r.IntN(2) == 0 {
+		r.extend(&rights)
+	}
 	if rights.Validate() != nil || r.IntN(20) == 0 {
 		return bus.AccountRights{Mode: bus.AccountMode(r.pick(string(bus.AccountFull), string(bus.AccountSubscribeOnly)))}
 	}
 	return rights
 }
 
+// extend adds some of what bus.AccountRights.IsExtended names.
+func (r Random) extend(rights *bus.AccountRights) {
+	for _, list := range [][]string{rights.Subscribe.Allow, rights.Subscribe.Deny} {
+		for i := range list {
+			list[i] += r.pick("", "", " q", " v.1", " v.*")
+		}
+	}
+	if r.IntN(3) == 0 {
+		rights.Responses = bus.NewResponses(r.IntN(3)-1, time.Duration(r.IntN(3)-1)*time.Hour)
+	}
+	if r.IntN(3) == 0 {
+		rights.Presets = []bus.Preset{bus.Preset(r.pick("publish:a.>", "serve:a/a.*", "serve:b", "call:a/b.*.a", "write-bucket:c"))}
+	}
+	if r.IntN(6) == 0 {
+		rights.Publish.Allow = append(rights.Publish.Allow, "a."+bus.HandlePlaceholder)
+	}
+	private := *rights
+	if private.Inbox = bus.PrivateInbox; private.Validate() == nil && r.IntN(3) == 0 {
+		*rights = private
+	}
+}
+
 // Uses returns what a user with these rights tries: subscriptions and messages, most of them at the edge of a pattern.
 func (r Random) Uses(rights bus.AccountRights, subscriptions, messages int) (uses []bus.SubjectUse) {
+	publish, subscribe := rights.Permissions()
 	for range subscriptions {
-		uses = append(uses, bus.SubjectUse{Subject: r.filterNear(rights.Subscribe)})
+		use := bus.SubjectUse{Subject: r.filterNear(subscribe)}
+		if rights.IsExtended() {
+			use.Queue = r.pick("", "", "q", "v.1", "v.2")
+		}
+		uses = append(uses, use)
 	}
 	for range messages {
-		uses = append(uses, bus.SubjectUse{Publish: true, Subject: r.subjectNear(rights.Publish)})
+		uses = append(uses, bus.SubjectUse{Publish: true, Subject: r.subjectNear(publish)})
 	}
 	return uses
 }
 
 func (r Random) patternOf(p bus.SubjectPatterns) string {
-	return r.pick(slices.Concat(p.Allow, p.Allow, p.Deny, []string{r.Pattern(), ">"})...)
+	subject, _, _ := strings.Cut(r.pick(slices.Concat(p.Allow, p.Allow, p.Deny, []string{r.Pattern(), ">"})...), " ")
+	return subject
 }
 
 func (r Random) filterNear(p bus.SubjectPatterns) string {

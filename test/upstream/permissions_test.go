@@ -30,8 +30,12 @@ func startWithUsers(t *testing.T, users ...bus.SubjectPermissions) *servers {
 	const first = "{ user: bus, password: bus }"
 	entries := []string{first}
 	for i, p := range users {
-		entries = append(entries, fmt.Sprintf("{ user: u%d, password: u%[1]d, permissions: { publish: { %s }, subscribe: { %s } } }",
-			i, direction(p.Publish), direction(p.Subscribe)))
+		responses := ""
+		if !p.Responses.IsZero() {
+			responses = fmt.Sprintf(`, allow_responses: { max: %d, expires: "%s" }`, p.Responses.Max, p.Responses.TTL())
+		}
+		entries = append(entries, fmt.Sprintf("{ user: u%d, password: u%[1]d, permissions: { publish: { %s }, subscribe: { %s }%s } }",
+			i, direction(p.Publish), direction(p.Subscribe), responses))
 	}
 	s := start(t, 1, "")
 	s.reloadWith(t, 0, strings.Replace(s.configText(t, 0), first, strings.Join(entries, "\n"), 1))
@@ -50,7 +54,7 @@ func TestServerDoesWhatDecideSays(t *testing.T) {
 	var rights []bus.AccountRights
 	var permissions []bus.SubjectPermissions
 	for i := range count {
-		rights = append(rights, random.Rights())
+		rights = append(rights, random.Rights().For("b"))
 		permissions = append(permissions, rights[i].CredentialPermissions())
 	}
 	s := startWithUsers(t, permissions...)

@@ -1,0 +1,36 @@
+package callout
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+
+	"unibus.internal/bus"
+)
+
+// A credential has the responses and queue groups of its grant. That of a suspended user has no responses, which no deny would stop.
+func TestResponsesInCredentials(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
+	rights := bus.AccountRights{
+		Mode: bus.AccountPatterns, Responses: bus.NewResponses(3, time.Minute), Subscribe: bus.SubjectPatterns{Allow: []string{"a.* q"}},
+	}
+	a := s.access(t)
+	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}}})
+	a, _ = a.ForKey("shop", testTime)
+	m, expires := newTestMinter(t, s.keys), testTime.Add(time.Second)
+	reply, err := m.admitToApp(c, req, a, expires)
+	must(t, err)
+	_, user := s.decodeResponse(t, reply)
+	if user.Resp == nil || *user.Resp != (jwt.ResponsePermission{MaxMsgs: 3, Expires: time.Minute}) || !user.Pub.Deny.Contains(">") ||
+		!slices.Equal(user.Sub.Allow, []string{"a.* q"}) || !slices.Equal(user.Sub.Deny, []string{"a.*.>"}) {
+		t.Errorf("%+v", user)
+	}
+	reply, err = m.admitSuspendedFromApp(c, req, a, expires)
+	must(t, err)
+	if _, user := s.decodeResponse(t, reply); user.Resp != nil {
+		t.Errorf("a suspended user gets %+v", user.Resp)
+	}
+}

@@ -1,0 +1,58 @@
+package controls
+
+// extendedRightsControls has the controls for presets, responses, queue groups and {handle} in grants.
+var extendedRightsControls = []Control{
+	{
+		"preset-closes", "a grant with only presets has no allow list, and so allows everything",
+		[]Edit{{"bus/app_account_rights.go", "publish = publish.limitedTo(mayPublish)", "_ = mayPublish"}},
+		[]Test{{Dir: "bus", Name: "TestDecideExtendedRights"}},
+	},
+	{
+		"preset-subjects", "the preset publish:> deletes streams",
+		[]Edit{{"bus/app_account_presets.go", ` && !strings.ContainsAny(pattern[:1], "$_*>")`, ""}},
+		[]Test{{Dir: "bus", Name: "TestValidateExtendedRights"}},
+	},
+	{
+		"responses-widen", "responses, which escape every deny, do not count as widening",
+		[]Edit{{"bus/app_account_rights.go", "r.possibleResponses().intersect(other.Responses) != other.Responses", "false"}},
+		[]Test{{Dir: "bus", Name: "TestIncludesExtendedRights"}},
+	},
+	{
+		"responses-not-suspended", "a suspended responder keeps the right to respond",
+		[]Edit{{
+			"services/authcallout/callout/account.go", `Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},`,
+			`Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}}, Responses: bus.NewResponses(0, 0),`,
+		}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestResponsesInCredentials"}},
+	},
+	{
+		"private-inbox", "a grant shows a private inbox, and reads all others",
+		[]Edit{{"bus/app_account_rights.go", "reads && !wildcard.Covers(r.Inboxes(), inboxes)", `reads && inboxes == ""`}},
+		[]Test{{Dir: "bus", Name: "TestValidateExtendedRights"}},
+	},
+	{
+		"queue-in-digest", "a connection keeps the subjects a and q after its grant has become a in the queue group q",
+		[]Edit{{"bus/app_account_terms.go", "list(words, quoteQueued(values))", "list(words, values)"}},
+		[]Test{{Dir: "bus", Name: "TestExtendedRightsInWords"}},
+	},
+	{
+		"intersection-leaks", "a limited member of a group receives subjects that the group does not",
+		[]Edit{{"bus/app_account_intersect.go", "if both.mayLeak() {", "if false {"}},
+		[]Test{{Dir: "bus", Name: "TestIntersectLeaksNothingNew"}},
+	},
+	{
+		"extended-rights-level", "a service of level 9 takes a grant with only responses for another one",
+		[]Edit{{"bus/change/app_account_grant_rules.go", "c.Rights != nil && c.Rights.IsExtended()", "false"}},
+		[]Test{{Dir: "bus/change", Name: "TestExtendedRightsNeedLevel10"}},
+	},
+	{
+		"extended-rights-masked", "an older unibusctl exports a grant without its presets",
+		[]Edit{{"services/membership/api/extended_rights.go", `v.FieldByName("Mode").SetString(string(bus.AccountExtended))`, ""}},
+		[]Test{{Dir: "services/membership/api", Name: "TestMaskExtendedRights"}},
+	},
+	{
+		"extended-rights-kept", "an older unibusctl replaces presets that it cannot show",
+		[]Edit{{"services/membership/api/extended_rights.go", "c.knowsRights || !have.IsExtended()", "true"}},
+		[]Test{{Dir: "services/membership/api", Name: "TestOlderClientKeepsExtendedRights"}},
+	},
+}
