@@ -164,6 +164,8 @@ type confError struct {
 	problem string
 	fix     string
 	readErr error // set if the file could not be read, nil if its text is wrong
+
+	variable string // the variable that has no value, if that is the problem
 }
 
 func (e *confError) Error() string {
@@ -300,6 +302,7 @@ func locateParseError(err error, path string, open []*confBlock) error {
 	out.pos.line, _ = strconv.Atoi(m[2])
 	switch {
 	case m[1] != "":
+		out.variable = m[1]
 		out.problem = "nothing defines $" + m[1] + ": the server would not start"
 		out.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it"
 	case len(open) > 0:

@@ -1,0 +1,58 @@
+package lint
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// This file parses a configuration that is not one of unibus.
+
+// UnsetVariableError says that neither a configuration nor the environment has a usable value for a variable. Its text omits the
+// name, which may be a password that begins with a dollar sign.
+type UnsetVariableError struct {
+	Name string
+	At   string // FILE:LINE
+}
+
+func (e *UnsetVariableError) Error() string { return e.At + ": the variable on this line has no value" }
+
+// ParseForeignConf parses a configuration and its includes as nats-server does. Each value in the result has the methods Value, Line,
+// SourceFile and IsUsedVariable. An error names the place and the cause, and quotes no value, because any may be a secret.
+func ParseForeignConf(path string) (tree map[string]any, err error) {
+	defer func() {
+		if recover() != nil { // the parser panics on some unbalanced brackets
+			err = bus.E(bus.Invalid, "%s: the parser of nats-server cannot read it or a file that it includes", path).
+				WithHint("check its brackets and quotes")
+		}
+	}()
+	c := &confFile{rawValues: map[confKey]string{}}
+	tree, err = c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
+	var wrong *confError
+	if !errors.As(err, &wrong) {
+		return tree, err
+	}
+	at := fmt.Sprintf("%s:%d", wrong.pos.file, wrong.pos.line)
+	switch {
+	case wrong.variable != "":
+		return nil, &UnsetVariableError{Name: wrong.variable, At: at}
+	case wrong.readErr != nil:
+		return nil, bus.E(bus.Invalid, "%w", wrong.readErr).WithHint("%s", wrong.fix)
+	case numberErrorPattern.MatchString(wrong.problem): // the parser gives no line for these
+		return nil, bus.E(bus.Invalid, "%s: a value that begins like a number or a date is none, or is too large", wrong.pos.file).
+			WithHint("put it into quotes")
+	case strings.HasPrefix(wrong.problem, "config is invalid"):
+		return nil, bus.E(bus.Invalid, "%s: its last setting has no value, or it is no configuration of nats-server", wrong.pos.file)
+	}
+	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", wrong.fix)
+}
+
+var (
+	numberErrorPattern = regexp.MustCompile(`^(integer|float|expected (integer|float|Zulu|boolean))`)
+
+	// quotedInputPattern matches the end of a message of the parser, from its first quotation of the input on.
+	quotedInputPattern = regexp.MustCompile(`(?s),? (but got |not )?'.*`)
+)

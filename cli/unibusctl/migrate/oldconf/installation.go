@@ -1,0 +1,146 @@
+// Package oldconf reads what a plain NATS installation consists of, from its nats-server.conf or from the JWTs of its operator.
+//
+// It reads rights as nats-server does, also where that is surprising. It keeps no password, token or seed, and no error quotes one.
+// Each setting ends up in a field of [Installation] or as one of its [Setting]s: none is skipped.
+package oldconf
+
+import (
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// GlobalAccount is nats-server's name for the account of all users who are in no other.
+const GlobalAccount = "$G"
+
+// Installation is a plain NATS server or cluster.
+type Installation struct {
+	Accounts []*Account // sorted by name
+	Server   Server
+	Settings []Setting // all that has no field
+}
+
+// Server has the limits of the servers. Zero means that the configuration does not set one.
+type Server struct {
+	IsCluster    bool
+	HasJetStream bool
+	Disk         int64 // for JetStream, on each server
+	Memory       int64
+
+	MaxPayload       int64
+	MaxPending       int64
+	MaxControlLine   int64
+	MaxConnections   int64
+	MaxSubscriptions int64
+	WriteDeadline    time.Duration
+	PingInterval     time.Duration
+	PingMax          int64
+}
+
+// Account is an account of the installation.
+type Account struct {
+	Name         string
+	ID           string // what the servers and other accounts call it: its name, or in operator mode its public key
+	At           string // FILE:LINE, or the file of a JWT; likewise in the other types
+	IsSystem     bool
+	HasJetStream bool
+	Limits       bus.AppAccountLimits // zero: no limit
+	Users        []User
+	Exports      []Export
+	Imports      []Import
+	Mappings     []Mapping
+}
+
+// Login is how a user has logged in.
+type Login string
+
+// The logins.
+const (
+	LoginNKey        Login = "nkey"
+	LoginCreds       Login = "creds file"
+	LoginBearer      Login = "bearer JWT"
+	LoginPassword    Login = "password"
+	LoginToken       Login = "token"
+	LoginCertificate Login = "certificate"
+	LoginNone        Login = "no login"
+)
+
+// User is a user of an account.
+type User struct {
+	Name        string // empty for an nkey in a configuration, for a token, and without a login
+	NKey        string // the public key, if they have one
+	At          string
+	Login       Login
+	Permissions Permissions
+	ExpiresAt   *time.Time
+
+	// ConnectionTypes are the only ways in which they may connect, such as WEBSOCKET. Without any, all are allowed.
+	ConnectionTypes []string
+	// Restrictions are the further limits of their login, in words.
+	Restrictions []string
+	// Refusal says why the servers do not admit them now. It is empty if they do.
+	Refusal string
+}
+
+// Permissions are those of nats-server. A pattern for subscribing may have a queue group after a space.
+type Permissions struct {
+	Publish   bus.SubjectPatterns
+	Subscribe bus.SubjectPatterns
+	Responses *Responses // with these, an empty Publish.Allow allows nothing
+}
+
+func (p Permissions) isZero() bool {
+	return p.Publish.IsZero() && p.Subscribe.IsZero() && p.Responses == nil
+}
+
+// Responses is allow_responses. Zero means the server's default, and a negative value no limit.
+type Responses struct {
+	Max     int64
+	Expires time.Duration
+}
+
+// Export offers subjects or a service to other accounts.
+type Export struct {
+	At        string
+	Subject   string
+	IsService bool
+
+	HasManyResponses bool // a service's response is a stream, or has chunks
+	IsPrivate        bool
+	Importers        []string // IDs of the accounts that may import it, if it is private
+	AccountPosition  int      // if not 0, this token of an import must be the importer's ID
+}
+
+// Import takes subjects or a service from another account.
+type Import struct {
+	At        string
+	From      string // the exporter's ID
+	Subject   string // in the exporter's account
+	As        string // in the importer's; it may refer to wildcards, as in $1
+	IsService bool
+}
+
+// Mapping renames the subjects on which an account's clients publish.
+type Mapping struct {
+	At           string
+	Source       string
+	Destinations []string
+	IsWeighted   bool
+}
+
+// Setting is a setting for which [Installation] has no field. Its value is not kept.
+type Setting struct {
+	Name    string // with the blocks around it, as in jetstream.domain; of several spellings always the same
+	At      string
+	Account string // the ID of the account that it is about, if any
+	Unknown bool   // this package does not know it; Name is as written
+}
+
+// Account returns the account with this ID, or nil.
+func (i *Installation) Account(id string) *Account {
+	if at := slices.IndexFunc(i.Accounts, func(a *Account) bool { return a.ID == id }); at >= 0 {
+		return i.Accounts[at]
+	}
+	return nil
+}

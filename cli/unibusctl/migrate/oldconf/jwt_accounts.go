@@ -1,0 +1,241 @@
+package oldconf
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/wildcard"
+)
+
+// descriptiveClaims are the fields of a JWT that change nothing for a client, or that another function reads.
+const descriptiveClaims = "type version tags description info_url public_key name"
+
+func isOneOf(word, words string) bool { return slices.Contains(strings.Fields(words), word) }
+
+func (r *reader) jwtsOf(kind string) []claims {
+	return slices.DeleteFunc(slices.Clone(r.jwts), func(c claims) bool { return c.kind != kind })
+}
+
+func (r *reader) jwtOf(account string) (claims, bool) {
+	i := slices.IndexFunc(r.jwts, func(c claims) bool { return c.kind == "account" && c.subject == account })
+	if i < 0 {
+		return claims{}, false
+	}
+	return r.jwts[i], true
+}
+
+func (r *reader) readOperatorMode() {
+	operators := r.jwtsOf("operator")
+	accounts := r.jwtsOf("account")
+	switch {
+	case len(accounts) == 0:
+		r.err = bus.E(bus.Invalid, "the installation is in operator mode, and these paths have the JWT of no account").
+			WithHint("add nsc's directory of the operator, such as ~/.local/share/nats/nsc/stores/NAME")
+	case slices.ContainsFunc(r.Accounts, func(a *Account) bool { return len(a.Users) > 0 }):
+		r.err = bus.E(bus.Invalid, "the configuration has users of its own, and so its server accepts no JWT").
+			WithHint("give the configuration or the JWTs")
+	case len(operators) > 1 && !r.isOperatorMode:
+		r.err = bus.E(bus.Invalid, "%s and %s are different operators", operators[0].nats.at(), operators[1].nats.at()).
+			WithHint("give the directory of one operator")
+	}
+	r.Accounts = nil
+	r.isOperatorMode = true
+	for _, operator := range operators {
+		r.system = cmp.Or(r.system, r.text(operator.nats.get("system_account")))
+	}
+	for _, c := range accounts {
+		r.Accounts = append(r.Accounts, r.readAccountJWT(c))
+	}
+	for _, c := range accounts {
+		for _, item := range r.items(c.nats.get("imports")) {
+			r.readImportClaim(r.Account(c.subject), item)
+		}
+	}
+	for _, c := range r.jwtsOf("user") {
+		r.readUserJWT(c, operators)
+	}
+}
+
+// signer returns the entry of key among the signing keys of an operator or account, which for a scoped key is an object.
+func (r *reader) signer(owner claims, key string) (entry value, ok bool) {
+	for _, item := range r.items(owner.nats.get("signing_keys")) {
+		if item.raw == key || item.get("key").raw == key {
+			return item, true
+		}
+	}
+	return value{}, key == owner.subject
+}
+
+// isRevoked reports whether a list of revocations covers a JWT.
+func (r *reader) isRevoked(revocations value, c claims) bool {
+	return slices.ContainsFunc([]string{c.subject, "*"}, func(key string) bool {
+		return revocations.get(key).raw != nil && r.number(revocations.get(key)) >= c.issuedAt
+	})
+}
+
+func (r *reader) readAccountJWT(c claims) *Account {
+	a := &Account{Name: cmp.Or(c.name, c.subject), ID: c.subject, At: c.nats.at()}
+	for _, field := range r.fields(c.nats) {
+		switch field.key {
+		case "limits":
+			r.readLimitClaims(a, field)
+		case "mappings":
+			r.readMappings(a, field)
+		case "exports":
+			for _, item := range r.items(field) {
+				a.Exports = append(a.Exports, r.readExportClaim(a, item))
+			}
+		case "authorization":
+			if len(r.items(field.get("auth_users"))) > 0 {
+				r.note(field, "auth_callout", a.ID)
+			}
+		case "trace":
+			r.note(field, "tracing", a.ID)
+		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // with the imports and users
+		default:
+			r.noteOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
+		}
+	}
+	return a
+}
+
+func (r *reader) noteOtherClaim(v value, prefix, known, account string) {
+	if !isOneOf(v.key, descriptiveClaims) {
+		r.noteOther(v, prefix, known, account)
+	}
+}
+
+// readLimitClaims reads an account's limits, or those of one tier, which add up. In a JWT, 0 means none at all and -1 no limit.
+func (r *reader) readLimitClaims(a *Account, v value) {
+	for _, field := range r.fields(v) {
+		switch field.key {
+		case "tiered_limits":
+			for _, tier := range r.fields(field) {
+				r.readLimitClaims(a, tier)
+			}
+		case "disk_storage":
+			a.HasJetStream = a.HasJetStream || r.number(field) != 0
+			a.Limits.Disk += r.limit(field)
+		case "mem_storage":
+			a.HasJetStream = a.HasJetStream || r.number(field) != 0
+			a.Limits.Memory += r.limit(field)
+		case "streams":
+			a.Limits.Streams += r.count(field)
+		case "consumer":
+			a.Limits.Consumers = max(a.Limits.Consumers, r.count(field))
+		case "conn":
+			a.Limits.Connections = r.count(field)
+		case "imports", "exports", "wildcards", "leaf", "disallow_bearer": // they limit what the JWTs may say
+		case "max_bytes_required":
+			r.note(field, "limits."+field.key, a.ID)
+		case "subs", "data", "payload", "max_ack_pending", "mem_max_stream_bytes", "disk_max_stream_bytes":
+			if r.limit(field) > 0 {
+				r.note(field, "limits."+field.key, a.ID)
+			}
+		default:
+			r.noteOther(field, "limits.", "", a.ID)
+		}
+	}
+}
+
+func (r *reader) readExportClaim(a *Account, v value) Export {
+	e := Export{At: v.at()}
+	for _, field := range r.fields(v) {
+		switch field.key {
+		case "subject":
+			e.Subject = r.text(field)
+		case "type":
+			e.IsService = r.text(field) == "service"
+		case "token_req":
+			e.IsPrivate = r.isOn(field)
+		case "account_token_position":
+			e.AccountPosition = r.count(field)
+		case "response_type":
+			e.HasManyResponses = r.text(field) != "Singleton"
+		case "response_threshold":
+			r.note(field, "exports.response_threshold", a.ID)
+		case "service_latency", "allow_trace":
+			r.note(field, "tracing", a.ID)
+		case "revocations", "advertise":
+		default:
+			r.noteOtherClaim(field, "exports.", "", a.ID)
+		}
+	}
+	return e
+}
+
+func (r *reader) readImportClaim(a *Account, v value) {
+	i := Import{At: v.at()}
+	oldTo := ""
+	for _, field := range r.fields(v) {
+		switch field.key {
+		case "account":
+			i.From = r.text(field)
+		case "subject":
+			i.Subject = r.text(field)
+		case "local_subject":
+			i.As = r.text(field)
+		case "to":
+			oldTo = r.text(field)
+		case "type":
+			i.IsService = r.text(field) == "service"
+		case "allow_trace":
+			r.note(field, "tracing", a.ID)
+		case "token":
+		default:
+			r.noteOtherClaim(field, "imports.", "share", a.ID)
+		}
+	}
+	switch {
+	case i.As != "":
+	case oldTo == "":
+		i.As = i.Subject
+	case i.IsService: // here subject is the importer's
+		i.As = i.Subject
+		i.Subject = oldTo
+	default:
+		i.As = withPrefix(oldTo, i.Subject)
+	}
+	if r.isActivated(a, i, v.get("token")) {
+		a.Imports = append(a.Imports, i)
+	} else {
+		r.note(v, "imports.inactive", a.ID)
+	}
+}
+
+// isActivated reports false if only private exports cover an import, and its token opens none of them. Otherwise it adds the
+// importer to the export that the token opens.
+func (r *reader) isActivated(importer *Account, i Import, token value) bool {
+	exporter, isKnown := r.jwtOf(i.From)
+	if !isKnown {
+		return true // the plan says that the exporter is missing
+	}
+	activation, err := decodeJWT(token, r.text(token))
+	_, isSigned := r.signer(exporter, activation.issuer)
+	isValid := err == nil && isSigned && activation.subject == importer.ID && r.isInForce(activation) &&
+		wildcard.Covers(r.text(activation.nats.get("subject")), i.Subject)
+	isRefused := false
+	for n, claim := range r.items(exporter.nats.get("exports")) {
+		e := &r.Account(i.From).Exports[n]
+		switch {
+		case e.IsService != i.IsService || !wildcard.Covers(e.Subject, i.Subject):
+		case !e.IsPrivate:
+			return true
+		case isValid && !r.isRevoked(claim.get("revocations"), activation):
+			e.Importers = append(e.Importers, importer.ID)
+			if activation.expires != 0 {
+				r.note(token, "imports.expires", importer.ID)
+			}
+			return true
+		default:
+			isRefused = true
+		}
+	}
+	return !isRefused
+}
+
+func (r *reader) isInForce(c claims) bool {
+	return c.begins <= r.now.Unix() && (c.expires == 0 || c.expires > r.now.Unix())
+}
