@@ -324,6 +324,13 @@ linters:
               desc: alerts are computed from a room's messages alone, without I/O
             - pkg: unibus.internal/cli
               desc: alerts are computed from a room's messages alone, without I/O
+        migrate:
+          files: ["**/cli/unibusctl/migrate/{oldconf,plan}/*.go"]
+          deny:
+            - pkg: github.com/nats-io/nats.go
+              desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
+            - pkg: net/http
+              desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
         importer:
           files: ["**/cli/unibusctl/importer/*.go"]
           list-mode: lax

@@ -12,11 +12,11 @@ import (
 
 func localAccountCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "account", Usage: "add or remove an application account",
+		Name: "account", Usage: "add, import or remove application accounts",
 		Description: "An application account is for NATS programs that choose their own subjects and streams. These commands\n" +
 			"edit the cluster's nodes.env, and make the servers reload it.\n\n" +
 			"   unibusctl local account add shop\n   unibusctl local account remove shop",
-		Subcommands: []*cli.Command{localAccountAddCommand(a), localAccountRemoveCommand(a)},
+		Subcommands: []*cli.Command{localAccountAddCommand(a), localAccountImportCommand(a), localAccountRemoveCommand(a)},
 	}
 }
 

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"strings"
+
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/join"
@@ -13,9 +15,10 @@ func migrateCommand(a *app) *cli.Command {
 		Name: "migrate", Usage: "move a plain NATS installation to unibus",
 		Description: "Its accounts become application accounts, with their users, rights and streams. Nothing changes in\n" +
 			"the old cluster. The steps are in unibusctl help moving-an-application.\n\n" +
-			"   unibusctl migrate plan nats-server.conf --from nats://admin:PASSWORD@old:4222",
+			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222",
 		Subcommands: []*cli.Command{
 			migratePlanCommand(a),
+			migrateTokensCommand(a),
 		},
 	}
 }
@@ -77,4 +80,4 @@ func (w *wholeValues) Set(s string) error {
 	return nil
 }
 
-func (w *wholeValues) String() string { return "" }
+func (w *wholeValues) String() string { return strings.Join(*w, " ") }

@@ -52,6 +52,7 @@ func commandSyntax() term.Syntax {
 			"backup key":    {"out"},
 		},
 		GuideFirst: map[string]bool{"sso": true},
+		FileVerbs:  map[string]string{"migrate": "plan"},
 		Hints:      guessHints(),
 		Groups:     commandGroups(),
 	}

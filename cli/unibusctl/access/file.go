@@ -67,6 +67,9 @@ type User struct {
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
 	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
 
+	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
+	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
+
 	// DefaultAccount is where the user's bare nkey leads. Empty means the rooms, or unchanged before fullVersion.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
@@ -210,6 +213,9 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	if err := checkValues(whole, nil); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	if err := f.checkGeneratedKeys(); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	switch {

@@ -328,6 +328,7 @@ func newPlanner(f File, s State, o Options) *planner {
 
 // runPlanner returns a planner that has planned the whole file.
 func runPlanner(f File, s State, o Options) *planner {
+	f = f.withGeneratedKeys(s)
 	p := newPlanner(f, s, o)
 	people := p.countPeople()
 	for _, i := range s.Invites {

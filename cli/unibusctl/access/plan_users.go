@@ -110,6 +110,10 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	case known && have.Status == bus.Revoked:
 		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", h, h)
 		return
+	case known && want.GenerateKey && !IsGeneratedKey(have.SignPub):
+		p.addProblem("%s exists already with a key that somebody holds, and generate_key is for a new machine: choose another handle, "+
+			"or if that user is meant, write key: %s", h, have.SignPub.NKey())
+		return
 	case known && want.Key != "" && key != have.SignPub && p.handlesByKey[key] == h:
 		p.addProblem("the key of %s has been replaced; if %s shows that this was meant, write key: %s", h,
 			bus.Command("unibusctl audit list --user %s", h), have.SignPub.NKey())
@@ -246,7 +250,11 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 		p.addProblem("the key given for %s already belongs to %s (%s)%s", h, other, cmp.Or(p.users[other].Status, bus.Revoked),
 			p.suggestRename(other, h, key))
 	default:
-		p.addStep(phaseUsers, h, fmt.Sprintf("add %s, %s", h, want.Role), "",
+		what := fmt.Sprintf("add %s, %s", h, want.Role)
+		if want.GenerateKey {
+			what += ", with a key that nobody holds"
+		}
+		p.addStep(phaseUsers, h, what, "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
 		p.markWidening(true)
 		added := bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}

@@ -20,6 +20,8 @@ type Syntax struct {
 	Deprecated map[string]string
 	// PositionalFlags maps a command to those of its flags whose values may also be given as extra positional arguments.
 	PositionalFlags map[string][]string
+	// FileVerbs maps a command to the subcommand that runs if a path stands in its place.
+	FileVerbs map[string]string
 	// Hints maps commands and flags that do not exist, but that users often try, to the error to show. A key is a command, a
 	// command and a flag, or a flag alone.
 	Hints map[string]UsageError
@@ -58,6 +60,9 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 	}
 	if _, refused := l.syntax.Hints[l.syntaxKey(word)]; refused && len(l.path) > 1 {
 		return nil, false
+	}
+	if verb := l.syntax.FileVerbs[l.syntaxKey()]; verb != "" && strings.ContainsAny(word, "./") {
+		return append([]string{verb, word}, rest...), true
 	}
 	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" { // get nodes
 		word = word + " " + rest[0]

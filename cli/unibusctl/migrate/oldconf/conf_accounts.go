@@ -189,4 +189,6 @@ func (r *reader) readImport(a *Account, v value) (i Import) {
 	return i
 }
 
-func withPrefix(prefix, subject string) string { return strings.TrimSuffix(prefix, ".") + "." + subject }
+func withPrefix(prefix, subject string) string {
+	return strings.TrimSuffix(prefix, ".") + "." + subject
+}

@@ -200,7 +200,9 @@ func (r *reader) finishConfUsers() {
 			}
 		}
 	}
-	isApplication := func(a *Account) bool { return a.ID != GlobalAccount && a.ID != r.system && a.ID != defaultSystemAccount }
+	isApplication := func(a *Account) bool {
+		return a.ID != GlobalAccount && a.ID != r.system && a.ID != defaultSystemAccount
+	}
 	hasAccounts := slices.ContainsFunc(r.Accounts, isApplication)
 	// A login for the system account alone leaves the server open.
 	if isOpenBesideSystem := !hasAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || isOpenBesideSystem {

@@ -1,0 +1,33 @@
+package access
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Machine is a program that uses one application account.
+type Machine struct {
+	Handle    bus.Handle
+	Account   bus.AppAccount
+	Rights    bus.AccountRights
+	NKey      string // its public key; empty if it logs in with a login token
+	ExpiresAt *time.Time
+}
+
+// FileOfMachines returns the file that adds the machines, and grants each its account.
+func FileOfMachines(accounts []bus.AppAccount, machines []Machine) File {
+	f := File{Version: fullVersion, Users: map[bus.Handle]User{}, Accounts: map[bus.AppAccount]Account{}}
+	for _, name := range accounts {
+		f.Accounts[name] = Account{Users: map[bus.Handle]Grant{}}
+	}
+	for _, m := range machines {
+		u := User{Key: m.NKey, GenerateKey: m.NKey == "", Machine: new(true), Expires: formatOptionalTime(m.ExpiresAt)}
+		if m.NKey != "" { // a login token names its account itself
+			u.DefaultAccount = m.Account
+		}
+		f.Users[m.Handle] = u
+		f.Accounts[m.Account].Users[m.Handle] = exportGrant(m.Rights, "")
+	}
+	return f
+}

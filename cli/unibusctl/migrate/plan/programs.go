@@ -1,0 +1,117 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/migrate/oldcluster"
+	"unibus.internal/cli/unibusctl/migrate/oldconf"
+)
+
+// planPrograms makes a machine of each user who can move.
+func (p *planner) planPrograms() error {
+	var wishes []nameWish
+	var programs []*Program
+	var accounts []*Account
+	for _, a := range p.Accounts {
+		for _, u := range a.old.Users {
+			if p.canMove(a, u) {
+				wishes = append(wishes, p.userWish(a, u))
+				programs = append(programs, &Program{Account: a.Name, OldName: u.Name, OldLogin: u.Login, ExpiresAt: u.ExpiresAt, old: u})
+				accounts = append(accounts, a)
+			}
+		}
+	}
+	names, err := assignNames(wishes, isFreeHandle)
+	if err != nil {
+		return err
+	}
+	usedKeys := map[string]bool{}
+	for i, program := range programs {
+		program.Handle = bus.Handle(names[i])
+		if p.planRights(accounts[i], program) {
+			p.planLogin(program, usedKeys)
+			accounts[i].programs = append(accounts[i].programs, program)
+		}
+	}
+	for _, a := range p.Accounts {
+		slices.SortFunc(a.programs, func(x, y *Program) int { return cmp.Compare(x.Handle, y.Handle) })
+		p.Programs = append(p.Programs, a.programs...)
+		p.explainMissingUsers(a)
+	}
+	return nil
+}
+
+// canMove reports whether the old servers admit a user in a way that unibus has too.
+func (p *planner) canMove(a *Account, u oldconf.User) bool {
+	f := Finding{At: []string{u.At}, Who: []string{a.OldName + "/" + describeOldUser(u)}}
+	isClient := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "STANDARD") || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
+	switch {
+	case u.Refusal != "":
+		f.Kind = Note
+		f.What = "A user is left out, because the old servers refuse them too: " + u.Refusal + "."
+	case !isClient:
+		f.Kind = CannotMove
+		f.What = "A user who may connect only as " + strings.Join(u.ConnectionTypes, " or ") + " is left out: unibus takes only NATS clients."
+		f.Instead = "Keep the old cluster for them, or run a relay that is a client of unibus."
+	default:
+		return true
+	}
+	p.add(f)
+	return false
+}
+
+// planLogin lets a program keep its key if it proves that key today.
+func (p *planner) planLogin(program *Program, usedKeys map[string]bool) {
+	u := program.old
+	about := func(kind Kind, what, instead string) {
+		p.add(Finding{Kind: kind, What: what, Instead: instead, At: []string{u.At}, Who: []string{string(program.Handle)}})
+	}
+	if u.Login == oldconf.LoginNKey || u.Login == oldconf.LoginCreds {
+		key, err := bus.ParseUserKey(u.NKey)
+		if err == nil && bus.CheckUserKey(key) == nil && !usedKeys[u.NKey] {
+			program.NKey = u.NKey
+			usedKeys[u.NKey] = true
+		} else {
+			about(CannotMove, "A key that another user has too, or that is no valid key, cannot be kept.", "The program gets a login token.")
+		}
+	}
+	if u.Login == oldconf.LoginNone {
+		about(CannotMove, "Connections without a login: in unibus each belongs to a user.",
+			"These programs share one login token. To tell them apart, give each an entry in access.yaml.")
+	}
+	limits := slices.Clone(u.Restrictions)
+	hasBothWays := slices.Contains(u.ConnectionTypes, "STANDARD") && slices.Contains(u.ConnectionTypes, "WEBSOCKET")
+	if len(u.ConnectionTypes) > 0 && !hasBothWays {
+		limits = append(limits, "only as "+strings.Join(u.ConnectionTypes, " or "))
+	}
+	for _, limit := range limits {
+		about(MoreRights, "A user who could connect "+limit+" has no such limit in unibus.", "If that is not acceptable, remove them from access.yaml.")
+	}
+}
+
+// explainMissingUsers names an account whose programs the files do not all have, as with JWTs that only the programs hold.
+func (p *planner) explainMissingUsers(a *Account) {
+	const instead = "In operator mode, add nsc's directory or the creds files. Otherwise add these programs to access.yaml."
+	unknown := slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {
+		isTheirs := func(u oldconf.User) bool { return u.Name+u.NKey == "" || isUser(u, c.User) }
+		return c.Kind == "Leafnode" || slices.ContainsFunc(a.old.Users, isTheirs)
+	})
+	switch {
+	case len(unknown) > 0:
+		var names []string
+		for _, c := range unknown {
+			names = appendNew(names, "connection "+cmp.Or(c.Name, "without a name"))
+		}
+		slices.Sort(names)
+		p.add(Finding{
+			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: instead,
+			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, plural(len(unknown), "connection")),
+		})
+	case len(a.old.Users) == 0:
+		p.add(Finding{Kind: Note, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
+	}
+}

@@ -1,0 +1,159 @@
+package plan
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/wildcard"
+)
+
+// maxResponseTime is the longest that a grant can name.
+const maxResponseTime = 365 * 24 * time.Hour
+
+// planRights gives a program its old permissions as a grant. It returns false if no grant can hold them.
+func (p *planner) planRights(a *Account, program *Program) bool {
+	old := program.old.Permissions
+	rights := bus.AccountRights{Mode: bus.AccountPatterns}
+	rights.Publish = p.carryPatterns(program, old.Publish, "publish")
+	rights.Subscribe = p.carryPatterns(program, old.Subscribe, "subscribe")
+	if r := old.Responses; r != nil {
+		rights.Responses = bus.NewResponses(int(max(min(r.Max, math.MaxInt32), -1)), min(r.Expires, maxResponseTime))
+	}
+	if rights.Publish.IsZero() && rights.Subscribe.IsZero() && rights.Responses.IsZero() {
+		rights.Mode = bus.AccountFull
+	}
+	if err := bus.ValidateAccountAccess([]bus.AccountAccess{{Account: a.Name, AccountRights: rights}}); err != nil {
+		p.add(Finding{
+			Kind: CannotMove, At: []string{program.old.At}, Who: []string{a.OldName + "/" + describeOldUser(program.old)},
+			What:    fmt.Sprintf("A user is left out, because no grant can hold their permissions: %v.", err),
+			Instead: "Add them to access.yaml with fewer patterns.",
+		})
+		return false
+	}
+	program.Rights = rights
+	p.explainStars(a, program)
+	return true
+}
+
+// carryPatterns returns the patterns of one direction for a grant. Where a grant cannot have a pattern, it allows less.
+func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direction string) (carried bus.SubjectPatterns) {
+	explain := func(subjects, format string, args ...any) {
+		p.add(Finding{
+			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subjects},
+			What:    fmt.Sprintf(format, args...),
+			Instead: "A grant's pattern has up to 128 characters of ASCII, and * only as a whole token. Write one that fits into access.yaml.",
+		})
+	}
+	for _, pattern := range old.Allow {
+		pattern = normalizePattern(pattern)
+		subject, queue, _ := strings.Cut(pattern, " ")
+		if fitsGrant(pattern, direction) {
+			carried.Allow = appendNew(carried.Allow, pattern)
+			continue
+		}
+		explain(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
+		if queue != "" && direction == "subscribe" { // it has kept other queue groups out
+			carried.Deny = appendNew(carried.Deny, widenToFit(subject)+" >")
+		}
+	}
+	if len(old.Allow) > 0 && len(carried.Allow) == 0 { // an empty list would allow everything
+		return bus.SubjectPatterns{Deny: []string{">"}}
+	}
+	for _, pattern := range old.Deny {
+		pattern = normalizePattern(pattern)
+		if !fitsGrant(pattern, direction) {
+			subject, _, _ := strings.Cut(pattern, " ")
+			explain(widenToFit(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, widenToFit(subject))
+			pattern = widenToFit(subject)
+		}
+		carried.Deny = appendNew(carried.Deny, pattern)
+	}
+	return carried
+}
+
+// normalizePattern puts one space between a subject and its queue group, where nats-server takes any.
+func normalizePattern(pattern string) string { return strings.Join(strings.Fields(pattern), " ") }
+
+func fitsGrant(pattern, direction string) bool {
+	rights := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{pattern}}}
+	if direction == "publish" {
+		rights.Publish, rights.Subscribe = rights.Subscribe, rights.Publish
+	}
+	return rights.Validate() == nil && !strings.Contains(pattern, bus.HandlePlaceholder) // to the old server that was plain text
+}
+
+// widenToFit returns a pattern that a grant can have, and that matches all that subject does.
+func widenToFit(subject string) string {
+	tokens := strings.Split(subject, ".")
+	for i, token := range tokens {
+		isMisplaced := token == ">" && i < len(tokens)-1
+		if isMisplaced || !fitsGrant(token, "publish") {
+			tokens[i] = "*"
+		}
+	}
+	for !fitsGrant(strings.Join(tokens, "."), "publish") { // it is too long
+		tokens = append(tokens[:len(tokens)-2], ">")
+	}
+	return strings.Join(tokens, ".")
+}
+
+// explainStars names the patterns that end in *. Up to nats-server 2.15.3 they let a subscription that ends in > receive longer
+// subjects too, which unibus prevents where it can.
+func (p *planner) explainStars(a *Account, program *Program) {
+	about := Finding{At: []string{program.old.At}, Who: []string{string(program.Handle)}}
+	remaining := program.Rights.CredentialPermissions().Leaks()
+	for _, leak := range (bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}).Leaks() {
+		f := about
+		f.Subjects = leak.Subjects
+		isKept := func(other bus.PatternLeak) bool {
+			return other.Pattern == leak.Pattern && slices.Equal(other.Subjects, leak.Subjects)
+		}
+		if slices.ContainsFunc(remaining, isKept) {
+			f.Kind = Note
+			f.What = fmt.Sprintf("As up to nats-server 2.15.3, %s.", leak)
+			p.add(f)
+			continue
+		}
+		f.Kind = FewerRights
+		f.What = fmt.Sprintf("With the pattern %s, a subscription to %s has also received %s, by a fault of nats-server. unibus stops that.",
+			leak.Pattern, leak.Subscription, strings.Join(leak.Subjects, " "))
+		f.Instead = fmt.Sprintf("If a program needs these subjects, allow %s in access.yaml.", leak.Subscription)
+		for _, c := range a.connectionsOf(program.old) {
+			if slices.Contains(c.Subscriptions, leak.Subscription) {
+				f.Instead = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", leak.Subscription)
+			}
+		}
+		p.add(f)
+	}
+}
+
+// mayUse reports whether rights allow to publish, or to subscribe, on some of the subjects that pattern matches.
+func mayUse(rights bus.AccountRights, isPublishing bool, pattern string) bool {
+	publish, patterns := rights.Permissions()
+	if isPublishing {
+		patterns = publish
+	}
+	allowed := patterns.Allow
+	if len(allowed) == 0 {
+		allowed = []string{">"}
+	}
+	return slices.ContainsFunc(allowed, func(allow string) bool {
+		subject, _, _ := strings.Cut(allow, " ")
+		both, overlaps := wildcard.Intersect(subject, pattern)
+		return overlaps && !slices.ContainsFunc(patterns.Deny, func(deny string) bool { return wildcard.Covers(deny, both) })
+	})
+}
+
+// storing returns the account's streams that store some of the subjects that pattern matches.
+func (a *Account) storing(pattern string) (names []string) {
+	for _, s := range a.streams {
+		if slices.ContainsFunc(s.Config.Subjects, func(subject string) bool { return wildcard.Overlaps(subject, pattern) }) {
+			names = append(names, a.nameStream(s))
+		}
+	}
+	return names
+}

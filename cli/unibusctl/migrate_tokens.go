@@ -1,0 +1,95 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/migrate/tokens"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+type migrateTokensOptions struct {
+	files   []string
+	out     string
+	expires deadline
+}
+
+func migrateTokensCommand(a *app) *cli.Command {
+	var o migrateTokensOptions
+	return &cli.Command{
+		Name: "tokens", ArgsUsage: "FILE...", Usage: "create the login tokens, and say what each program sets",
+		Description: "Each machine that has generate_key in the access file gets a login token, in a private file. Apply\n" +
+			"the access file first. A second run creates only the missing tokens.\n\n" +
+			"   unibusctl migrate tokens move/access.yaml --out tokens",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "out", Required: true, Usage: "write the tokens into `DIR`", Destination: &o.out},
+			&cli.StringFlag{
+				Name: "expires", Usage: "`TIME` or duration after which new tokens expire; default: never",
+				Action: parseInto(&o.expires, a.parseDeadlineOrNever),
+			},
+		},
+		Before: parseArgs(appendArg(&o.files, parseString)),
+		Action: func(c *cli.Context) error {
+			if o.out == "" {
+				return term.Usagef("--out needs the name of a directory")
+			}
+			return runMigrateTokens(c.Context, a, o)
+		},
+	}
+}
+
+func runMigrateTokens(ctx context.Context, a *app, o migrateTokensOptions) error {
+	f, err := readAccessFiles(a, o.files)
+	if err != nil {
+		return err
+	}
+	b, err := a.openBackend(ctx)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	options := tokens.Options{Dir: o.out, Timeout: cmp.Or(a.Timeout, term.ChangeTimeout)}
+	if options.TTL, err = o.expires.remaining(ctx, a, b); err != nil {
+		return err
+	}
+	logins, err := tokens.Issue(ctx, b, f, options)
+	if err != nil {
+		return err
+	}
+	return printProgramLogins(a, logins)
+}
+
+func printProgramLogins(a *app, logins []tokens.Login) error {
+	url := cmp.Or(a.settings.natsURL, "tls://HOST:4250 of each node")
+	ca := a.settings.ca
+	if ca == "" || ca == bus.SystemCA {
+		ca = "that of the system"
+	}
+	if !a.JSON {
+		if err := a.PrintText("Addresses: " + term.OneLine(url) + "\nCA:        " + term.OneLine(ca) + "\n\n"); err != nil {
+			return err
+		}
+	}
+	result := map[string]any{"nats_url": a.settings.natsURL, "ca": a.settings.ca, "logins": logins}
+	err := term.PrintRows(&a.Console, result, logins, table.Row{"program", "account", "logs in with"}, func(l tokens.Login) table.Row {
+		switch {
+		case l.NKey != "":
+			return table.Row{l.Handle, l.Account, "its key " + l.NKey}
+		case l.File == "":
+			return table.Row{l.Handle, l.Account, "token " + l.TokenID + ", of an earlier run"}
+		}
+		return table.Row{l.Handle, l.Account, "the token in " + l.File}
+	})
+	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey != "" }) {
+		a.Infof("A program with a creds file needs its key in each address: tls://KEY@HOST:PORT")
+	}
+	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
+		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")
+	}
+	return err
+}
