@@ -228,19 +228,12 @@ func (s *session) perform(st *step) {
 	}
 }
 
-// startOldNATS starts the plain nats-server from which a page moves an application. It is older than ours, because snapshots have
-// had another format before 2.15.
+// startOldNATS starts the plain nats-server from which a page moves an application, with the page's nats-server.conf. It is older than
+// ours, because snapshots have had another format before 2.15.
 func (s *session) startOldNATS() {
 	server := cluster.OldServer(s.t, "v2.14.10")
-	port := cluster.ReservePorts(s.t)
-	log := external.Start(s.t, server, "--addr", "127.0.0.1", "--port", strconv.Itoa(port), "--jetstream", "--store_dir", s.t.TempDir())
-	cluster.WaitFor(s.t, time.Minute, "the old nats-server", func() error {
-		if lines := cluster.Tail(log, 40); !strings.Contains(lines, "Server is ready") {
-			return errors.New(lines)
-		}
-		return nil
-	})
-	s.toReal = append(s.toReal, "old.example.org:4222", cluster.Loopback(port))
+	address := external.StartPlainNATS(s.t, server, filepath.Join(s.dir, "nats-server.conf"), "--store_dir", s.t.TempDir())
+	s.toReal = append(s.toReal, "old.example.org:4222", address)
 }
 
 func (s *session) saveFile(st *step) {

@@ -108,6 +108,9 @@ func readContext(dir, name string) (s settings, err error) {
 func (l Login) servers() (servers []*url.URL) {
 	for text := range strings.SplitSeq(l.settings.URL, ",") {
 		if text = strings.TrimSpace(text); !strings.Contains(text, "://") {
+			if len(servers) > 0 && strings.Contains(text, "@") { // the comma is part of a secret
+				return nil
+			}
 			text = "nats://" + text
 		}
 		server, err := url.Parse(text)
