@@ -45,7 +45,7 @@ func TestAccountRightsValidate(t *testing.T) {
 			t.Errorf("%q: %v", pattern, err)
 		}
 	}
-	for _, pattern := range []string{"", "a..b", ".a", "a.", "a.>.b", "a*", "a>", "a b", "a,b", `a"`, "{handle}.>", "a\n", strings.Repeat("a", 129)} {
+	for _, pattern := range []string{"", "a..b", ".a", "a.", "a.>.b", "a*", "a>", "a b c", "a,b", `a"`, "{user}.>", "a\n", strings.Repeat("a", 129)} {
 		r := AccountRights{Mode: AccountPatterns, Subscribe: SubjectPatterns{Deny: []string{pattern}}}
 		if CodeOf(r.Validate()) != Invalid {
 			t.Errorf("%q is accepted", pattern)

@@ -29,7 +29,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-limits-later", "a limit ends with a temporary grant that it did not name",
-		[]Edit{{grantTransitions, "s.limitLater(s.own.Afterwards, c.withNamed(fullGrant(s.account), asked))", "s.own.Afterwards"}},
+		[]Edit{{grantTransitions, "c.limitLater(s, s.own.Afterwards, asked)", "s.own.Afterwards"}},
 		[]Test{grantModel},
 	},
 	{

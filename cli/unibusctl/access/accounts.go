@@ -88,8 +88,11 @@ func (g Grant) MarshalYAML() (any, error) {
 	return &n, err
 }
 
-// rights returns what the entry grants. Nothing that is missing or empty stands for full access.
-func (g Grant) rights() (r bus.AccountRights, err error) {
+// rights is rightsFor for the entry of a group or an invite, which keeps {handle}.
+func (g Grant) rights() (bus.AccountRights, error) { return g.rightsFor(bus.HandlePlaceholder) }
+
+// rightsFor returns what the entry grants the user h. Nothing that is missing or empty stands for full access.
+func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
@@ -116,6 +119,7 @@ func (g Grant) rights() (r bus.AccountRights, err error) {
 			return r, err
 		}
 	}
+	r = r.For(h)
 	return r, r.Validate()
 }
 

@@ -17,8 +17,7 @@ import (
 // terms returns the grant that the entry gives the user h at now, without its account and its user. hasEnded is set if there is none.
 func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
 	var rightsErr, endErr, limitErr error
-	want.AccountRights, rightsErr = g.rights()
-	want.AccountRights = want.For(h)
+	want.AccountRights, rightsErr = g.rightsFor(h)
 	want.ExpiresAt, endErr = parseExpiry(g.Expires)
 	want.MaxConnections, limitErr = g.connectionLimit()
 	hasEnded = endsBy(want.ExpiresAt, now)

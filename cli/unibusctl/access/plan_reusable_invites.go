@@ -92,6 +92,9 @@ func (p *planner) planReusableInvite(n int, want bus.NewInvite, have bus.InviteI
 	if !p.checkLevel(stream.Level8, label) || !p.checkInviteTargets(n, label, want) {
 		return
 	}
+	for _, given := range want.Accounts {
+		p.checkRightsLevel(given.AccountRights, label)
+	}
 	step := Step{Description: "create " + label, ConflictKey: want.Reusable.Handles, Secret: secret}
 	makeToken := func(ctx context.Context, a admin.Admin) (bus.InviteCreated, error) { return a.CreateInvite(ctx, want) }
 	if have.ID != "" {

@@ -236,7 +236,7 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 		Type: "object", AdditionalProperties: anyOf(sentence, &jsonschema.Schema{Type: "array", Items: sentence.CloneSchemas()}),
 	}
 	file.Properties["tests"] = anyOf(byUser, &jsonschema.Schema{Type: "array", Items: byUser.CloneSchemas()})
-	file.Properties["tests"].Description = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT in ACCOUNT. If one fails, apply changes nothing."
+	file.Properties["tests"].Description = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT [queue GROUP] in ACCOUNT. If one fails, apply changes nothing."
 	file.Schema = "http://json-schema.org/draft-07/schema#" // the draft that most editors know
 	file.Title = "unibus access file"
 	return file
