@@ -44,7 +44,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-level", "a service of level 9 ignores a grant's limit, and drops it when it rewrites the user",
-		[]Edit{{grantRules, "stream.Level10", "stream.Level9"}},
+		[]Edit{{grantRules, `stream.Level10, "a grant's limit`, `stream.Level9, "a grant's limit`}},
 		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitNeedsLevel10"}},
 	},
 	{

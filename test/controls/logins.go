@@ -64,7 +64,7 @@ var loginControls = []Control{
 	},
 	{
 		"account-level", "a service of level 8 drops a grant when it rewrites the user",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "stream.Level9", "stream.Level8"}},
+		[]Edit{{"bus/change/app_account_grant_rules.go", "cmp.Or(requireLevel(state, stream.Level9", "cmp.Or(requireLevel(state, stream.Level8"}},
 		[]Test{{Dir: "bus/change", Name: "TestLoginsNeedLevel9"}},
 	},
 	{
