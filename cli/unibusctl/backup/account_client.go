@@ -256,13 +256,19 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 		return errNoResponse
 	case err != nil:
 		return err
-	case len(m.Data) == 0 && into == nil:
+	}
+	return decodeResponse(m.Data, into)
+}
+
+// decodeResponse returns the error in a response of the JetStream API, and otherwise decodes it unless into is nil.
+func decodeResponse(data []byte, into any) error {
+	if len(data) == 0 && into == nil {
 		return nil
 	}
 	var failure struct {
 		Error *jsapi.Error `json:"error"`
 	}
-	if err := json.Unmarshal(m.Data, &failure); err != nil {
+	if err := json.Unmarshal(data, &failure); err != nil {
 		return fmt.Errorf("cannot decode the server's response: %w", err)
 	}
 	if failure.Error != nil {
@@ -271,7 +277,7 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 	if into == nil {
 		return nil
 	}
-	return json.Unmarshal(m.Data, into)
+	return json.Unmarshal(data, into)
 }
 
 // fields is the body of a request.

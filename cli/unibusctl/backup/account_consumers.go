@@ -34,6 +34,7 @@ type restoredConsumer struct {
 type restoredState struct {
 	consumerState
 	Pending map[uint64]pendingMessage `json:"pending,omitempty"` // by the stream's sequence
+	Redelivered map[uint64]uint64 `json:"redelivered,omitempty"` // how often, by the stream's sequence
 }
 
 type pendingMessage struct {
@@ -43,24 +44,9 @@ type pendingMessage struct {
 
 // placeConsumers returns the consumers to restore, and notes those that must wait until the stream is finished.
 func (w *streamWriter) placeConsumers(now time.Time) ([]restoredConsumer, error) {
-	var all, searching []*startSearch
-	for _, c := range w.consumers() {
-		s := newStartSearch(c, w.saved)
-		all = append(all, s)
-		if s.needsMessages() {
-			searching = append(searching, s)
-		}
-	}
-	if len(searching) > 0 {
-		err := w.restorer.backup.readMessages(w.saved, func(e entry) error {
-			for _, s := range searching {
-				s.add(e)
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
+	all, err := searchStarts(w.consumers(), w.saved, func(each func(entry) error) error { return w.restorer.backup.readMessages(w.saved, each) })
+	if err != nil {
+		return nil, err
 	}
 	var placed []restoredConsumer
 	for _, s := range all {
@@ -84,6 +70,27 @@ func (w *streamWriter) placeConsumers(now time.Time) ([]restoredConsumer, error)
 		placed = append(placed, restoredConsumer{config, state, s.Name})
 	}
 	return placed, nil
+}
+
+// searchStarts returns a finished search for each consumer. It calls read for the stream's messages only if one of them needs those.
+func searchStarts(consumers []streamConsumer, of *savedStream, read func(each func(entry) error) error) ([]*startSearch, error) {
+	var all, searching []*startSearch
+	for _, c := range consumers {
+		s := newStartSearch(c, of)
+		all = append(all, s)
+		if s.needsMessages() {
+			searching = append(searching, s)
+		}
+	}
+	if len(searching) == 0 {
+		return all, nil
+	}
+	return all, read(func(e entry) error {
+		for _, s := range searching {
+			s.add(e)
+		}
+		return nil
+	})
 }
 
 func (w *streamWriter) unpauseConsumers(ctx context.Context) error {

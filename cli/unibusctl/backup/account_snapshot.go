@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"maps"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -37,7 +38,15 @@ type snapshotStart struct {
 // not among them, and neither is one that the leader cannot read. each may take its time.
 //
 // It leaves out the consumers, because one that does not answer would make the server abort the snapshot.
-func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes int, each func(entry) error) (start snapshotStart, err error) {
+func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes int, each func(entry) error) (snapshotStart, error) {
+	options := fields{"no_consumers": true, "window_size": snapshotWindow}
+	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error { return readArchive(r, each) })
+}
+
+// receiveSnapshot requests a snapshot with these options, and hands its compressed bytes to read.
+func (c *accountClient) receiveSnapshot(
+	ctx context.Context, name string, chunkBytes int, options fields, read func(io.Reader) error,
+) (start snapshotStart, err error) {
 	nc, err := c.conn(ctx)
 	if err != nil {
 		return start, err
@@ -50,11 +59,12 @@ func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes in
 		return start, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
-	request := fields{"deliver_subject": sub.Subject, "no_consumers": true, "window_size": snapshotWindow, "chunk_size": chunkBytes}
+	request := fields{"deliver_subject": sub.Subject, "chunk_size": chunkBytes}
+	maps.Copy(request, options)
 	if err := c.call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
 		return start, err
 	}
-	if err := readArchive(chunks, each); err != nil {
+	if err := read(chunks); err != nil {
 		return start, err
 	}
 	_, _ = io.Copy(io.Discard, chunks) // the server would log a failure if nobody took its last words

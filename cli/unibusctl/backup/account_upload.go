@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/s2"
+	"github.com/nats-io/nats.go"
 )
 
 // This file creates one stream of an application account from its copy.
@@ -19,6 +21,8 @@ const (
 	// not compressed.
 	maxChunkBytes    = 64 << 10
 	maxChunkMessages = 128
+	// maxChunksInFlight bounds what other messages on the same connections have to wait behind.
+	maxChunksInFlight = 8
 	// uploadTimeout limits the wait for the server to take a chunk, and loadTimeout for it to have the whole stream.
 	uploadTimeout = 20 * time.Second
 	loadTimeout   = 2 * time.Minute
@@ -34,6 +38,7 @@ type upload struct {
 	unsent  bytes.Buffer
 	waiting int // messages since the last chunk
 	scratch []byte
+	window  *chunkWindow // if nil, each chunk waits for its response
 }
 
 // beginUpload asks the servers to restore a stream, which they refuse if it exists. Once they have begun, it returns the upload even
@@ -97,11 +102,18 @@ func (u *upload) flush(ctx context.Context) error {
 		return err
 	}
 	for u.unsent.Len() > 0 {
-		if err := u.client.send(ctx, u.subject, u.unsent.Next(maxChunkBytes), nil, uploadTimeout); err != nil {
+		if err := u.sendChunk(ctx, u.unsent.Next(maxChunkBytes)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (u *upload) sendChunk(ctx context.Context, chunk []byte) error {
+	if u.window != nil {
+		return u.window.send(ctx, u.subject, chunk)
+	}
+	return u.client.send(ctx, u.subject, chunk, nil, uploadTimeout)
 }
 
 // finish returns when the stream's leader has everything.
@@ -112,7 +124,43 @@ func (u *upload) finish(ctx context.Context) error {
 	if err := u.flush(ctx); err != nil {
 		return err
 	}
+	if u.window != nil {
+		if err := u.window.shrinkTo(ctx, 0); err != nil {
+			return err
+		}
+	}
 	return u.client.send(ctx, u.subject, nil, nil, loadTimeout) // an empty chunk ends the archive
+}
+
+// chunkWindow sends chunks without waiting for each response, so that the server need not wait for the next chunk.
+type chunkWindow struct {
+	nc        *nats.Conn
+	responses *nats.Subscription
+	inFlight  int
+}
+
+func (w *chunkWindow) send(ctx context.Context, subject string, chunk []byte) error {
+	if err := w.shrinkTo(ctx, maxChunksInFlight-1); err != nil {
+		return err
+	}
+	w.inFlight++
+	return w.nc.PublishRequest(subject, w.responses.Subject, chunk)
+}
+
+// shrinkTo waits until no more than count chunks lack their response.
+func (w *chunkWindow) shrinkTo(ctx context.Context, count int) error {
+	for ; w.inFlight > count; w.inFlight-- {
+		waiting, cancel := context.WithTimeout(ctx, uploadTimeout)
+		m, err := w.responses.NextMsgWithContext(waiting)
+		cancel()
+		if err != nil {
+			return cmp.Or(ctx.Err(), errNoResponse)
+		}
+		if err := decodeResponse(m.Data, nil); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // transferTimeout limits the time for which a stream is on its way to a server.

@@ -234,12 +234,16 @@ func (w *streamWriter) deleteIfEmpty(ctx context.Context) error {
 	if err != nil || !isEmpty {
 		return err
 	}
+	return w.client.deleteStream(ctx, w.name())
+}
+
+func (c *accountClient) deleteStream(ctx context.Context, name string) error {
 	// The response may get lost with the stream's leader. The list shows whether it is gone.
-	_ = w.client.call(ctx, "STREAM.DELETE."+w.name(), nil, nil)
+	_ = c.call(ctx, "STREAM.DELETE."+name, nil, nil)
 	return retry(ctx, leaderTimeout, func() error {
-		isListed, err := w.client.isListed(ctx, w.name())
+		isListed, err := c.isListed(ctx, name)
 		if isListed {
-			return errors.New("cannot delete the empty stream")
+			return errors.New("cannot delete the stream that is there")
 		}
 		return err
 	})

@@ -109,7 +109,16 @@ func readBody(r entrySource, size int) ([]byte, error) {
 
 // readArchive calls each for the messages of a snapshot. It returns nil only if the snapshot is whole.
 func readArchive(compressed io.Reader, each func(entry) error) error {
-	r := bufio.NewReader(s2.NewReader(compressed))
+	return readEntries(bufio.NewReader(s2.NewReader(compressed)), func(e entry) error {
+		if e.seq == 0 {
+			return nil
+		}
+		return each(e)
+	})
+}
+
+// readEntries calls each for the files and messages of an archive that is not compressed.
+func readEntries(r *bufio.Reader, each func(entry) error) error {
 	magic := make([]byte, len(archiveMagic))
 	if _, err := io.ReadFull(r, magic); err != nil {
 		return fmt.Errorf("the snapshot is incomplete: %w", err)
@@ -124,8 +133,6 @@ func readArchive(compressed io.Reader, each func(entry) error) error {
 			return fmt.Errorf("the snapshot is incomplete: %w", err)
 		case e.isEnd():
 			return nil
-		case e.seq == 0:
-			continue
 		}
 		if err := each(e); err != nil {
 			return err

@@ -1,0 +1,99 @@
+package streamcopy
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// Ledger is a file that says which streams of one account have been copied, and how both sides were then. It has names and numbers, and
+// nothing of any message. Without it, a rehearsal is copied again, and a final copy is never replaced.
+//
+// The streams cannot carry this in their metadata: nats-server would then refuse a program that creates its stream at each start.
+type Ledger struct {
+	path string
+
+	mu      sync.Mutex
+	records map[string]record
+}
+
+// record describes a copy that has been read back.
+type record struct {
+	Old  fingerprint `json:"old"`  // before its messages were read
+	Copy fingerprint `json:"copy"` // when it was read back, and again when it got its own settings
+	// LastStored is the time of the message with the last sequence, if the copy had that.
+	LastStored time.Time `json:"last_stored,omitzero"`
+	// CanBeFinal is false if the copy lacks something that the final run would give it.
+	CanBeFinal bool     `json:"can_be_final"`
+	IsActive   bool     `json:"active"`
+	Notes      []string `json:"notes,omitempty"`
+	// Changes are the settings in which the active copy differs from the old stream.
+	Changes fields `json:"changes"`
+}
+
+// describes reports whether s is the recorded copy, and not a later stream of its name.
+func (r record) describes(s *streamInfo) bool {
+	age := s.Created.Sub(r.Copy.Created)
+	hasOtherLast := s.State.LastSeq == r.Copy.LastSeq && s.State.Messages > 0 && !r.LastStored.IsZero() && !s.State.LastTime.Equal(r.LastStored)
+	return age > -creationTolerance && age < stream.ClockTolerance && !hasOtherLast
+}
+
+// OpenLedger reads a ledger. A missing file is an empty one.
+func OpenLedger(path string) (*Ledger, error) {
+	l := &Ledger{path: path}
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &l.records)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, bus.E(bus.Invalid, "cannot read the list of earlier copies in %s: %w", path, err).
+			WithHint("remove that file; no stream that a final run has copied is then replaced")
+	}
+	if l.records == nil {
+		l.records = map[string]record{}
+	}
+	return l, nil
+}
+
+// find returns the record of a stream in unibus, which may be nil.
+func (l *Ledger) find(s *streamInfo) (record, bool) {
+	if s == nil {
+		return record{}, false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r, ok := l.records[s.name()]
+	if !ok || !r.describes(s) {
+		return record{}, false
+	}
+	return r, true
+}
+
+func (l *Ledger) put(name string, r record) error {
+	return l.change(func() { l.records[name] = r })
+}
+
+func (l *Ledger) remove(name string) error {
+	return l.change(func() { delete(l.records, name) })
+}
+
+func (l *Ledger) change(edit func()) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	edit()
+	data, err := json.Marshal(l.records)
+	if err == nil {
+		err = term.WriteFile(l.path, data, 0o600, true)
+	}
+	if err != nil {
+		return bus.E(bus.Invalid, "cannot write the list of copies: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,286 @@
+package streamcopy
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/internal/jsapi"
+)
+
+// This file decides what a run does with each stream.
+
+// step is what is left to do with a stream.
+type step int
+
+const (
+	stepNone step = iota
+	stepCopy
+	stepActivate // an earlier copy is still right
+)
+
+// pair is a stream on both sides.
+type pair struct {
+	old    *streamInfo
+	here   *streamInfo // in unibus; nil if there is none
+	record *record     // of here; nil if the ledger has none
+}
+
+// describeOwnData returns why the stream in unibus must not be replaced, or "" if nothing would be lost with it.
+func (p pair) describeOwnData() string {
+	if p.here == nil {
+		return ""
+	}
+	lastSeq := p.here.State.LastSeq
+	if end, isInert := p.here.inertEnd(); isInert {
+		if lastSeq > end && p.here.settings.Mirror == nil {
+			return "it has stored " + count(lastSeq-end, "message")
+		}
+		return ""
+	}
+	switch {
+	case lastSeq == 0:
+		return ""
+	case p.record == nil || !p.record.IsActive:
+		return fmt.Sprintf("it has messages up to %d, and is not known here as an unused copy", lastSeq)
+	}
+	return describeUse(p.record.Copy, p.here)
+}
+
+// decide returns the next step, and if there is none the result.
+func (p pair) decide(isFinal bool) (next step, action Action, why string) {
+	if p.here == nil {
+		return stepCopy, "", ""
+	}
+	if p.here.Created.Equal(p.old.Created) {
+		return stepNone, Refused, "both logins lead to the same stream"
+	}
+	_, isInert := p.here.inertEnd()
+	isOldUnchanged := p.record != nil && p.record.Old.equal(p.old.fingerprint())
+	if !isInert {
+		return p.decideForActive(isFinal, isOldUnchanged)
+	}
+	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages && p.record.Copy.LastSeq == p.here.State.LastSeq &&
+		len(p.here.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.here.Config)
+	switch own := p.describeOwnData(); {
+	case own != "":
+		return stepNone, Refused, "in unibus " + own
+	case isIntact && !isFinal:
+		return stepNone, Unchanged, ""
+	case isIntact && p.record.CanBeFinal && describeUse(p.record.Copy, p.here) == "":
+		return stepActivate, "", ""
+	}
+	return stepCopy, "", ""
+}
+
+func (p pair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, why string) {
+	isMoved := p.record != nil && p.record.IsActive
+	own := p.describeOwnData()
+	if !isMoved {
+		switch {
+		case own != "":
+			return stepNone, Refused, "in unibus " + own
+		case !isFinal:
+			return stepNone, Left, "a program has made it in unibus; the final run replaces it if it stays empty"
+		}
+		return stepCopy, "", ""
+	}
+	oldUse := describeUse(p.record.Old, p.old)
+	isOther := p.old.Created.Sub(p.record.Old.Created).Abs() > creationTolerance || p.old.State.LastSeq < p.record.Old.LastSeq
+	switch {
+	case isOldUnchanged:
+		return stepNone, Unchanged, ""
+	case !isFinal:
+		return stepNone, Left, "a final run has copied it, and a rehearsal does not undo that"
+	case isOther && p.here.State.LastSeq > 0: // the copy may be the only one of its messages
+		return stepNone, Refused, "unibus has the copy of another stream of this name"
+	case own == "":
+		return stepCopy, "", ""
+	case oldUse == "": // messages have expired
+		return stepNone, Unchanged, ""
+	}
+	return stepNone, Refused, fmt.Sprintf("both sides were used since the copy: in the old cluster %s, and in unibus %s", oldUse, own)
+}
+
+// plan looks at both sides, and returns a job for each selected stream.
+func (r *run) plan(ctx context.Context) error {
+	names, hereNames, err := r.listStreams(ctx)
+	if err != nil {
+		return err
+	}
+	here := make([]*streamInfo, len(hereNames))
+	hereErrs := make([]error, len(hereNames))
+	forEach(hereNames, maxConcurrentQueries, func(i int, name string) { here[i], hereErrs[i] = fetchCopy(ctx, r.New, name) })
+	r.jobs = make([]*job, len(names))
+	forEach(names, maxConcurrentQueries, func(i int, name string) {
+		j := &job{run: r, result: Result{Stream: name}}
+		r.jobs[i] = j
+		var err error
+		if j.old, err = fetchStream(ctx, r.Old, name); err != nil {
+			j.fail(r.explainOld(ctx, err))
+			return
+		}
+		if k, exists := slices.BinarySearch(hereNames, name); exists {
+			j.here = here[k]
+			j.isOnlyName = here[k] == nil
+			if hereErrs[k] != nil {
+				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", hereErrs[k]))
+				return
+			}
+		}
+		if found, ok := r.Ledger.find(j.here); ok {
+			j.record = &found
+		}
+		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
+	})
+	r.here = slices.DeleteFunc(here, func(s *streamInfo) bool { return s == nil })
+	r.protectFollowers()
+	return ctx.Err()
+}
+
+// fetchCopy returns a listed stream of unibus, or nil if it is only the name that a failed restore has left.
+func fetchCopy(ctx context.Context, c *backup.Client, name string) (*streamInfo, error) {
+	if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+		if _, err := c.IsEmpty(ctx, name); err != nil { // a server that starts also denies having a stream, but not for long
+			return nil, err
+		}
+		if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+			return nil, nil
+		}
+	}
+	return fetchStream(ctx, c, name)
+}
+
+// protectFollowers deals with the mirrors and sources of streams that are replaced. The server would take such an origin for a new one,
+// and read it from its start. So they are replaced with it; and if one cannot be, its origin stays too.
+func (r *run) protectFollowers() {
+	for hasChanged := true; hasChanged; {
+		hasChanged = false
+		for _, j := range r.jobs {
+			if j.step != stepCopy || j.here == nil {
+				continue
+			}
+			for _, s := range r.here {
+				if s.settings.follows(j.name()) && r.replaceFollower(j, s.name()) {
+					hasChanged = true
+				}
+			}
+		}
+	}
+}
+
+// replaceFollower reports whether it has changed the plan.
+func (r *run) replaceFollower(of *job, name string) bool {
+	follower := r.job(name)
+	isReplaceable := follower != nil && follower.here != nil && (follower.result.Action == Unchanged || follower.step == stepActivate) &&
+		follower.describeOwnData() == ""
+	switch {
+	case of.step != stepCopy, follower != nil && follower.step == stepCopy:
+		return false
+	case isReplaceable && r.Final:
+		follower.step = stepCopy
+		follower.result.Action = ""
+	default:
+		of.step = stepNone
+		of.result.Action = Refused
+		of.result.Reason = fmt.Sprintf("%s in unibus gets its messages, cannot be replaced with it, and would get them twice", name)
+	}
+	return true
+}
+
+// inOrder groups the jobs so that origins come before their mirrors and sources. Streams that source each other come together.
+func inOrder(jobs []*job) (groups [][]*job) {
+	for left := slices.Clone(jobs); len(left) > 0; {
+		group := slices.DeleteFunc(slices.Clone(left), func(j *job) bool {
+			return slices.ContainsFunc(left, func(other *job) bool { return other != j && j.old.settings.follows(other.name()) })
+		})
+		if len(group) == 0 {
+			group = slices.Clone(left)
+		}
+		groups = append(groups, group)
+		left = slices.DeleteFunc(left, func(j *job) bool { return slices.Contains(group, j) })
+	}
+	return groups
+}
+
+// accountInfo is what JetStream says about an account. A negative limit allows everything.
+type accountInfo struct {
+	Memory int64 `json:"memory"` // of all replicas
+	Disk   int64 `json:"storage"`
+	Limits struct {
+		Memory    int64 `json:"max_memory"`
+		Disk      int64 `json:"max_storage"`
+		Streams   int64 `json:"max_streams"`
+		Consumers int64 `json:"max_consumers"`
+	} `json:"limits"`
+}
+
+// space is what streams take of an account's disk or memory, with all replicas.
+type space struct {
+	bus.AppReservation
+	stored int64
+}
+
+func (s *space) add(of *streamInfo, replicas int) {
+	stored := of.State.Bytes * int64(replicas)
+	s.stored += stored
+	if of.settings.MaxBytes > 0 {
+		s.Reserved += of.settings.MaxBytes * int64(replicas)
+	} else {
+		s.Unreserved += stored
+	}
+}
+
+// checkLimits returns a bus.Conflict error, before anything is written, if the account is too small.
+func (r *run) checkLimits(ctx context.Context) error {
+	var account accountInfo
+	if err := r.New.Query(ctx, "INFO", nil, &account); err != nil {
+		return r.explainNew(err)
+	}
+	var disk, memory space
+	var streams, consumers int64
+	add := func(s *streamInfo, replicas int) {
+		streams++
+		if s.settings.isInMemory() {
+			memory.add(s, replicas)
+		} else {
+			disk.add(s, replicas)
+		}
+	}
+	for _, s := range r.here {
+		if j := r.job(s.name()); j == nil || j.step != stepCopy {
+			add(s, s.settings.Replicas)
+		}
+	}
+	copies := r.jobsAt(stepCopy)
+	for _, j := range copies {
+		add(j.old, replicas)
+		consumers = max(consumers, int64(len(j.old.consumers)))
+	}
+	var needs []string
+	need := func(isShort bool, format string, value int64) {
+		if isShort {
+			needs = append(needs, fmt.Sprintf(format, value))
+		}
+	}
+	exceeds := func(value, limit int64) bool { return limit >= 0 && value > limit }
+	limits := account.Limits
+	need(exceeds(max(disk.stored, disk.Reserved), limits.Disk), "disk=%dMB", megabytes(disk.Needed()))
+	need(exceeds(max(memory.stored, memory.Reserved), limits.Memory), "memory=%dMB", megabytes(memory.Needed()))
+	need(exceeds(streams, limits.Streams), "streams=%d", streams)
+	need(exceeds(consumers, limits.Consumers), "consumers=%d", consumers)
+	if len(needs) > 0 && len(copies) > 0 {
+		return bus.E(bus.Conflict, "account %s is too small for these streams with %d replicas: it needs at least %s",
+			r.Account, replicas, strings.Join(needs, " ")).
+			WithHint("raise its limits in nodes.env, and apply that with deploy stage and cluster rollout reload (on one machine: local account add)")
+	}
+	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) {
+		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
+	}
+	return nil
+}
+
+func megabytes(bytes int64) int64 { return (bytes + 1<<20 - 1) >> 20 }

@@ -1,0 +1,182 @@
+package streamcopy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"unibus.internal/cli/unibusctl/backup"
+)
+
+// This file reads the messages of a stream in the old cluster. It makes no consumer there: that would change a work queue or a stream
+// with interest retention, and could exceed a limit.
+
+const (
+	// maxListedDeletions bounds the list of deleted sequences that an older server is asked for.
+	maxListedDeletions = 200_000
+	// Single messages are requested several at a time. A server drops a client for which 64 MiB are waiting.
+	maxConcurrentRequests = 64
+	maxRequestedBytes     = 32 << 20
+)
+
+// version is the major and minor release of nats-server, such as 209 for 2.9.
+type version int
+
+const (
+	versionRemovesByLimits   version = 210 // during a snapshot
+	versionRemovesAnything   version = 214 // during a snapshot
+	versionSnapshotsMessages version = 215 // and not files, so that it can do so for memory streams too
+)
+
+// parseVersion returns 0, which counts as the oldest, for a text that is none.
+func parseVersion(s string) version {
+	var major, minor int
+	_, _ = fmt.Sscanf(s, "%d.%d", &major, &minor)
+	return version(100*major + minor)
+}
+
+// isSnapshotHarmless reports whether the server goes on removing the stream's messages during a snapshot. An older one keeps what is
+// acknowledged or replaced meanwhile.
+func (v version) isSnapshotHarmless(s settings) bool {
+	switch {
+	case v >= versionRemovesAnything:
+		return true
+	case v >= versionRemovesByLimits:
+		return !s.removesConsumed() && !s.AllowRollup
+	}
+	return !s.removesMessages()
+}
+
+func (v version) canSnapshot(s settings) bool {
+	return !s.isInMemory() || v >= versionSnapshotsMessages
+}
+
+// reader reads the messages that a stream had at one moment, as far as it still has them.
+type reader struct {
+	client     *backup.Client
+	stream     *streamInfo
+	version    version
+	maxPayload int64
+	isOneByOne bool
+}
+
+func newReader(ctx context.Context, c *backup.Client, s *streamInfo) (*reader, error) {
+	nc, err := c.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := parseVersion(nc.ConnectedServerVersion())
+	hasManyDeletions := v < versionSnapshotsMessages && s.State.NumDeleted > maxListedDeletions
+	isOneByOne := !v.canSnapshot(s.settings) || !v.isSnapshotHarmless(s.settings) || hasManyDeletions
+	return &reader{client: c, stream: s, version: v, maxPayload: nc.MaxPayload(), isOneByOne: isOneByOne}, nil
+}
+
+// read calls each for the messages in their order. If a snapshot fails, the rest is read one by one, which the server may allow although
+// it refuses a snapshot, and which needs no knowledge of its files.
+func (r *reader) read(ctx context.Context, each func(backup.Message) error) error {
+	state := r.stream.State
+	if state.Messages == 0 {
+		return nil
+	}
+	next := max(state.FirstSeq, 1)
+	var refusal error
+	accept := func(m backup.Message) error {
+		if m.Seq < next || m.Seq > state.LastSeq {
+			return nil
+		}
+		next = m.Seq + 1
+		refusal = each(m)
+		return refusal
+	}
+	if !r.isOneByOne {
+		err := r.readSnapshot(ctx, accept)
+		if err == nil || refusal != nil || ctx.Err() != nil {
+			return err
+		}
+		r.isOneByOne = true
+	}
+	return r.readOneByOne(ctx, next, accept)
+}
+
+func (r *reader) readSnapshot(ctx context.Context, each func(backup.Message) error) error {
+	name := r.stream.name()
+	return r.client.Snapshot(ctx, name, backup.SnapshotReader{
+		IsOld: r.version < versionSnapshotsMessages,
+		Entry: each,
+		Tar: func(files io.Reader) error {
+			deleted, err := r.listDeleted(ctx)
+			if err != nil {
+				return err
+			}
+			return readBlocks(files, name, func(m backup.Message) error {
+				if _, isDeleted := slices.BinarySearch(deleted, m.Seq); isDeleted {
+					return nil
+				}
+				return each(m)
+			})
+		},
+	})
+}
+
+func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
+	state := r.stream.State
+	if state.Messages == state.LastSeq-state.FirstSeq+1 {
+		return nil, nil
+	}
+	if state.NumDeleted > maxListedDeletions {
+		return nil, errors.New("too many messages are deleted")
+	}
+	info, err := fetchState(ctx, r.client, r.stream.name(), fields{"deleted_details": true})
+	if err != nil {
+		return nil, err
+	}
+	if info.State.FirstSeq != state.FirstSeq && len(info.State.Deleted) < state.NumDeleted {
+		return nil, errors.New("the list of deleted messages has lost its beginning")
+	}
+	return slices.Sorted(slices.Values(info.State.Deleted)), nil
+}
+
+// readOneByOne requests the next message from each of several sequences at once. Within a gap they all give the same one, so the number
+// of requests follows that of the different responses.
+func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(backup.Message) error) error {
+	type response struct {
+		message backup.Message
+		isFound bool
+		err     error
+	}
+	last := r.stream.State.LastSeq
+	most := uint64(min(maxConcurrentRequests, max(1, maxRequestedBytes/max(r.maxPayload, 1))))
+	for width := uint64(1); next <= last; {
+		responses := make([]response, min(width, most, last-next+1))
+		var requests sync.WaitGroup
+		for i := range responses {
+			requests.Go(func() {
+				m, isFound, err := r.client.NextMessage(ctx, r.stream.name(), next+uint64(i))
+				responses[i] = response{m, isFound, err}
+			})
+		}
+		requests.Wait()
+		width = 0
+		for _, got := range responses {
+			if got.err != nil || !got.isFound {
+				return got.err
+			}
+			if got.message.Seq < next {
+				continue
+			}
+			if err := each(got.message); err != nil {
+				return err
+			}
+			next = got.message.Seq + 1
+			width += 2
+		}
+		if width == 0 {
+			return cmp.Or(ctx.Err(), errors.New("the server answers with earlier messages than it is asked for"))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,262 @@
+package streamcopy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/internal/jsapi"
+)
+
+const (
+	maxConcurrentQueries = 16
+	// maxConcurrentCopies hides the time that a small stream waits for its leaders.
+	maxConcurrentCopies = 4
+)
+
+// Sides are one account in the old cluster and one in unibus.
+type Sides struct {
+	Old, New *backup.Client
+	Account  bus.AppAccount // in unibus
+	Ledger   *Ledger
+	Streams  []string // only these, unless it is empty
+}
+
+// Options say how to copy.
+type Options struct {
+	Sides
+	// Final makes the copies active, and demands that nobody uses the old streams. Without it the run is a rehearsal.
+	Final bool
+	// Progress gets the bytes that have been copied, and Done each result. They are never called at the same time.
+	Progress func(done, total int64)
+	Done     func(Result)
+}
+
+// Action is what has happened to a stream.
+type Action string
+
+// The actions.
+const (
+	Copied    Action = "copied"
+	Activated Action = "activated" // an earlier copy was still right
+	Unchanged Action = "unchanged"
+	Left      Action = "left"    // a rehearsal does not touch it
+	Refused   Action = "refused" // a copy would destroy or repeat messages
+	InUse     Action = "in_use"  // in the old cluster, during the final run
+	Failed    Action = "failed"
+)
+
+// Result is the outcome for one stream. Its numbers are those of the old stream.
+type Result struct {
+	Stream    string   `json:"stream"`
+	Messages  uint64   `json:"messages"`
+	Bytes     int64    `json:"bytes"`
+	Consumers int      `json:"consumers"`
+	Action    Action   `json:"done"`
+	Reason    string   `json:"why,omitempty"`
+	Notes     []string `json:"notes,omitempty"` // how the copy differs
+}
+
+// Report is the outcome of a run.
+type Report struct {
+	Account   bus.AppAccount `json:"app_account"`
+	Final     bool           `json:"final"`
+	Streams   []Result       `json:"streams"`
+	Notes     []string       `json:"notes,omitempty"`
+	ElapsedMS int64          `json:"elapsed_ms"`
+}
+
+// Err returns an error if a stream is not as the run should leave it. Its code is bus.Unavailable if the same run may succeed later.
+func (r Report) Err() error {
+	names := map[Action][]string{}
+	for _, s := range r.Streams {
+		names[s.Action] = append(names[s.Action], s.Stream)
+	}
+	switch {
+	case len(names[InUse]) > 0:
+		return bus.E(bus.Conflict, "programs still use %s in the old cluster", strings.Join(names[InUse], ", ")).
+			WithHint("stop all publishers and consumers, and repeat the command")
+	case len(names[Refused]) > 0:
+		return bus.E(bus.Conflict, "not copied: %s", strings.Join(names[Refused], ", ")).
+			WithHint("remove the cause, or choose the other streams with --stream; to give up what unibus has of a stream, delete it there")
+	case len(names[Failed]) > 0:
+		return bus.E(bus.Unavailable, "not finished: %s", strings.Join(names[Failed], ", ")).WithHint("repeat the command: it does only what is left")
+	}
+	return nil
+}
+
+type run struct {
+	Options
+	jobs  []*job        // in the order of their names
+	here  []*streamInfo // all that unibus had at the start
+	notes []string
+
+	mu          sync.Mutex // guards the callbacks and these
+	done, total int64
+}
+
+// Copy makes one run. It returns an error if it cannot begin or is interrupted; see also [Report.Err].
+func Copy(ctx context.Context, o Options) (Report, error) {
+	started := time.Now()
+	r := &run{Options: o}
+	if err := r.plan(ctx); err != nil {
+		return Report{}, err
+	}
+	if err := r.checkLimits(ctx); err != nil {
+		return Report{}, err
+	}
+	r.execute(ctx)
+	report := Report{Account: o.Account, Final: o.Final, Streams: []Result{}, Notes: r.notes, ElapsedMS: time.Since(started).Milliseconds()}
+	for _, j := range r.jobs {
+		report.Streams = append(report.Streams, j.result)
+	}
+	return report, ctx.Err()
+}
+
+func (r *run) execute(ctx context.Context) {
+	var open []*job
+	for _, j := range r.jobs {
+		if j.step == stepCopy {
+			r.total += j.old.State.Bytes
+		}
+		if j.step == stepNone {
+			j.report(ctx)
+		} else {
+			open = append(open, j)
+		}
+	}
+	groups := inOrder(open)
+	for _, group := range slices.Backward(groups) { // a follower goes before its origin does
+		for _, j := range group {
+			if j.step == stepCopy && j.here != nil && len(j.here.settings.origins()) > 0 {
+				j.fail(j.removeEarlier(ctx))
+			}
+		}
+	}
+	for _, group := range groups {
+		for _, j := range group {
+			j.fail(j.findOriginEnds(ctx, group))
+		}
+		forEach(group, maxConcurrentCopies, func(_ int, j *job) {
+			if j.result.Action == "" {
+				j.fail(j.do(ctx))
+			}
+			j.report(ctx)
+		})
+	}
+	r.waitForReplicas(ctx)
+	r.waitForFollowers(ctx, open)
+	r.noteLeftovers()
+}
+
+// waitForFollowers lets the run end only when mirrors and sources have found their origins, which can take long if the first try fails.
+func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
+	late := make([]bool, len(jobs))
+	forEach(jobs, maxConcurrentQueries, func(i int, j *job) {
+		if r.Final && j.isDone() && len(j.old.settings.origins()) > 0 {
+			late[i] = !waitForOrigins(ctx, r.New, j.old, func(name string) bool { return r.job(name) != nil })
+		}
+	})
+	for i, j := range jobs {
+		if late[i] {
+			r.notes = append(r.notes, fmt.Sprintf("%s has not yet caught up with its origins, which can take two minutes", j.name()))
+		}
+	}
+}
+
+// noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They may be the last ones, and so they stay.
+func (r *run) noteLeftovers() {
+	for _, s := range r.here {
+		if _, isInert := s.inertEnd(); isInert && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
+			r.notes = append(r.notes, fmt.Sprintf("%s is left from a rehearsal, and not in this old account: delete it if nobody needs it", s.name()))
+		}
+	}
+}
+
+func (r *run) job(name string) *job {
+	i, found := slices.BinarySearchFunc(r.jobs, name, func(j *job, name string) int { return strings.Compare(j.name(), name) })
+	if !found {
+		return nil
+	}
+	return r.jobs[i]
+}
+
+func (r *run) jobsAt(s step) []*job {
+	return slices.DeleteFunc(slices.Clone(r.jobs), func(j *job) bool { return j.step != s })
+}
+
+func (r *run) addProgress(bytes int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.done += bytes
+	r.Progress(min(r.done, r.total), r.total)
+}
+
+// listStreams returns the selected streams of the old cluster, and all of unibus.
+func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) {
+	if _, err := s.Old.Conn(ctx); err != nil { // a wrong login is not worth repeating
+		return nil, nil, err
+	}
+	if old, err = s.Old.StreamNames(ctx); err != nil {
+		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).
+			WithHint("--from must be a login to the application's account, which needs JetStream, and must be allowed to use $JS.API.>")
+	}
+	for _, name := range s.Streams {
+		if !slices.Contains(old, name) {
+			return nil, nil, bus.E(bus.NotFound, "this account of the old cluster has no stream %s", name).
+				WithHint("the stream of a bucket is called KV_NAME, and that of an object store OBJ_NAME")
+		}
+	}
+	if len(s.Streams) > 0 {
+		old = slices.Compact(slices.Sorted(slices.Values(s.Streams)))
+	}
+	here, err = s.New.StreamNames(ctx)
+	return old, here, s.explainNew(err)
+}
+
+// explainOld names the cluster, and a missing permission, to which the server does not respond.
+func (s Sides) explainOld(ctx context.Context, err error) error {
+	if nc, dialErr := s.Old.Conn(ctx); dialErr == nil && errors.Is(nc.LastError(), nats.ErrPermissionViolation) {
+		err = nc.LastError()
+	}
+	return fmt.Errorf("the old cluster: %w", err)
+}
+
+func (s Sides) explainNew(err error) error {
+	if err == nil || errors.As(err, new(*bus.Error)) {
+		return err
+	}
+	code := bus.Unavailable
+	if isRefusal(err) {
+		code = bus.Conflict
+	}
+	return bus.E(code, "account %s: %w", s.Account, err).WithHint("unibusctl status")
+}
+
+// isRefusal reports whether JetStream would answer the same request in the same way again.
+func isRefusal(err error) bool {
+	refusal, ok := errors.AsType[*jsapi.Error](err)
+	return ok && refusal.Code >= 400 && refusal.Code < 500
+}
+
+// forEach calls do for all items, at most limit at a time.
+func forEach[T any](items []T, limit int, do func(int, T)) {
+	slots := make(chan struct{}, limit)
+	var all sync.WaitGroup
+	for i, item := range items {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			do(i, item)
+		})
+	}
+	all.Wait()
+}
