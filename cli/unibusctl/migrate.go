@@ -19,6 +19,8 @@ func migrateCommand(a *app) *cli.Command {
 		Subcommands: []*cli.Command{
 			migratePlanCommand(a),
 			migrateTokensCommand(a),
+			migrateCopyCommand(a),
+			migrateCheckCommand(a),
 		},
 	}
 }

@@ -33,8 +33,8 @@ type restoredConsumer struct {
 
 type restoredState struct {
 	consumerState
-	Pending map[uint64]pendingMessage `json:"pending,omitempty"` // by the stream's sequence
-	Redelivered map[uint64]uint64 `json:"redelivered,omitempty"` // how often, by the stream's sequence
+	Pending     map[uint64]pendingMessage `json:"pending,omitempty"`     // by the stream's sequence
+	Redelivered map[uint64]uint64         `json:"redelivered,omitempty"` // how often, by the stream's sequence
 }
 
 type pendingMessage struct {

@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/backup"
 )
 
@@ -96,7 +98,7 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 func (c *Comparison) compareStates(p pair) {
 	old, here := p.old.State, p.here.State
 	c.New = &Extent{Messages: here.Messages, LastSeq: here.LastSeq}
-	if _, isInert := p.here.inertEnd(); isInert {
+	if p.here.isInert() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
 	if p.here.Created.Equal(p.old.Created) {
@@ -165,6 +167,27 @@ func (s Sides) compareEnds(ctx context.Context, c *Comparison, p pair) error {
 			c.addProblem("its message %d is another in unibus", old.Seq)
 			return nil
 		}
+	}
+	return nil
+}
+
+// Differences returns a bus.Conflict error if a stream has a problem, and otherwise a bus.Unavailable one if a side has not answered.
+func Differences(all []Comparison) error {
+	var differing, unknown []string
+	for _, c := range all {
+		switch {
+		case c.IsUnknown:
+			unknown = append(unknown, c.Stream)
+		case len(c.Problems) > 0:
+			differing = append(differing, c.Stream)
+		}
+	}
+	if len(differing) > 0 {
+		return bus.E(bus.Conflict, "not moved completely: %s", strings.Join(differing, ", ")).
+			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final")
+	}
+	if len(unknown) > 0 {
+		return bus.E(bus.Unavailable, "not compared: %s", strings.Join(unknown, ", ")).WithHint("repeat the command")
 	}
 	return nil
 }

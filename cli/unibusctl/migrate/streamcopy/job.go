@@ -116,10 +116,12 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		switch record, _ := j.run.Ledger.find(here); {
-		case !record.IsActive && j.run.job(o.Name) == nil:
+		record, _ := j.run.Ledger.find(here)
+		isActive := record.IsActive && !here.isInert()
+		switch {
+		case !isActive && j.run.job(o.Name) == nil:
 			return &verdict{Refused, fmt.Sprintf("its origin %s must be copied with it", o.Name)}
-		case !record.IsActive:
+		case !isActive:
 			return fmt.Errorf("its origin %s has not been copied", o.Name)
 		case record.Old.LastSeq != old.State.LastSeq:
 			return &verdict{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", o.Name)}
@@ -280,7 +282,9 @@ func (j *job) abort(ctx context.Context, upload *backup.Upload) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	upload.Abort(ctx)
-	if s, err := fetchState(ctx, j.run.New, j.name(), nil); err == nil && (pair{here: s}).describeOwnData() != "" {
+	asking, cancelAsking := context.WithTimeout(ctx, cleanupTimeout/4) // nobody answers for a stream that is only a name
+	defer cancelAsking()
+	if s, err := fetchState(asking, j.run.New, j.name(), nil); err == nil && (pair{here: s}).describeOwnData() != "" {
 		return
 	}
 	if j.run.New.DeleteStream(ctx, j.name()) == nil {

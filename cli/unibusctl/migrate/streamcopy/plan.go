@@ -58,9 +58,8 @@ func (p pair) decide(isFinal bool) (next step, action Action, why string) {
 	if p.here.Created.Equal(p.old.Created) {
 		return stepNone, Refused, "both logins lead to the same stream"
 	}
-	_, isInert := p.here.inertEnd()
 	isOldUnchanged := p.record != nil && p.record.Old.equal(p.old.fingerprint())
-	if !isInert {
+	if !p.here.isInert() {
 		return p.decideForActive(isFinal, isOldUnchanged)
 	}
 	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages && p.record.Copy.LastSeq == p.here.State.LastSeq &&
@@ -105,7 +104,7 @@ func (p pair) decideForActive(isFinal, isOldUnchanged bool) (next step, action A
 	return stepNone, Refused, fmt.Sprintf("both sides were used since the copy: in the old cluster %s, and in unibus %s", oldUse, own)
 }
 
-// plan looks at both sides, and returns a job for each selected stream.
+// plan looks at both sides, and makes a job for each selected stream.
 func (r *run) plan(ctx context.Context) error {
 	names, hereNames, err := r.listStreams(ctx)
 	if err != nil {

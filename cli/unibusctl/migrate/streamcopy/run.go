@@ -175,7 +175,7 @@ func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
 // noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They may be the last ones, and so they stay.
 func (r *run) noteLeftovers() {
 	for _, s := range r.here {
-		if _, isInert := s.inertEnd(); isInert && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
+		if s.isInert() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
 			r.notes = append(r.notes, fmt.Sprintf("%s is left from a rehearsal, and not in this old account: delete it if nobody needs it", s.name()))
 		}
 	}

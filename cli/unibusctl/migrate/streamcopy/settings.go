@@ -23,6 +23,11 @@ func (s *streamInfo) inertEnd() (uint64, bool) {
 	return end, err == nil
 }
 
+func (s *streamInfo) isInert() bool {
+	_, isInert := s.inertEnd()
+	return isInert
+}
+
 func (j *job) transfer() backup.Transfer {
 	state := j.old.State
 	extent := stream.Extent{Messages: state.Messages, FirstSeq: state.FirstSeq, LastSeq: state.LastSeq}

@@ -75,7 +75,9 @@ type originInfo struct {
 	Error   *json.RawMessage `json:"error"`
 }
 
-func (o originInfo) isConnected() bool { return o.Silence >= 0 && o.Silence < maxSilence && o.Error == nil }
+func (o originInfo) isConnected() bool {
+	return o.Silence >= 0 && o.Silence < maxSilence && o.Error == nil
+}
 
 func (s *streamInfo) originInfos() []originInfo {
 	if s.Mirror != nil {

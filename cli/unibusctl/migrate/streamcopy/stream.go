@@ -27,9 +27,9 @@ type fields = map[string]any
 // settings are the parts of a stream's configuration that decide how it is copied.
 type settings struct {
 	backup.StreamSettings
-	Mirror      *origin       `json:"mirror"`
-	Sources     []origin      `json:"sources"`
-	PersistMode string        `json:"persist_mode"`
+	Mirror      *origin  `json:"mirror"`
+	Sources     []origin `json:"sources"`
+	PersistMode string   `json:"persist_mode"`
 
 	DiscardPerSubject bool `json:"discard_new_per_subject"`
 }

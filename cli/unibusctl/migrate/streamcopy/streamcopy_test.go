@@ -1,0 +1,274 @@
+package streamcopy
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/minio/highwayhash"
+
+	"unibus.internal/cli/unibusctl/backup"
+)
+
+var (
+	oldCreated  = time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
+	copyCreated = oldCreated.AddDate(1, 0, 0)
+)
+
+// testStream has ten messages, and a consumer that has acknowledged three.
+func testStream(t *testing.T, created time.Time, config string) *streamInfo {
+	t.Helper()
+	s := &streamInfo{Created: created, State: state{Messages: 10, Bytes: 500, FirstSeq: 1, LastSeq: 10}}
+	configure(t, s, config)
+	c := backup.Consumer{Name: "billing", Config: json.RawMessage(`{"durable_name":"billing"}`)}
+	c.Delivered = backup.Sequences{Consumer: 3, Stream: 3}
+	c.AckFloor = c.Delivered
+	s.consumers = []backup.Consumer{c}
+	return s
+}
+
+func configure(t *testing.T, s *streamInfo, config string) {
+	t.Helper()
+	s.Config = json.RawMessage(`{"name":"ORDERS","retention":"limits"` + config + `}`)
+	if err := s.decodeSettings(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func store(s *streamInfo) {
+	s.State.Messages++
+	s.State.LastSeq++
+}
+
+func consume(s *streamInfo) { s.consumers[0].Delivered = backup.Sequences{Consumer: 4, Stream: 4} }
+
+// A copy is kept only if nothing has changed, and replaced only if nothing is lost with it.
+func TestDecide(t *testing.T) {
+	const inert, active = true, false
+	for _, c := range []struct {
+		name    string
+		isInert bool
+		change  func(p *pair)
+		want    string // of the rehearsal, and of the final run
+	}{
+		{"nothing there", inert, func(p *pair) { p.here = nil }, "copy copy"},
+		{"rehearsed", inert, func(*pair) {}, "unchanged activate"},
+		{"new message", inert, func(p *pair) { store(p.old) }, "copy copy"},
+		{"deleted message", inert, func(p *pair) { p.old.State.Messages-- }, "copy copy"},
+		{"delivery", inert, func(p *pair) { consume(p.old) }, "copy copy"},
+		{"acknowledgement", inert, func(p *pair) { p.old.consumers[0].AckFloor.Stream++ }, "copy copy"},
+		{"consumer made anew", inert, func(p *pair) { p.old.consumers[0].Created = oldCreated }, "copy copy"},
+		{"consumer deleted", inert, func(p *pair) { p.old.consumers = nil }, "copy copy"},
+		{"other settings", inert, func(p *pair) { configure(t, p.old, `,"description":"x"`) }, "copy copy"},
+		{"upgraded server", inert, func(p *pair) { configure(t, p.old, `,"metadata":{"_nats.ver":"2.15.3"}`) }, "unchanged activate"},
+		{"made anew", inert, func(p *pair) { p.old.Created = oldCreated.Add(time.Second) }, "copy copy"},
+		{"not read back", inert, func(p *pair) { p.record = nil }, "copy copy"},
+		{"only for a rehearsal", inert, func(p *pair) { p.record.CanBeFinal = false }, "unchanged copy"},
+		{"copy has lost a message", inert, func(p *pair) { p.here.State.Messages-- }, "copy copy"},
+		{"copy was written to", inert, func(p *pair) { store(p.here) }, "refused refused"},
+		{"same cluster", inert, func(p *pair) { p.here = p.old }, "refused refused"},
+
+		{"moved", active, func(*pair) {}, "unchanged unchanged"},
+		{"moved and used", active, func(p *pair) { store(p.here) }, "unchanged unchanged"},
+		{"old one used", active, func(p *pair) { store(p.old) }, "left copy"},
+		{"both written to", active, func(p *pair) { store(p.old); store(p.here) }, "left refused"},
+		{"consumed in unibus", active, func(p *pair) { store(p.old); consume(p.here) }, "left refused"},
+		{"deleted from in unibus", active, func(p *pair) { store(p.old); p.here.State.Messages-- }, "left refused"},
+		{"old one has lost its data", active, func(p *pair) { p.old.State = state{} }, "left refused"},
+		{"another old account", active, func(p *pair) { p.old.Created = oldCreated.Add(time.Hour) }, "left refused"},
+		{"a program's stream", active, func(p *pair) { p.record = nil }, "refused refused"},
+		{"a program's empty stream", active, func(p *pair) { p.record, p.here.State = nil, state{} }, "left copy"},
+	} {
+		config := ""
+		if c.isInert {
+			config = `,"metadata":{"` + inertKey + `":"10"}`
+		}
+		p := pair{old: testStream(t, oldCreated, ""), here: testStream(t, copyCreated, config)}
+		p.record = &record{Old: p.old.fingerprint(), Copy: p.here.fingerprint(), CanBeFinal: true, IsActive: !c.isInert}
+		c.change(&p)
+		var got []string
+		for _, isFinal := range []bool{false, true} {
+			next, action, _ := p.decide(isFinal)
+			got = append(got, map[step]string{stepNone: string(action), stepCopy: "copy", stepActivate: "activate"}[next])
+		}
+		if strings.Join(got, " ") != c.want {
+			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+// A ledger knows its copy when it is read again, but no later stream of that name. A damaged one is not taken for an empty one.
+func TestLedger(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "ledger")
+	here := testStream(t, copyCreated, "")
+	l, err := OpenLedger(path)
+	if err == nil {
+		err = l.put("ORDERS", record{Copy: here.fingerprint()})
+	}
+	if err == nil {
+		l, err = OpenLedger(path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r, ok := l.find(here); !ok || !r.Copy.equal(here.fingerprint()) {
+		t.Errorf("it has %+v", r)
+	}
+	if _, ok := l.find(testStream(t, copyCreated.Add(5*time.Second), "")); ok {
+		t.Error("it knows a later stream")
+	}
+	if err := os.WriteFile(path, []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := OpenLedger(path); err == nil {
+		t.Error("a damaged file opens")
+	}
+}
+
+// A source goes on after what it has had, also if those messages are gone. In doubt it repeats, and says so.
+func TestCorrectPosition(t *testing.T) {
+	for _, c := range []struct {
+		name                   string
+		was                    sourcePosition
+		lag                    uint64
+		wantReached, wantStart uint64
+		wantNote               bool
+	}{
+		{name: "its last message is there", was: sourcePosition{carrier: 10, reached: 40}, wantReached: 40},
+		{name: "other origins came later", was: sourcePosition{carrier: 7, later: 3, reached: 40}, wantReached: 40},
+		{name: "later ones are gone", was: sourcePosition{carrier: 7, later: 2, reached: 40}, wantReached: 50},
+		{name: "all are gone", was: sourcePosition{later: 2}, wantReached: 50, wantStart: 51},
+		{name: "none has come", was: sourcePosition{later: 10}},
+		{name: "the origin was made anew", was: sourcePosition{carrier: 10, reached: 90}, wantReached: 50},
+		{name: "behind", was: sourcePosition{carrier: 7, reached: 40}, lag: 1, wantReached: 40, wantNote: true},
+		{name: "behind, and all are gone", lag: 1, wantStart: 1, wantNote: true},
+	} {
+		j := &job{originEnds: map[string]uint64{"A": 50}}
+		j.old = testStream(t, oldCreated, "")
+		j.old.Sources = []originInfo{{Name: "A", Lag: c.lag}}
+		p := c.was
+		p.Name = "A"
+		start := j.correctPosition(&p)
+		if p.reached != c.wantReached || start != c.wantStart || (len(j.result.Notes) > 0) != c.wantNote {
+			t.Errorf("%s: reached %d, start %d, notes %q", c.name, p.reached, start, j.result.Notes)
+		}
+	}
+}
+
+func TestWithPosition(t *testing.T) {
+	header := func(value string) []byte { return []byte("NATS/1.0\r\nA: b" + sourceHeader + value + "\r\n\r\n") }
+	for was, want := range map[string]string{
+		"A 4":               "A 9 a.* >",
+		"A 4 a.* >":         "A 9 a.* >",
+		"A 4 a.* > a.b":     "A 9 a.* > a.b",
+		"$JS.ACK.A.c.1.4.4": "$JS.ACK.A.c.1.4.4",
+	} {
+		if got := (origin{Name: "A", Filter: "a.*"}).withPosition(header(was), 9); !bytes.Equal(got, header(want)) {
+			t.Errorf("%s: %q", was, got)
+		}
+	}
+}
+
+func FuzzSourceHeader(f *testing.F) {
+	f.Add([]byte("NATS/1.0" + sourceHeader + "A 4 x\r\n\r\n"))
+	f.Fuzz(func(t *testing.T, header []byte) {
+		if words, _ := sourceWords(header); words != nil {
+			origin{}.hasSent(words)
+			if _, seq := sourceWords(origin{}.withPosition(header, 9)); seq != 9 {
+				t.Errorf("%q gets the position %d", header, seq)
+			}
+		}
+	})
+}
+
+// blockRecord returns a record of the file 1.blk of the stream S.
+func blockRecord(seq uint64, subject, header, data string) []byte {
+	order := binary.LittleEndian
+	head := order.AppendUint64(order.AppendUint64(nil, seq), 77)
+	key := sha256.Sum256([]byte("S-1"))
+	sum := highwayhash.Sum64(slices.Concat(head, []byte(subject+header+data)), key[:])
+	body := append(order.AppendUint16(head, uint16(len(subject))), subject...)
+	var flags uint32
+	if header != "" {
+		flags = hasHeaderBit
+		body = order.AppendUint32(body, uint32(len(header)))
+	}
+	body = order.AppendUint64(append(body, header+data...), sum)
+	return append(order.AppendUint32(nil, uint32(len(body)+4)|flags), body...)
+}
+
+func tarOf(name string, content []byte) *bytes.Buffer {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	_ = w.WriteHeader(&tar.Header{Name: name, Size: int64(len(content))})
+	_, _ = w.Write(content)
+	_ = w.Close()
+	return &b
+}
+
+// Erased records and tombstones are no messages, and no damage passes for a message.
+func TestReadBlocks(t *testing.T) {
+	block := slices.Concat(
+		blockRecord(1, "a", "", "one"), blockRecord(2|1<<63, "a", "", "xxx"), blockRecord(1|1<<62, "", "", ""), blockRecord(3, "b", "H", "three"))
+	read := func(snapshot *bytes.Buffer) (got string, err error) {
+		err = readBlocks(snapshot, "S", func(m backup.Message) error {
+			got += fmt.Sprintf("%d %d %s %s %s;", m.Seq, m.Nanos, m.Subject, m.Header, m.Data)
+			return nil
+		})
+		return got, err
+	}
+	if got, err := read(tarOf("msgs/1.blk", block)); err != nil || got != "1 77 a  one;3 77 b H three;" {
+		t.Errorf("%q, %v", got, err)
+	}
+	for name, snapshot := range map[string]*bytes.Buffer{
+		"a changed byte": tarOf("msgs/1.blk", bytes.Replace(block, []byte("three"), []byte("threw"), 1)),
+		"a cut record":   tarOf("msgs/1.blk", block[:len(block)-3]),
+		"a cut snapshot": bytes.NewBuffer(tarOf("msgs/1.blk", block).Bytes()[:512+len(blockRecord(1, "a", "", "one"))]),
+		"an error":       tarOf("errors.txt", []byte("no block")),
+	} {
+		if got, err := read(snapshot); err == nil {
+			t.Errorf("%s gives %q", name, got)
+		}
+	}
+}
+
+func FuzzReadBlocks(f *testing.F) {
+	f.Add(blockRecord(3, "b", "H", "three"))
+	f.Fuzz(func(_ *testing.T, block []byte) {
+		_ = readBlocks(tarOf("msgs/1.blk", block), "S", func(backup.Message) error { return nil })
+	})
+}
+
+func FuzzDecodeConsumerState(f *testing.F) {
+	f.Add([]byte("\x16\x02\x01\x01\x04\x04\x01\x08\x01\x01\x00\x00"))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if s, ok := decodeConsumerState(data); ok && len(s.Pending)+len(s.Redelivered) > len(data) {
+			t.Errorf("%q gives %+v", data, s)
+		}
+	})
+}
+
+// A snapshot must not keep an older server from removing messages.
+func TestIsSnapshotHarmless(t *testing.T) {
+	for config, want := range map[string]string{
+		"":                          "true true true",
+		`,"max_age":1`:              "false true true",
+		`,"retention":"workqueue"`:  "false false true",
+		`,"allow_rollup_hdrs":true`: "false false true",
+	} {
+		s := testStream(t, oldCreated, config).settings
+		isHarmless := func(v string) bool { return parseVersion(v).isSnapshotHarmless(s) }
+		if got := fmt.Sprint(isHarmless("2.9.10"), isHarmless("2.10.29"), isHarmless("2.15.3-RC.1")); got != want {
+			t.Errorf("%s: %s", config, got)
+		}
+	}
+}

@@ -1,0 +1,180 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	// ledgerSuffix, and then an account's name, are appended to the identity path to name the list of that account's copies.
+	ledgerSuffix = ".copied-"
+	// moveGrantTerm is how long the grant lasts that an admin gets for a move.
+	moveGrantTerm = 24 * time.Hour
+)
+
+// sidesFlags name an account in the old cluster, and one in unibus.
+type sidesFlags struct {
+	old     oldClusterFlags
+	account bus.AppAccount
+	streams []string
+}
+
+func (s *sidesFlags) flags() []cli.Flag {
+	return append(s.old.flags(),
+		&cli.StringSliceFlag{Name: "stream", Usage: "only the stream `NAME` (repeat)", Action: parseIntoList(&s.streams, backup.ParseStreamName)})
+}
+
+func migrateCopyCommand(a *app) *cli.Command {
+	var sides sidesFlags
+	var isFinal bool
+	return &cli.Command{
+		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy the streams of an old account into an account of unibus",
+		Description: "Copies streams, buckets and objects with their consumers and positions, at three replicas. Without\n" +
+			"--final it is a rehearsal while the programs run, whose copies take and deliver nothing. Repeat an\n" +
+			"interrupted run: it does only what is left. It replaces no stream that a program has used in unibus.\n\n" +
+			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222\n" +
+			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222 --final",
+		Flags:  append(sides.flags(), &cli.BoolFlag{Name: "final", Usage: "the programs are stopped: make the copies active", Destination: &isFinal}),
+		Before: parseArgs(parseInto(&sides.account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error {
+			return sides.open(c.Context, a, func(s streamcopy.Sides, _ memberClient) error { return runMigrateCopy(c.Context, a, s, isFinal) })
+		},
+	}
+}
+
+// open calls do with the clients of both sides.
+func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides, memberClient) error) error {
+	login, err := s.old.login(a)
+	if err != nil {
+		return err
+	}
+	if a.usesCredentialKey() {
+		return &term.UsageError{Problem: "the list of copies is kept beside your key file, and a credential has none", Next: "unibusctl profile list"}
+	}
+	return withMemberClient(a, "streams are written with a grant for their account", func(m memberClient) error {
+		ledger, err := streamcopy.OpenLedger(a.settings.identity + ledgerSuffix + string(s.account))
+		if err != nil {
+			return err
+		}
+		old := backup.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
+		defer old.Close()
+		if _, err := old.Conn(ctx); err != nil { // before anything is granted
+			return err
+		}
+		if err := ensureGrant(ctx, a, s.account); err != nil {
+			return err
+		}
+		here := backup.NewClient(func(context.Context) (*nats.Conn, error) {
+			cfg := client.DialConfig{URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: term.Program + " migrate"}
+			// The default handler writes to stderr. Without a reconnect, no chunk of an upload can get lost between two others.
+			return client.ConnectAccount(cfg, s.account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), nats.NoReconnect())
+		})
+		defer here.Close()
+		return do(streamcopy.Sides{Old: old, New: here, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
+	})
+}
+
+// ensureGrant returns nil if the caller may do everything in the account. It offers an admin who has no grant one that expires.
+func ensureGrant(ctx context.Context, a *app, account bus.AppAccount) error {
+	me, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	if err != nil {
+		return err
+	}
+	grant, isGranted := findGrant(me.Grants, account)
+	if isGranted && grant.Mode == bus.AccountFull {
+		return nil
+	}
+	if isGranted || me.Role != bus.Admin {
+		return bus.E(bus.Forbidden, "%s needs a full grant for account %s", me.Handle, account).
+			WithHint("an admin runs: unibusctl account grant %s %s --full --expires 24h", account, me.Handle)
+	}
+	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 24 hours?", account)); err != nil {
+		return err
+	}
+	return a.withBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b backend) error {
+		until := a.Now().Add(moveGrantTerm).UTC().Truncate(time.Second)
+		if _, err := b.GrantAccount(ctx, account, me.NKey, bus.GrantChange{Expires: true, ExpiresAt: &until}); err != nil {
+			return err
+		}
+		a.Infof("granted account %s to %s until %s", account, me.Handle, term.FormatTime(&until))
+		return nil
+	})
+}
+
+func runMigrateCopy(ctx context.Context, a *app, sides streamcopy.Sides, isFinal bool) error {
+	progress := a.Progress("account " + string(sides.Account))
+	report, err := streamcopy.Copy(ctx, streamcopy.Options{
+		Sides: sides, Final: isFinal, Progress: progress.Update,
+		Done: func(r streamcopy.Result) {
+			progress.Clear()
+			printCopyResult(a, r, isFinal)
+		},
+	})
+	progress.Clear()
+	if ctx.Err() != nil {
+		return &term.OutcomeError{Err: fmt.Errorf("%w: finished copies stay, and the same command does the rest", interruptedCopyError{ctx.Err()})}
+	}
+	if err != nil {
+		return err
+	}
+	for _, note := range report.Notes {
+		a.WarnAlways("%s", note)
+	}
+	if a.JSON {
+		return cmp.Or(a.Print(report, nil), report.Err())
+	}
+	took := (time.Duration(report.ElapsedMS) * time.Millisecond).Round(time.Second)
+	switch err := report.Err(); {
+	case err != nil:
+		return err
+	case len(report.Streams) == 0:
+		a.Infof("this account of the old cluster has no streams")
+	case isFinal:
+		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
+	default:
+		a.Infof("rehearsed in %s; the copies are inert. Stop the programs, and add --final", took)
+	}
+	return nil
+}
+
+// interruptedCopyError keeps the exit code of an interrupt, without the words of package context.
+type interruptedCopyError struct{ error }
+
+func (interruptedCopyError) Error() string { return "interrupted" }
+
+func (e interruptedCopyError) Unwrap() error { return e.error }
+
+func printCopyResult(a *app, r streamcopy.Result, isFinal bool) {
+	if a.JSON {
+		return
+	}
+	outcome := string(r.Action)
+	switch {
+	case r.Action == streamcopy.Copied:
+		outcome = "copied, read back"
+	case r.Action == streamcopy.Activated:
+		outcome = "unchanged, now active"
+	case r.Action == streamcopy.Unchanged && isFinal:
+		outcome = "there already"
+	case r.Action == streamcopy.InUse:
+		outcome = "in use: " + r.Reason
+	case r.Reason != "":
+		outcome += ": " + r.Reason
+	}
+	a.Printf("%s: %d messages, %d consumers: %s", r.Stream, r.Messages, r.Consumers, outcome)
+	for _, note := range r.Notes {
+		a.WarnAlways("%s: %s", r.Stream, note)
+	}
+}

@@ -1,0 +1,27 @@
+package controls
+
+const streamCopyDir = "cli/unibusctl/migrate/streamcopy"
+
+// streamCopyControls guard the copy of streams from a plain NATS cluster.
+var streamCopyControls = []Control{
+	{
+		"copy-own-data", "a final run deletes a stream that a program has written to in unibus",
+		[]Edit{{streamCopyDir + "/plan.go", "return describeUse(p.record.Copy, p.here)\n", "return \"\"\n"}},
+		[]Test{{Dir: streamCopyDir, Name: "TestDecide"}},
+	},
+	{
+		"copy-skip", "a final run keeps a rehearsal's copy whose consumer has moved on since",
+		[]Edit{{streamCopyDir + "/stream.go", " && maps.Equal(f.Consumers, other.Consumers)", ""}},
+		[]Test{{Dir: streamCopyDir, Name: "TestDecide"}},
+	},
+	{
+		"copy-checksum", "a damaged message of the old cluster gets a valid checksum in unibus",
+		[]Edit{{streamCopyDir + "/blocks.go", "if !bytes.Equal(checksum.Sum(nil), body[end:]) {", "if false {"}},
+		[]Test{{Dir: streamCopyDir, Name: "TestReadBlocks"}},
+	},
+	{
+		"copy-source-position", "a moved stream gets the messages of its source again that it has removed",
+		[]Edit{{streamCopyDir + "/sources.go", "p.reached = end\n", "\n"}},
+		[]Test{{Dir: streamCopyDir, Name: "TestCorrectPosition"}},
+	},
+}
