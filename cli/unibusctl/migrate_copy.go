@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -124,7 +125,7 @@ func runMigrateCopy(ctx context.Context, a *app, sides streamcopy.Sides, isFinal
 	})
 	progress.Clear()
 	if ctx.Err() != nil {
-		return &term.OutcomeError{Err: fmt.Errorf("%w: finished copies stay, and the same command does the rest", interruptedCopyError{ctx.Err()})}
+		return &term.OutcomeError{Err: errors.New("interrupted: finished copies stay, and the same command does the rest")}
 	}
 	if err != nil {
 		return err
@@ -148,13 +149,6 @@ func runMigrateCopy(ctx context.Context, a *app, sides streamcopy.Sides, isFinal
 	}
 	return nil
 }
-
-// interruptedCopyError keeps the exit code of an interrupt, without the words of package context.
-type interruptedCopyError struct{ error }
-
-func (interruptedCopyError) Error() string { return "interrupted" }
-
-func (e interruptedCopyError) Unwrap() error { return e.error }
 
 func printCopyResult(a *app, r streamcopy.Result, isFinal bool) {
 	if a.JSON {
