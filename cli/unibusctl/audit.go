@@ -26,7 +26,8 @@ import (
 func auditCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "read, export and verify the audit log",
-		Description: "The audit log records changes, denials and connections. A change has an attempt and an outcome; a\nterminal shows both only with --verbose.",
+		Description: "The audit log records changes, denials, logins, and who asks to delete or purge a stream of an account.\n" +
+			"A change has an attempt and an outcome; a terminal shows both only with --verbose.",
 		Subcommands: []*cli.Command{auditListCommand(a), auditTailCommand(a), auditExportCommand(a), auditVerifyCommand(a)},
 	}
 }
@@ -42,12 +43,16 @@ func auditFilters(q *bus.AuditQuery) []cli.Flag {
 		},
 		&cli.StringFlag{Name: "room", Usage: "only entries about `ROOM`", Action: skipIfEmpty(parseInto(&q.Room, bus.ParseRoomID))},
 		&cli.StringFlag{
+			Name: "account", Usage: "only entries about the application account `ACCOUNT`",
+			Action: skipIfEmpty(parseInto(&q.Account, bus.ParseAppAccount)),
+		},
+		&cli.StringFlag{
 			Name:        "action",
 			Usage:       "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users",
 			Destination: &q.Action,
 		},
 		&cli.StringFlag{
-			Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`",
+			Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`; denial includes refused logins",
 			Action: skipIfEmpty(parseInto((*string)(&q.Kind),
 				choiceParser("kind", "attempt", "outcome", "denial", "connect", "node"))),
 		},
@@ -76,7 +81,7 @@ func auditListCommand(a *app) *cli.Command {
 	var limit int
 	return &cli.Command{
 		Name: "list", Usage: "list the entries, oldest first",
-		Description: "   unibusctl audit list --user alice --since 7d\n   unibusctl audit list --result refused --since 2d --until 1d\n   unibusctl audit list --access --since 90d\n   unibusctl audit list --action 'user.*' --limit 20",
+		Description: "   unibusctl audit list --user alice --since 7d\n   unibusctl audit list --result refused --since 2d --until 1d\n   unibusctl audit list --access --since 90d\n   unibusctl audit list --action 'user.*' --limit 20\n   unibusctl audit list --account shop --action 'stream.*'",
 		Flags: append(auditFilters(&q),
 			&cli.StringFlag{
 				Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",

@@ -16,8 +16,8 @@ import (
 
 func connCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "conn", Usage: "list and close connections to the bus",
-		Subcommands: []*cli.Command{connListCommand(a), connKickCommand(a)},
+		Name: "conn", Usage: "list and close connections, and see why they fail",
+		Subcommands: []*cli.Command{connListCommand(a), connProblemsCommand(a), connKickCommand(a)},
 	}
 }
 

@@ -32,8 +32,12 @@ func commandSyntax() term.Syntax {
 			"workloads":             "workload list", "issuers": "issuer list", "issuer create": "issuer add", "workload add": "workload create",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
+			"log": "cluster logs", "violations": "cluster logs", "why": "user show", "user why": "user show", "user diagnose": "user show",
+			"conn refused": "conn problems", "conn closed": "conn problems", "conn errors": "conn problems", "refusals": "conn problems",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
+		// With an argument, logs is still the history of that room.
+		BareAliases: map[string]string{"logs": "cluster logs"},
 		// Existing scripts depend on these names: never remove one.
 		Deprecated: map[string]string{
 			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
@@ -46,6 +50,7 @@ func commandSyntax() term.Syntax {
 			"user rotate":   {"sign-pub"},
 			"invite create": {"handle"},
 			"hook create":   {"name"},
+			"conn problems": {"user"},
 			"conn list":     {"user"},
 			"identity new":  {"out"},
 			"backup create": {"out"},
@@ -89,7 +94,7 @@ func commandGroups() map[string][]term.Group {
 			group("Keys", "rotate", "verify", "context"),
 		},
 		"cluster": {
-			group("Health", "status", "check", "wait", "gate"),
+			group("Health", "status", "check", "logs", "wait", "gate"),
 			group("Maintenance", "rollout", "reload", "replicas", "convert"),
 			group("Recovery", "refill", "recover", "forget", "repair", "accept"),
 		},
@@ -144,7 +149,8 @@ func guessHints() map[string]term.UsageError {
 	add("apply shows the changes, and makes them only with --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
 	add("status, queue list and consumer list have --watch, and conn list -v shows the traffic of each connection",
 		"unibusctl status --watch", "top", "stats")
-	add("the logs are files in the cluster's directory, by default ~/.local/share/unibus/local/n1/log/", "unibusctl help one-machine", "local logs", "local log")
+	add("logs shows permission violations; the whole logs are files, by default in ~/.local/share/unibus/local/n1/log/", "unibusctl logs",
+		"local logs", "local log")
 	add("retention is a setting of a room", "unibusctl room set --help", "room retention")
 
 	add("profiles select the cluster and the user: --profile NAME", "unibusctl profile list", "--context")

@@ -234,16 +234,11 @@ func formatRole(u bus.UserInfo) string {
 func userShowCommand(a *app) *cli.Command {
 	var user string
 	return &cli.Command{
-		Name: "show", ArgsUsage: "USER", Usage: "show a user and their rooms",
-		Description: "   unibusctl user show alice",
-		Before:      parseArgs(parseInto(&user, parseUserName)),
-		Action: func(c *cli.Context) error {
-			u, err := readUser(c.Context, a, user)
-			if err != nil {
-				return err
-			}
-			return printUser(a, u, nil)
-		},
+		Name: "show", ArgsUsage: "USER", Usage: "show a user's access and connections, and why they fail",
+		Description: "Admins, auditors and the user also see login tokens, connections, and the last refusals and\n" +
+			"disconnects with what to do, at a terminal and with --json.\n\n   unibusctl user show alice",
+		Before: parseArgs(parseInto(&user, parseUserName)),
+		Action: func(c *cli.Context) error { return runUserShow(c.Context, a, user) },
 	}
 }
 

@@ -90,7 +90,10 @@ func showUsers(a *app, users []bus.UserInfo) error {
 }
 
 func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
-	var f fieldList
+	return a.PrintFields(userFields(a, u, quota))
+}
+
+func userFields(a *app, u bus.UserDetail, quota *bus.Quota) (f fieldList) {
 	f.add("Handle", markMachine(u.Handle, u.Machine))
 	role := formatRole(u.UserInfo)
 	if u.RoleGroup != "" {
@@ -131,7 +134,7 @@ func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 		f.add("File quota", formatQuotaUsage(quota.Stored, 20, "MiB"))
 		f.add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
 	}
-	return a.PrintFields(f)
+	return f
 }
 
 func joinEach[T any](list []T, describe func(T) string) string {

@@ -382,6 +382,14 @@ reload() {
 	systemctl reload unibus-nats.service || fault "nats-server does not reload: $(journalctl -q -n 1 -o cat -u unibus-nats)"
 }
 
+# violations SINCE BYTES: prints the last BYTES of the server's lines about permission violations and
+# slow consumers, from a Unix time on. Clients choose parts of them, so each gets a prefix.
+violations() {
+	journalctl -q -n 0 -u unibus-nats || fault "the journal cannot be read"
+	journalctl -q --all -o short-unix --since "@$1" -u unibus-nats |
+		LC_ALL=C grep -a -e ' Violation - ' -e 'Slow Consumer Detected' | tail -c "$2" | LC_ALL=C sed 's/^/log /'
+}
+
 # main NODE FUNCTION ARGUMENT...: calls a function, unless this machine is another node
 # than the inventory says. Only probe tells who it is.
 #

@@ -15,6 +15,8 @@ type Syntax struct {
 	GuideFirst map[string]bool
 	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
+	// BareAliases is like Aliases, and takes precedence if only flags of its command follow the alias.
+	BareAliases map[string]string
 	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists
 	// it.
 	Deprecated map[string]string
@@ -68,7 +70,7 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		word = word + " " + rest[0]
 		rest = rest[1:]
 	}
-	if target := cmp.Or(l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
+	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
 		l.path = l.path[:1]
 		l.flags = l.flags[:1] // only the root and the last command have flags
 		return append(strings.Fields(target), rest...), true
@@ -95,6 +97,19 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		verb = word
 	}
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
+}
+
+// bareAlias returns the command of Syntax.BareAliases for word, if rest is a valid line of flags for it, and otherwise "".
+func (l *commandLine) bareAlias(word string, rest []string) string {
+	target := l.syntax.BareAliases[l.syntaxKey(word)]
+	if target == "" {
+		return ""
+	}
+	trial, err := parseLine(l.path[0], append(strings.Fields(target), rest...))
+	if err != nil || len(trial.args) > 0 {
+		return ""
+	}
+	return target
 }
 
 // findNoun returns the top-level command group, such as "room", that word names in the singular or plural. It returns nil if

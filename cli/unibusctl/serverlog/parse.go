@@ -1,0 +1,115 @@
+// Package serverlog finds permission violations and slow consumers in the logs of nats-server, which reports violations nowhere
+// else.
+package serverlog
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Kind says what a server has logged.
+type Kind string
+
+// The kinds of entries.
+const (
+	Publish      Kind = "publish_violation"
+	Subscribe    Kind = "subscribe_violation"
+	Reply        Kind = "reply_violation" // a message named a reply subject that is reserved
+	SlowConsumer Kind = "slow_consumer"
+)
+
+// Entry stands for the lines about one user with the same kind and subject. The client has chosen Subject, Queue and Client.
+type Entry struct {
+	Kind    Kind           `json:"kind"`
+	NKey    string         `json:"nkey"`
+	Handle  bus.Handle     `json:"handle,omitempty"`
+	Account bus.AppAccount `json:"app_account,omitempty"`
+	// NATSAccount is the server's name of the account: BUS for the rooms, and WAIT for the clients of suspended users.
+	NATSAccount string `json:"nats_account"`
+	Subject     string `json:"subject,omitempty"`
+	Queue       string `json:"queue,omitempty"`
+
+	Count int       `json:"count"`
+	First time.Time `json:"first"`
+	Last  time.Time `json:"last"`
+
+	// These are from the last line.
+	Node    string `json:"node"`
+	Address string `json:"address"`
+	Client  string `json:"client,omitempty"`
+}
+
+var (
+	// linePattern reads a line from its end (nats-server client.go, format). The client's name comes first, and the server uses it as
+	// a format, so it can look like anything. What follows the last user is the server's, apart from texts without spaces.
+	linePattern = regexp.MustCompile(`^(.*) - "([\w$-]+)/(?:[^"/ ]+/)?(?:user|nkey):(U[A-Z2-7]{55})" - ` +
+		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: )(.*)$`)
+	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:\d+(?: - (.*))?$`)
+	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
+)
+
+// parseLine returns the entry of one line, without its node and times.
+func parseLine(line string) (Entry, bool) {
+	if !strings.Contains(line, " Violation - ") && !strings.Contains(line, "Slow Consumer Detected") { // as most lines
+		return Entry{}, false
+	}
+	match := linePattern.FindStringSubmatch(line)
+	if match == nil {
+		return Entry{}, false
+	}
+	e := Entry{Kind: SlowConsumer, NATSAccount: match[2], NKey: match[3], Count: 1}
+	if account, isApp := bus.AppAccountOf(e.NATSAccount); isApp {
+		e.Account = account
+	}
+	if client := clientPattern.FindStringSubmatch(match[1]); client != nil {
+		e.Address = client[1]
+		e.Client = bus.RedactSecrets(unquote(client[2]))
+	}
+	switch {
+	case strings.HasPrefix(match[4], "Slow"):
+		return e, true
+	case strings.HasPrefix(match[4], "Subscription"):
+		e.Kind = Subscribe
+	case strings.HasPrefix(match[5], "Reply"):
+		e.Kind = Reply
+	default:
+		e.Kind = Publish
+	}
+	e.Subject = match[5]
+	if subject := subjectPattern.FindStringSubmatch(match[5]); subject != nil {
+		e.Subject = unquote(subject[2])
+		e.Queue = unquote(subject[3])
+	}
+	return e, true
+}
+
+// unquote undoes Go's %q. A text that a percent sign has garbled stays as it is.
+func unquote(s string) string {
+	if text, err := strconv.Unquote(s); err == nil {
+		return text
+	}
+	return s
+}
+
+var fileTimePattern = regexp.MustCompile(`^(?:\[\d+\] )?(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) `)
+
+// fileTime returns the time with which the server begins a line, in its own time zone.
+func fileTime(line string, zone *time.Location) (time.Time, bool) {
+	match := fileTimePattern.FindStringSubmatch(line)
+	if match == nil {
+		return time.Time{}, false
+	}
+	at, err := time.ParseInLocation("2006/01/02 15:04:05.000000", match[1], zone)
+	return at, err == nil
+}
+
+// journalTime returns the time with which `journalctl -o short-unix` begins a line.
+func journalTime(line string) (time.Time, bool) {
+	word, _, _ := strings.Cut(line, " ")
+	micros, err := strconv.ParseInt(strings.Replace(word, ".", "", 1), 10, 64)
+	return time.UnixMicro(micros), err == nil && strings.Contains(word, ".")
+}
