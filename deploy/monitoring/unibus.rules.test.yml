@@ -339,6 +339,25 @@ tests:
               summary: "nats-server of n1 cut off clients that read too slowly"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 30m, alertname: UnibusSlowConsumers, exp_alerts: []}
+  # One machine keeps trying a revoked token, which two nodes export, until it is mended. Another has given up after 4 s.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_machine_refused_seconds{cluster="c1",node="n1",user="billing",app_account="shop",reason="token_ended"}'
+        values: '0+15x20 stale'
+      - series: 'unibus_machine_refused_seconds{cluster="c1",node="n2",user="billing",app_account="shop",reason="token_ended"}'
+        values: '0+15x20 stale'
+      - series: 'unibus_machine_refused_seconds{cluster="c1",node="n1",user="gone",app_account="shop",reason="revoked"}'
+        values: '4x60'
+    alert_rule_test:
+      - {eval_time: 45s, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
+      - eval_time: 2m
+        alertname: UnibusMachineLoginsRefused
+        exp_alerts:
+          - exp_labels: {cluster: c1, user: billing, app_account: shop, reason: token_ended, severity: warning}
+            exp_annotations:
+              summary: "The logins of billing keep being refused: token_ended. See unibusctl user show billing"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
+      - {eval_time: 7m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
   # Certificates with 31, 29 and 6 days left.
   - interval: 15s
     input_series:

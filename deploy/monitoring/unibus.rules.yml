@@ -270,6 +270,15 @@ groups:
           summary: "A limit has kept programs from logging in for five minutes: {{ $labels.reason }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
+      # The value grows only with further refusals, so a client that gives up within a minute raises nothing.
+      - alert: UnibusMachineLoginsRefused
+        expr: max by (cluster, user, app_account, reason) (unibus_machine_refused_seconds) >= 60
+        labels:
+          severity: warning
+        annotations:
+          summary: "The logins of {{ $labels.user }} keep being refused: {{ $labels.reason }}. See unibusctl user show {{ $labels.user }}"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
+
       - alert: UnibusServerSilent
         expr: unibus_enforce_servers_silent > 0
         for: 2m
