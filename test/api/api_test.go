@@ -48,6 +48,7 @@ func TestAPI(t *testing.T) {
 		{"user rotates own key", a.testUserRotatesOwnKey},
 		{"changes are audited", a.testChangesAreAudited},
 		{"list and kick connections", a.testListAndKickConnections},
+		{"diagnosis is for admins and the user", a.testDiagnosisIsForAdminsAndTheUser},
 		{"each node lists all nodes", a.testEachNodeListsAllNodes},
 		{"batch checks each request", a.testBatchChecksEachRequest},
 		{"pagination lists each user once", a.testPaginationListsEachUserOnce},

@@ -33,6 +33,8 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	sender := w.AddUser("sender")
 	w.Join("counted", sender, bus.Writer)
 	checkLaterGrants := useGrantsOfLevel9(grantWorld{w, t}, now)
+	requestDelete, checkStreamAudit := useStreamAudit(t, w)
+	checks = append(checks, requestDelete)
 	before := readableState(t, w, old)
 
 	rollThereAndBack(t, w, old, now, sender, append(checks, program.checkProgress)...)
@@ -63,6 +65,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
 	checkLaterGrants()
+	checkStreamAudit()
 	checkLaterShare()
 	checkExtendedRights()
 }
