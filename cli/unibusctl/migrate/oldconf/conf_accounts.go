@@ -35,6 +35,7 @@ func (r *reader) addAccount(v value, name string) *Account {
 func (r *reader) readAccount(a *Account, v value) {
 	var users value
 	var defaults *Permissions
+	isClosed := false
 	for _, field := range r.fields(v) {
 		switch field.name() {
 		case "users":
@@ -44,7 +45,7 @@ func (r *reader) readAccount(a *Account, v value) {
 		case "jetstream":
 			r.readAccountJetStream(a, field)
 		case "limits":
-			r.readAccountLimits(a, field)
+			isClosed = r.readAccountLimits(a, field)
 		case "mappings", "maps":
 			r.readMappings(a, field)
 		case "exports":
@@ -62,6 +63,11 @@ func (r *reader) readAccount(a *Account, v value) {
 		}
 	}
 	a.Users = r.readUsers(users, defaults, a.ID)
+	for i := range a.Users {
+		if isClosed {
+			a.Users[i].Refusal = noConnections
+		}
+	}
 }
 
 func (r *reader) count(v value) int { return int(min(r.limit(v), math.MaxInt32)) }
@@ -88,14 +94,17 @@ func (r *reader) readAccountJetStream(a *Account, v value) {
 	}
 }
 
-func (r *reader) readAccountLimits(a *Account, v value) {
+// readAccountLimits reports whether the account may have no connection at all.
+func (r *reader) readAccountLimits(a *Account, v value) (isClosed bool) {
 	for _, field := range r.fields(v) {
 		if name := field.name(); name == "max_connections" || name == "max_conn" {
 			a.Limits.Connections = r.count(field)
+			isClosed = r.number(field) == 0
 		} else {
 			r.noteOther(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
 		}
 	}
+	return isClosed
 }
 
 // readMappings reads the mappings of a configuration or of a JWT.

@@ -101,7 +101,10 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 	return users
 }
 
-const onlyThroughProxy = "only through a trusted proxy"
+const (
+	onlyThroughProxy = "only through a trusted proxy"
+	noConnections    = "their account may have no connection"
+)
 
 func (r *reader) connectionTypes(v value) (types []string) {
 	for _, name := range r.texts(v) {

@@ -36,7 +36,7 @@ func readJWTs(texts ...string) *reader {
 // A claim of a later release is named, a limit of a login is kept, and a changed JWT is refused.
 func TestJWTs(t *testing.T) {
 	key, _ := nkeys.CreateAccount()
-	account := selfSigned(t, key, "account", `,"colour":"red"`)
+	account := selfSigned(t, key, "account", `,"colour":"red","limits":{"subs":-1,"conn":-1}`)
 	r := readJWTs(account, selfSigned(t, key, "user", `,"src":["10.0.0.0/8"],"subs":-1`))
 	if r.err != nil || len(r.Settings) != 1 || r.Settings[0] != (Setting{"accounts.colour", "test.jwt", r.Accounts[0].ID, true}) {
 		t.Fatalf("%+v: %v", r.Settings, r.err)

@@ -24,9 +24,14 @@ func (r *reader) readUserJWT(c claims, operators []claims) {
 	r.readUserClaims(&u, c.nats, a.ID)
 	scope, isSigned := r.signer(account, c.issuer)
 	hasOwnRights := !u.Permissions.isZero() || len(u.Restrictions)+len(u.ConnectionTypes) > 0 || u.Login == LoginBearer
+	limits := c.nats
 	if scope.isBlock() {
-		r.readUserClaims(&u, scope.get("template"), a.ID)
+		limits = scope.get("template")
+		r.readUserClaims(&u, limits, a.ID)
 		r.expandTemplates(&u, c, account)
+	}
+	if r.number(limits.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 { // a JWT omits a limit of 0
+		u.Restrictions = append(u.Restrictions, "only without subscriptions")
 	}
 	if u.Permissions.isZero() {
 		r.readUserClaims(&u, account.nats.get("default_permissions"), a.ID)
@@ -40,6 +45,8 @@ func (r *reader) readUserJWT(c claims, operators []claims) {
 		u.Refusal = "the operator has not signed the JWT of their account"
 	case !r.isInForce(account):
 		u.Refusal = "the JWT of their account has expired, or is not valid yet"
+	case r.number(account.nats.get("limits").get("conn")) == 0:
+		u.Refusal = noConnections
 	case !r.isInForce(c):
 		u.Refusal = "their JWT has expired, or is not valid yet"
 	case !isSigned:

@@ -106,6 +106,7 @@ func planCases() []planCase {
 			"old limits", "jetstream: on\naccounts {A {jetstream {max_file: 2GB, max_streams: 7}, limits {max_conn: 9, max_subs: 5}}}",
 			"a disk=6GB memory=128MB streams=7 consumers=250 connections=9|no limit max_subs",
 		},
+		{"closed account", "accounts {A {limits {max_conn: 0}, users: [{user: u}]}}", "may have no connection|0 programs"},
 		{"no JetStream", "accounts {A {users: [{user: u}, {user: v, permissions: {pub: a}}]}}", "had no JetStream|Who: u Do"},
 		{"prefix", shared(`{stream: "o.>"}`, `{stream: {account: A, subject: "o.>"}, prefix: p}`), `"from=a to=b subjects=o.> as=p.o.>"`},
 		{"service", shared(`{service: "s.*"}`, `{service: {account: A, subject: "s.*"}, to: "t.$1"}`), `"from=a to=b service=s.* as=t.*"`},

@@ -102,11 +102,14 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 			if !isMachine || !hasLogin || entry.Status == bus.Revoked || entry.Status == bus.Suspended {
 				continue
 			}
-			l := Login{Handle: h, Account: account, NKey: entry.Key}
+			l := Login{Handle: h, Account: account}
+			if key, err := bus.ParseUserKey(entry.Key); err == nil && !access.IsGeneratedKey(key) { // an export has generated keys too
+				l.NKey = key.NKey()
+			}
 			if err := i.checkApplied(l); err != nil {
 				return nil, err
 			}
-			if entry.GenerateKey {
+			if l.NKey == "" {
 				if err := i.findToken(&l, filepath.Join(i.Dir, fileName(f, l))); err != nil {
 					return nil, err
 				}
