@@ -196,7 +196,7 @@ VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEA
 	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(ALL),-all) $(if $(LIST),-list) $(if $(TIMES),-times)
 # Otherwise the first jobs would all wait for one compiler, and count that as their own time.
 BEFORE_JOBS = $(if $(AREA)$(value ONLY),binaries,slow-programs)
-AREAS_WITH_NEEDS := clients manual operate programs sso ui
+AREAS_WITH_NEEDS := clients manual operate programs sso ui workloads
 
 .PHONY: verify soak clients controls monitoring programs sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
 verify: ## All that a release needs beyond .ci/run, at one commit; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, ALL=1, LIST=1, SERVER=FILE)
@@ -242,6 +242,11 @@ needs-programs:
 needs-sso:
 	$(call want,chromium node npm)
 	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
+
+needs-workloads:
+	$(call want,node npm curl jq)
+	@test/tools.sh conda $(TOOLS) etcd $(ETCD_VERSION)
+	@test/tools.sh conda $(TOOLS) kube-apiserver $(KUBERNETES_VERSION) kubernetes-server
 
 needs-ui:
 	$(call need,chromium firefox-esr node npm)

@@ -10,6 +10,8 @@ NATS_EXPORTER_VERSION := v0.20.2
 NFPM_VERSION          := v2.48.0
 # Real proxies and a real ntfy, for tests.
 FORGE                 := caddy=2.11.2 ntfy=2.17.0 traefik=3.6.12
+ETCD_VERSION          := 3.4.16
+KUBERNETES_VERSION    := 1.34.3
 GITEA_VERSION         := 1.25.4
 MINIO_VERSION         := 2025.01.20.14.49.07
 RABBITMQ_VERSION      := 4.2.5

@@ -138,7 +138,7 @@ func (r *run) logins(m *model, state access.State) (all []login) {
 			all = append(all, l)
 		}
 	}
-	return all
+	return append(all, workloadLogins(m, state)...)
 }
 
 // admit returns what the auth service gives a login, or nil.

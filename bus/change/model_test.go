@@ -77,6 +77,8 @@ type model struct {
 	shopGroups [3]role // what the groups grant in the application account
 	tokens     []loginToken
 
+	workloadTokens []workloadToken
+
 	auditorGroups [3]bool
 }
 
@@ -89,6 +91,7 @@ type person struct {
 	rooms    [len(rooms)]roomAccess
 	shop     shopAccess
 	machine  bool
+	workload workloadAccess
 	auditor  bool // by an admin; never together with admin
 
 	account       bool
@@ -162,6 +165,7 @@ func (m *model) clone() model {
 	c.secrets, c.invites = slices.Clone(m.secrets), slices.Clone(m.invites)
 	c.fleets = slices.Clone(m.fleets)
 	c.tokens = slices.Clone(m.tokens)
+	c.workloadTokens = slices.Clone(m.workloadTokens)
 	return c
 }
 
@@ -312,6 +316,7 @@ func (m *model) applyGroups(who int) {
 // expireGrants invalidates whatever has expired, or was ended by the last step. It models the continuity rule.
 func (m *model) expireGrants() {
 	m.expireLogins()
+	m.expireWorkloads()
 	for who := range m.people {
 		seats := &m.people[who].rooms
 		for room := range seats {

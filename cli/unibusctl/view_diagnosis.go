@@ -56,6 +56,9 @@ func diagnosisFields(a *app, d bus.UserDiagnosis) (f fieldList) {
 	addFirst(a, &f, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
 		f.add("Token", describeTokenState(a, t))
 	})
+	addFirst(a, &f, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
+		f.add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
+	})
 	addFirst(a, &f, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
 		func(c bus.ConnectionInfo) { f.add("Connection", describeOpenConnection(a, c)) })
 	if len(d.Missing) > 0 {

@@ -551,6 +551,21 @@ tests:
               summary: "machines in c1, or their grants or login tokens, expire within a week: see unibusctl token list"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # An issuer is away for five minutes, and later for twenty.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_issuers_failing{cluster="c1",node="n1"}'
+        values: '1x4 0x4 1x19 0x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: UnibusIssuerUnreachable, exp_alerts: []}
+      - eval_time: 25m
+        alertname: UnibusIssuerUnreachable
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "c1 cannot fetch the keys of an issuer of workload logins: see unibusctl issuer list"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
+      - {eval_time: 35m, alertname: UnibusIssuerUnreachable, exp_alerts: []}
   # Clients that push each other out; not a program that was started again beside itself.
   - interval: 15s
     input_series:

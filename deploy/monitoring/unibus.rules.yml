@@ -367,6 +367,16 @@ groups:
           summary: "machines in {{ $labels.cluster }}, or their grants or login tokens, expire within a week: see unibusctl token list"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      # A failed fetch is repeated each minute. The former keys stay, so logins fail only once the issuer signs with a new one.
+      - alert: UnibusIssuerUnreachable
+        expr: max by (cluster) (unibus_issuers_failing) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.cluster }} cannot fetch the keys of an issuer of workload logins: see unibusctl issuer list"
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
+
       # Clients prolong access after a third of its time. At three thirds people are out.
       - alert: UnibusAccountsNotProlonged
         expr: time() - max by (cluster) (unibus_account_newest_timestamp_seconds) > 2 * max by (cluster) (unibus_account_renewal_seconds)

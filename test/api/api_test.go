@@ -38,6 +38,7 @@ func TestAPI(t *testing.T) {
 		{"invite creates one user", a.testInviteCreatesOneUser},
 		{"reusable invite creates several", a.testReusableInvite},
 		{"grants and login tokens", a.testGrantsAndTokens},
+		{"issuers and workload logins", a.testWorkloadLogins},
 		{"room lifecycle", a.testRoomLifecycle},
 		{"single sign on provider", a.testSingleSignOnProvider},
 		{"hook lifecycle", a.testHookLifecycle},

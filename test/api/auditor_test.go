@@ -185,7 +185,8 @@ func (w *auditedWorld) wantNoSecret(t *testing.T, what, text string) {
 
 var (
 	// auditorRoutes are the routes that answer an auditor without rooms.
-	auditorRoutes = strings.Fields(`showMe showBudget listUsers showUser listFormerNames explainAccess listGrants listLoginTokens
+	auditorRoutes = strings.Fields(`listIssuers listWorkloadLogins
+		showMe showBudget listUsers showUser listFormerNames explainAccess listGrants listLoginTokens
 		listInvites showSSO listRooms showRoom listMembers listResponders listRequests listHooks listForwards listConnections
 		listUserConnections getCluster listAudit listRoomAudit exportAudit verifyAudit listAppAccounts listQueueSettings listCredentials`)
 	// ownRoutes change only the caller's own settings, rooms and requests, and are open to every user. enroll is for new keys.
@@ -199,7 +200,7 @@ func (w *auditedWorld) testRoutes(t *testing.T) {
 			id = w.tokenID
 		}
 		path := strings.NewReplacer("{user}", "ann", "{room}", "vault", "{id}", id, "{account}", "shop", "{name}", "report", "{seq}", "1",
-			"{hook}", "ci", "{forward}", "copy", "{queue}", "resize", "{consumer}", "shared-resize").Replace(template)
+			"{issuer}", "prod", "{hook}", "ci", "{forward}", "copy", "{queue}", "resize", "{consumer}", "shared-resize").Replace(template)
 		if strings.HasSuffix(path, "/last") || strings.HasSuffix(path, "/responders") {
 			path += "?topic=resize"
 		}
@@ -232,6 +233,7 @@ const exitUsage = 2
 func (w *auditedWorld) testCommands(t *testing.T) {
 	newKey := team.NewPerson(t, "new").Key()
 	w.writeFile(t, "access.yaml", w.mustAdmin(t, "access export"))
+	w.writeFile(t, "platform.token", "eyJhbGciOiJub25lIn0.e30.")
 	w.writeFile(t, "wider.yaml", "rooms: {vault: {durable: true, members: {audrey: reader}}}\n")
 	script, err := os.ReadFile("testdata/auditor.txt")
 	if err != nil {

@@ -179,6 +179,8 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	alice.Want(t, http.StatusCreated, "POST", "/v1/users/alice/tokens", jsonObject{"rooms": true}).Decode(t, &token)
 	f.loginToken = token.Token.ID
 	f.AdminClient.MustChange(t, "PUT", "/v1/users/alice/grants/shop", jsonObject{})
+	f.addWorkloadLogin(t, "pods")
+	f.AdminClient.MustChange(t, "PUT", "/v1/issuers/unused", jsonObject{"url": unreachableIssuer})
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
@@ -566,6 +568,14 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"rooms": true}
 		}
+	case "setIssuer":
+		if c.i < len(f.ops) {
+			out = map[string]any{"url": unreachableIssuer}
+		}
+	case "setWorkloadLogin":
+		if c.i < len(f.ops) {
+			out = workloadRule("prod")
+		}
 	case "createInvite": // only a reusable one has accounts
 		if c.i < len(f.ops) {
 			delete(out, "app_accounts")
@@ -650,6 +660,8 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			list = []string{"bob", "victim-5", "nobody"}
 		case "createLoginToken":
 			list = []string{"admin", "alice", "bob", "nobody"}
+		case "setWorkloadLogin", "revokeWorkloadLogin":
+			list = []string{"pods", "bob", "nobody"}
 		case "grantKeys":
 			list = []string{"sealer", "bob", "nobody"}
 		}
@@ -657,8 +669,14 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			return list[0]
 		}
 		return pick(rng, list)
+	case "issuer":
+		if c.op.id == "removeIssuer" && first {
+			return "unused"
+		}
 	case "name":
 		switch {
+		case c.op.id == "revokeWorkloadLogin":
+			return "k8s"
 		case !strings.Contains(c.op.path, "/blobs/"):
 			return nil
 		case c.op.id == "deleteBlob":
@@ -742,7 +760,7 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "If-Match":
 		return pick(rng, []string{"*", `"1"`, `"999999999999999999"`})
 	case "after":
-		if c.op.id == "listGrants" || c.op.id == "listLoginTokens" {
+		if c.op.id == "listGrants" || c.op.id == "listLoginTokens" || c.op.id == "listWorkloadLogins" {
 			return f.Bob.Key().Hex()
 		}
 		return pick(rng, []string{f.Bob.Key().Hex(), "ops", "1.0", "9223372036854775807.0"})

@@ -50,6 +50,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	grantWorld{w, t}.want(1, "account grant shop revoked --subscribe-only --expires 1h", "level 10")
 	checkExtendedRights := refuseExtendedRights(grantWorld{w, t}, old)
 
+	checkLaterWorkload := refuseWorkloadAtLevel9(t, w)
 	checkLaterShare := refuseShareAtLevel9(t, w)
 
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }))
@@ -65,6 +66,7 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
 	checkLaterGrants()
+	checkLaterWorkload()
 	checkStreamAudit()
 	checkLaterShare()
 	checkExtendedRights()

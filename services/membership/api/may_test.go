@@ -163,7 +163,7 @@ func TestMay(t *testing.T) {
 func TestMayAuditor(t *testing.T) {
 	reads := []action{
 		userList, userAccess, loginList, connectionList, inviteList, roomListAll, roomShow, memberList, hookList, forwardList,
-		roomAudit, auditList, auditVerify, clusterShow, ssoShow, queueSettings,
+		roomAudit, auditList, auditVerify, clusterShow, ssoShow, queueSettings, issuerList,
 	}
 	me, other := bus.UserKey{1}, bus.UserKey{2}
 	for act := range mayTable {

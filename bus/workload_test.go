@@ -1,0 +1,120 @@
+package bus
+
+import (
+	"crypto/ed25519"
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A rule that a stranger on a public platform could satisfy is refused.
+func TestRuleNamesItsOwner(t *testing.T) {
+	const gitHub, gitLab, own = "https://token.actions.githubusercontent.com", "https://gitlab.com", "https://ci.example.org"
+	for _, c := range []struct{ url, claims, want string }{
+		{own, "sub=system:serviceaccount:shop:billing", ""},
+		{gitHub, "repository_id=74 ref=refs/heads/main", ""},
+		{gitLab, "project_id=20 ref_protected=true", ""},
+		{own, "", "anybody"},
+		{own, "kubernetes.io/namespace=shop", "anybody"},
+		{gitHub, "ref=refs/heads/main", "anybody"},
+		{gitHub, "repository=octo-org/octo-repo", "anybody"},
+		{gitHub, "sub=environment:prod", "repository_id"},
+		{gitHub, "project_id=20", "repository_id"},
+		{gitHub, "repository_id=octo-repo", "repository_id"},
+		{gitHub + "/octocorp", "sub=x", "repository_id"},
+		{"https://token.actions.octocorp.ghe.com", "sub=x", "repository_id"},
+		{own + "/_services/token", "sub=x", "repository_id"},
+		{own, "sub=repo:octo-org/octo-repo:ref:refs/heads/main", "repository_id"},
+		{gitLab, "sub=x", "project_id"},
+		{gitLab, "repository_id=74", "project_id"},
+		{own, "sub=project_path:my-group/my-project:ref_type:branch:ref:main", "project_id"},
+		{own, "sub=system:serviceaccount:shop:*", "match exactly"},
+		{own, "sub=a sub=b", "twice"},
+		{own, "sub=a aud=b", "cannot name"},
+		{own, "sub=", "needs a value"},
+	} {
+		r := WorkloadRule{Issuer: "prod", Account: "shop"}
+		for word := range strings.FieldsSeq(c.claims) {
+			claim, _ := ParseClaim(word)
+			r.Claims = append(r.Claims, claim)
+		}
+		err := r.CheckFor(c.url)
+		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%q at %s: %v, want %q", c.claims, c.url, err, c.want)
+		}
+	}
+}
+
+func testJWK(id, more string) string {
+	public := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey)
+	return fmt.Sprintf(`{"kty":"OKP","crv":"Ed25519","kid":%q,"x":%q%s}`, id, base64.RawURLEncoding.EncodeToString(public), more)
+}
+
+func testKeySet(keys ...string) []byte { return []byte(`{"keys":[` + strings.Join(keys, ",") + `]}`) }
+
+func TestIssuerKeys(t *testing.T) {
+	modulus := func(bytes int) string {
+		return fmt.Sprintf(`{"kty":"RSA","kid":"rsa","e":"AQAB","n":%q}`, base64.RawURLEncoding.EncodeToString([]byte(strings.Repeat("\xff", bytes))))
+	}
+	private := fmt.Sprintf(`,"d":%q`, base64.RawURLEncoding.EncodeToString(make([]byte, ed25519.SeedSize)))
+	for _, c := range []struct {
+		set  []byte
+		want string
+	}{
+		{testKeySet(testJWK("b", ""), modulus(256), testJWK("a", `,"use":"sig"`), testJWK("b", "")), "[a b rsa]"},
+		{testKeySet(testJWK("a", ""), testJWK("enc", `,"use":"enc"`), `{"kty":"new"}`, modulus(128), modulus(1024), testJWK("\n", "")), "[a]"},
+		{testKeySet(testJWK("a", private)), "private"},
+		{testKeySet(`{"kty":"oct","k":"c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0"}`), "shared"},
+		{testKeySet(testJWK("rsa", ""), modulus(256)), "same kid"},
+		{testKeySet(), "no signing key"},
+		{[]byte("SUAsecret"), "no JSON Web Key Set"},
+	} {
+		keys, err := ParseIssuerKeys(c.set)
+		if got := fmt.Sprint(IssuerKeyIDs(keys), err); !strings.Contains(got, c.want) {
+			t.Errorf("%s: %s, want %s", c.set, got, c.want)
+		}
+	}
+}
+
+// An export of pasted keys must be the same keys.
+func FuzzIssuerKeys(f *testing.F) {
+	f.Add(testKeySet(testJWK("a", `,"alg":"EdDSA"`), testJWK("", "")))
+	f.Fuzz(func(t *testing.T, set []byte) {
+		keys, err := ParseIssuerKeys(set)
+		issuer := Issuer{Pasted: true, Keys: keys}
+		if err == nil && !issuer.HasSettings(issuer.Settings()) {
+			t.Errorf("%v becomes %s", keys, FormatIssuerKeys(keys))
+		}
+	})
+}
+
+// A workload login ends with its grant, but outlasts a suspension and a new key. Its creator leaves it behind.
+func TestConsequencesForWorkloads(t *testing.T) {
+	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	login := WorkloadInfo{WorkloadLogin: WorkloadLogin{ID: "1", Name: "k8s", WorkloadRule: WorkloadRule{Account: "shop"}}}
+	before := UserAccess{
+		User:      UserInfo{SignPub: RandomPublicKey(), Role: Admin, Status: Active, Machine: true},
+		Grants:    []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: AccountRights{Mode: AccountFull}}}},
+		Workloads: []WorkloadInfo{login}, Seen: Credentials{Workloads: []WorkloadInfo{login}, Issuers: []IssuerName{"prod"}},
+	}
+	for name, c := range map[string]struct {
+		edit        func(*UserAccess)
+		ended, left int
+	}{
+		"nothing":    {func(*UserAccess) {}, 0, 0},
+		"suspension": {func(a *UserAccess) { a.User.Status = Suspended }, 0, 2},
+		"new key":    {func(a *UserAccess) { a.User.SignPub = RandomPublicKey() }, 0, 2},
+		"revoke":     {func(a *UserAccess) { a.User.Status = Revoked }, 1, 2},
+		"no grant":   {func(a *UserAccess) { a.Grants = nil }, 1, 0},
+		"a person":   {func(a *UserAccess) { a.User.Machine = false }, 1, 0},
+	} {
+		after := before
+		c.edit(&after)
+		got := ConsequencesOf(before, after, now)
+		if len(got.Ended.Workloads) != c.ended || len(got.Left.Workloads)+len(got.Left.Issuers) != c.left {
+			t.Errorf("%s: ends %+v, and leaves %+v", name, got.Ended, got.Left)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package access
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+const testKeySet = `{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"one","x":"O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik"}]}`
+
+// addWorkload adds the issuer prod, and the machine m with the account shop and the workload login k8s.
+func (s *shop) addWorkload() {
+	s.user("m").Machine = true
+	s.grant("m", fullRights)
+	s.Issuers = []bus.IssuerInfo{{Issuer: bus.Issuer{Name: "prod", URL: "https://k.example"}, Logins: 1}}
+	s.Workloads = []bus.WorkloadInfo{{Handle: "m", NKey: s.user("m").SignPub.NKey(), WorkloadLogin: bus.WorkloadLogin{
+		ID: "01", Name: "k8s", WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "a"}}},
+	}}}
+}
+
+func TestPlanOfWorkloads(t *testing.T) {
+	const issuer, account = "issuers: {prod: {url: 'https://k.example'}}\n", "accounts: {shop: {users: {m: full}}}\n"
+	users := func(logins string) string {
+		return "users: {root: {key: @root, role: admin}, m: {key: @m, machine: true, workload_logins: {" + logins + "}}}\n"
+	}
+	login := func(claims string) string {
+		return users("k8s: {issuer: prod, account: shop, claims: {" + claims + "}}")
+	}
+	fresh := func(s *shop) { s.Issuers, s.Workloads, s.Grants = nil, nil, nil }
+	checkScreens(t, (*shop).addWorkload, map[string]screenCase{
+		"the same":        {nil, issuer + account + login("sub: a"), pruneAll, ""},
+		"without --prune": {nil, users(""), Options{}, ""},
+		"all new": {fresh, issuer + account + login("sub: a"), Options{}, "...+ create workload login k8s of m  " + wideningMark +
+			"\n    issuer prod\n    account shop\n    claim sub=a"},
+		"narrower": {nil, login("sub: a, ref: 7"), Options{}, "...~ change workload login k8s of m\n    + claim ref=7\n"},
+		"wider":    {nil, login("sub: b"), Options{}, "...of m  " + wideningMark + "\n    - claim sub=a\n    + claim sub=b\n"},
+		"revoked":  {func(s *shop) { s.Workloads[0].Ended = bus.TokenRevoked }, login("sub: a"), Options{}, "...it has ended before (revoked)"},
+		"pruned": {
+			nil, account + users(""), pruneAll,
+			"- revoke workload login k8s of m\n    issuer prod\n    account shop\n    claim sub=a\n- remove issuer prod",
+		},
+		"issuer in use": {nil, account + login("sub: a"), pruneAll, "issuer prod is not in the file, and stays for the workload logins of m"},
+		"pasted keys":   {nil, "issuers: {prod: {url: 'https://k.example', keys: '" + testKeySet + "'}}", Options{}, "...+ pasted key one"},
+		"a person":      {nil, "users: {m: {key: @m}}", Options{}, "...ends for good: workload login k8s of m for account shop"},
+		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...keeps its URL"},
+		"no grant":      {nil, "accounts: {shop: {}}\n" + login("sub: a"), pruneAll, "...needs a grant"},
+		"no issuer":     {fresh, account + login("sub: a"), Options{}, "...which neither the file nor the cluster has"},
+		"anybody":       {nil, login("ref: main"), Options{}, "...anybody with a token"},
+		"a name":        {nil, login("sub: 'repo:a/b:pull_request'"), Options{}, "...a stranger could get"},
+		"no value":      {nil, login("sub: a, ref: "), Options{}, "...ref has no value"},
+		"level 9":       {func(s *shop) { fresh(s); s.Level = stream.Level9 }, issuer, Options{}, "...needs level 10"},
+		"a temporary admin": {
+			func(s *shop) { s.user("root").ExpiresAt = inDays(3) }, login("sub: b"), Options{}, "...blocked: you may not make all of these changes",
+		},
+	})
+}
+
+// An export has what works, and applying it with --prune changes nothing.
+func TestExportOfWorkloads(t *testing.T) {
+	s := newShop()
+	s.addWorkload()
+	keys, err := bus.ParseIssuerKeys([]byte(testKeySet))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Issuers[0].Pasted, s.Issuers[0].Keys = true, keys
+	s.Workloads[0].Claims = []bus.Claim{{Name: "ref_protected", Value: "true"}, {Name: "repository_id", Value: "074"}}
+	s.Workloads[0].MaxSessionSeconds = 5400
+	ended := s.Workloads[0]
+	ended.Name, ended.Ended = "old", bus.TokenRevoked
+	s.Workloads = append(s.Workloads, ended)
+	text, err := Export(s.State).Bytes()
+	if got := s.screen(string(text), pruneAll); err != nil || got != "" || !strings.Contains(string(text), "k8s:") {
+		t.Errorf("%v\n%s\n%s", err, text, got)
+	}
+	if err := validateBySchema(t, string(text)); err != nil {
+		t.Errorf("the schema: %v", err)
+	}
+}
+
+// The file of keys is found beside the access file. An empty one does not mean that the nodes fetch.
+func TestKeysFromAFile(t *testing.T) {
+	dir := t.TempDir()
+	for content, want := range map[string]string{testKeySet: "", "": "access.yaml:2: the keys of issuer prod"} {
+		if err := os.WriteFile(filepath.Join(dir, "jwks.json"), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f, err := ParseNamed(filepath.Join(dir, "access.yaml"), strings.NewReader("version: 3\nissuers: {prod: {url: 'https://k.example', keys: jwks.json}}"))
+		if err != nil && (want == "" || !strings.Contains(err.Error(), want)) {
+			t.Errorf("%q: %v", content, err)
+		}
+		if err == nil && (want != "" || !strings.Contains(string(f.Issuers["prod"].Keys), `"kid":"one"`)) {
+			t.Errorf("%q: %+v", content, f.Issuers)
+		}
+	}
+}

@@ -1,0 +1,152 @@
+package controls
+
+const (
+	workloadDir    = "internal/workload"
+	issuerKeysDir  = "services/membership/internal/issuerkeys"
+	workloadDecide = workloadDir + "/decide.go"
+	workloadChange = "bus/change/workloads.go"
+)
+
+var (
+	decidesTokens    = []Test{{Dir: workloadDir, Name: "TestDecide"}}
+	explainsTokens   = []Test{{Dir: workloadDir, Name: "TestExplain"}}
+	modelsWorkloads  = []Test{{Dir: "bus/change", Name: "TestWorkloadModel"}}
+	identifiesTokens = []Test{{Dir: calloutDir, Name: "TestIdentifyWorkload"}}
+	refusesOldTokens = []Test{{Dir: "bus/change", Name: "TestTokenFromBeforeStaysRefused"}}
+	keepsLogins      = []Test{{Dir: "bus/change", Name: "TestIssuerKeepsItsLogins"}}
+	fetchesKeys      = []Test{{Dir: issuerKeysDir, Name: "TestFetchKeys"}}
+)
+
+// workloadControls has the controls for issuers and workload logins.
+var workloadControls = []Control{
+	{
+		"workload-one-audience", "another service that gets a token with two audiences logs in with it",
+		[]Edit{{workloadDecide, "if len(t.audiences) != 1 {", "if len(t.audiences) == 0 {"}},
+		decidesTokens,
+	},
+	{
+		"workload-issuer", "a token of another issuer with the same keys logs in",
+		[]Edit{{workloadDecide, "if t.issuer != issuer.URL {", "if false {"}},
+		decidesTokens,
+	},
+	{
+		"workload-signature", "an altered or unsigned token logs in",
+		[]Edit{{workloadDecide, "_, err = t.signed.Verify(public)", "_ = public"}},
+		decidesTokens,
+	},
+	{
+		"workload-algorithm", "a key signs with an algorithm that its issuer has not meant it for",
+		[]Edit{{workloadDecide, `if key.Algorithm != "" && key.Algorithm != header.Algorithm {`, "if false {"}},
+		decidesTokens,
+	},
+	{
+		"workload-claims", "a token of another branch logs in",
+		[]Edit{{workloadDecide, "if len(differences) > 0 || !v.IsOwn {", "if !v.IsOwn {"}},
+		decidesTokens,
+	},
+	{
+		"workload-owner", "a stranger's token counts as the machine's own, and fills the audit log",
+		[]Edit{{workloadDecide, "hasOwner && t.claim(owner.Name) == owner.Value", `hasOwner && owner.Value != ""`}},
+		decidesTokens,
+	},
+	{
+		"workload-expiry", "an expired token logs in",
+		[]Edit{{workloadDecide, "case !now.Before(t.expiresAt):", "case false:"}},
+		decidesTokens,
+	},
+	{
+		"workload-lifetime", "a stolen token works for years",
+		[]Edit{{workloadDecide, "case lifetime > bus.MaxWorkloadTokenLifetime:", "case lifetime < 0:"}},
+		decidesTokens,
+	},
+	{
+		"workload-future", "a token that is dated ahead outlasts a revoke",
+		[]Edit{{workloadDecide, "case t.issuedAt.After(latest) || t.notBefore.After(latest):", "case t.notBefore.After(latest):"}},
+		decidesTokens,
+	},
+	{
+		"workload-size", "a token of any size is parsed",
+		[]Edit{{workloadDir + "/token.go", "if len(text) > bus.MaxWorkloadTokenSize {", "if false {"}},
+		decidesTokens,
+	},
+	{
+		"workload-instance", "a claim writes tags into a credential",
+		[]Edit{{workloadDir + "/token.go", "return '?'", "return r"}},
+		[]Test{{Dir: workloadDir, Name: "TestPlatforms"}},
+	},
+	{
+		"workload-live-rule", "tokens for a revoked login cause fetches, and their clients try for ever",
+		[]Edit{{workloadDecide, `v.Reason == UnknownKey && end != "" &&`, `false && end != "" &&`}},
+		explainsTokens,
+	},
+	{
+		"workload-unknown-key", "a new signing key ends the programs that reconnect before it is fetched",
+		[]Edit{{workloadDecide, "return reason == UnknownKey || ", "return "}},
+		explainsTokens,
+	},
+	{
+		"workload-audit", "anybody fills the audit log under a machine's name",
+		[]Edit{{calloutDir + "/workload.go", "if v.IsOwn {", "if true {"}},
+		identifiesTokens,
+	},
+	{
+		"workload-key-requests", "each token with an unknown key becomes a message to every node",
+		[]Edit{{calloutDir + "/workload.go", "if s.keyRequests.isDue(issuer, s.cfg.Now()) {", "if true {"}},
+		identifiesTokens,
+	},
+	{
+		"workload-fetch-bound", "anybody makes the nodes flood an issuer",
+		[]Edit{{issuerKeysDir + "/schedule.go", "case age < minFetchInterval:", "case false:"}},
+		[]Test{{Dir: issuerKeysDir, Name: "TestFetchesAreBounded"}},
+	},
+	{
+		"workload-fetch-tls", "somebody on the network chooses an issuer's keys",
+		[]Edit{{issuerKeysDir + "/fetch.go", "case !allowsEndpoint(issuer, config.Keys):", "case false:"}},
+		fetchesKeys,
+	},
+	{
+		"workload-fetch-redirect", "a redirect takes the fetch of keys out of TLS",
+		[]Edit{{issuerKeysDir + "/fetch.go", " || !allowsEndpoint(issuer, next.URL.String())", ""}},
+		fetchesKeys,
+	},
+	{
+		"workload-public-rule", "a rule admits whoever takes the name of a deleted repository",
+		[]Edit{{workloadChange, "cmp.Or(r.CheckFor(issuer.URL), ", "cmp.Or(issuer.Validate(), "}},
+		keepsLogins,
+	},
+	{
+		"workload-old-token", "a token from before a revoke or a suspension works again",
+		[]Edit{{"bus/access/workloads.go", ".Before(u.OldestWorkloadToken(w)):", ".IsZero():"}},
+		modelsWorkloads,
+	},
+	{
+		"workload-clock-ahead", "a token from just before a revoke works with a new login of that name",
+		[]Edit{{workloadChange, "w.NotBefore = latestIssueTime(old, w.NotBefore)", ""}},
+		refusesOldTokens,
+	},
+	{
+		"workload-stays-ended", "a later grant revives a workload login that nobody has named",
+		[]Edit{{"bus/change/login_tokens.go", "withEndedWorkloads(was, u.WithLoginTokens(tokens), now)", "u.WithLoginTokens(tokens)"}},
+		modelsWorkloads,
+	},
+	{
+		"workload-rotation-copy", "the copy in an unfinished rotation outlives a revoke",
+		[]Edit{{"bus/access/workloads.go", "return s.handleRank(u) >= 2", "return s.handleRank(u) >= 1"}},
+		[]Test{{Dir: "bus/change", Name: "TestUnfinishedRotationKeepsNoWorkloadLogin"}},
+	},
+	{
+		"workload-issuer-in-use", "a new issuer inherits the logins of a removed one",
+		[]Edit{{"bus/change/issuers.go", "if len(names) == 0 {", "if true {"}},
+		keepsLogins,
+	},
+	{
+		"workload-delegation", "an admin with an expiry pastes keys with which they log in afterwards",
+		[]Edit{{"bus/change/issuers.go", "access.MayDelegate(state, by, access.Delegation{}); err != nil {", "error(nil); err != nil {"}},
+		[]Test{{Dir: "bus/change", Name: "TestTemporaryAdminSetsNoIssuer"}},
+	},
+	{
+		"workload-restore", "a restore revives a workload login that was revoked after the backup",
+		[]Edit{{"bus/rescue/tokens.go", "r = endWorkloads(r)", ""}},
+		[]Test{{Dir: "bus/rescue", Name: "TestRestoreEndsWorkloadLogins"}},
+	},
+}
