@@ -34,7 +34,8 @@ func TestMovedRightsAreTheSame(t *testing.T) {
 			old := newRandomInstallation(t, random, n)
 			conf := writeOldFile(t, t.TempDir(), "nats-server.conf", old.text)
 			address := external.StartPlainNATS(t, []string{pinned, external.OldNATS(t)}[n%2], conf)
-			l.moveAccess(fmt.Sprintf("%s --rename $G=global%d", conf, n)).compareRights(old, address)
+			args := fmt.Sprintf("%s --rename $G=global%d --from nats://%s:secret@%s", conf, n, old.accounts[0][0].name, address)
+			l.moveAccess(args).compareRights(old, address)
 		})
 	}
 	t.Run("operator mode", func(t *testing.T) {
@@ -113,7 +114,7 @@ func newRandomInstallation(t *testing.T, random *rand.Rand, n int) oldInstallati
 		for i := range usersPerAccount {
 			u := oldUser{name: fmt.Sprintf("User.%d.%d.%d", n, account, i), password: "secret"}
 			login := fmt.Sprintf("user: %q, password: secret", u.name)
-			if g.IntN(3) == 0 {
+			if i > 0 && g.IntN(3) == 0 {
 				u = newKeyUser(t, u.name)
 				login = "nkey: " + u.publicKey()
 			}

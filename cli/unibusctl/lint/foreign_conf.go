@@ -40,14 +40,14 @@ func ParseForeignConf(path string) (tree map[string]any, err error) {
 	case wrong.variable != "":
 		return nil, &UnsetVariableError{Name: wrong.variable, At: at}
 	case wrong.readErr != nil:
-		return nil, bus.E(bus.Invalid, "%w", wrong.readErr).WithHint("%s", wrong.fix)
+		return nil, bus.E(bus.Invalid, "%w", wrong.readErr).WithHint("%s", bus.ShellLiteral(wrong.fix))
 	case numberErrorPattern.MatchString(wrong.problem): // the parser gives no line for these
 		return nil, bus.E(bus.Invalid, "%s: a value that begins like a number or a date is none, or is too large", wrong.pos.file).
 			WithHint("put it into quotes")
 	case strings.HasPrefix(wrong.problem, "config is invalid"):
 		return nil, bus.E(bus.Invalid, "%s: its last setting has no value, or it is no configuration of nats-server", wrong.pos.file)
 	}
-	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", wrong.fix)
+	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", bus.ShellLiteral(wrong.fix))
 }
 
 var (

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
@@ -129,6 +130,16 @@ func (l Login) String() string {
 		addresses = append(addresses, server.Scheme+"://"+server.Host)
 	}
 	return strings.Join(addresses, ",")
+}
+
+// user returns the public key or the name of the login's user, if it has either.
+func (l Login) user() string {
+	text, _ := os.ReadFile(cmp.Or(l.settings.Creds, l.settings.NKey)) // Connect reports an unreadable file
+	if pair, err := nkeys.ParseDecoratedUserNKey(text); err == nil {
+		public, _ := pair.PublicKey() // a seed has one
+		return public
+	}
+	return cmp.Or(l.settings.User, l.servers()[0].User.Username())
 }
 
 // Connect logs in. The caller closes the connection. Options in more override those of the login.

@@ -54,6 +54,7 @@ type Stream struct {
 		Subjects  []string        `json:"subjects"`
 		Storage   string          `json:"storage"`
 		MaxBytes  int64           `json:"max_bytes"`
+		Persist   string          `json:"persist_mode"`
 		Placement *Placement      `json:"placement"`
 		Mirror    *StreamSource   `json:"mirror"`
 		Sources   []*StreamSource `json:"sources"`
@@ -94,7 +95,7 @@ func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 		return Usage{}, err
 	}
 	defer nc.Close()
-	u := Usage{Version: nc.ConnectedServerVersion(), User: cmp.Or(nc.Opts.Nkey, l.settings.User, l.servers()[0].User.Username())}
+	u := Usage{Version: nc.ConnectedServerVersion(), User: l.user()}
 	connz := "$SYS.REQ.SERVER.PING.CONNZ"
 	if u.IsSystem = u.readAllStreams(ctx, nc) == nil; !u.IsSystem {
 		connz = "$SYS.REQ.ACCOUNT.PING.CONNZ"

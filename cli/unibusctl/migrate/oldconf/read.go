@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/lint"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // Read reads an installation. One of the paths may be a nats-server.conf. The others are JWTs, creds files, or directories with
@@ -69,7 +70,12 @@ func (r *reader) readConf(path string) {
 	knowsNothing := len(r.Accounts) == 0 && r.Server == (Server{}) && !r.isOperatorMode && !r.hasAuthBlock &&
 		!slices.ContainsFunc(r.Settings, func(s Setting) bool { return !s.Unknown })
 	if knowsNothing {
-		r.fail(root, "it has no setting of nats-server; give the server's main file, or for a server without one a file with port: 4222")
+		only := ""
+		if len(r.Settings) > 0 {
+			only = ", only such as " + term.Quote(r.Settings[0].Name)
+		}
+		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%s has no setting of nats-server%s", path, only).
+			WithHint("give the server's main file; for a server without one, a file with the line port: 4222")))
 	}
 }
 

@@ -132,8 +132,8 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 	if !a.old.HasJetStream && len(a.streams) == 0 && len(users) > 0 {
 		p.add(Finding{
 			Kind: MoreRights, At: at, Who: users,
-			What: fmt.Sprintf("Account %s had no JetStream, and in unibus every account has. A stream can store any subject, "+
-				"also one that its creator may not subscribe to.", a.Name),
+			What: "These programs had no JetStream, and in unibus every account has it. A stream can store any subject, " +
+				"also one that its creator may not subscribe to.",
 			Instead: "To prevent that, deny publishing to $JS.API.> in access.yaml.",
 		})
 	}

@@ -86,6 +86,8 @@ func planCases() []planCase {
 		{"long deny", user(`permissions: {publish: {deny: "a.` + strings.Repeat("b.", 80) + `c"}}`), "b.b.>|Fewer rights: 1"},
 		{"placeholder", user(`permissions: {subscribe: "a.{handle}"}`), "u: deny subscribe >"},
 		{"star", user(`permissions: {subscribe: "a.*"}`), "a subscription to a.> has also received a.*.>"},
+		{"lax deny", user(`permissions: {subscribe: {deny: "a.b q"}}`), "Older servers"},
+		{"plain deny", user(`permissions: {subscribe: {deny: "a.b"}}`), "Fewer rights: 0"},
 		{"responder", user(`permissions: {subscribe: "a  q", allow_responses: {max: 3, expires: "5s"}}`), "a q|responses: 3/5s"},
 		{"two spellings", user("permissions: {pub: a, publish: b}"), "picks one at random"},
 		{"MQTT user", user("allowed_connection_types: [mqtt]"), "only as MQTT is left out|0 programs"},

@@ -52,7 +52,7 @@ func (p *Plan) Print(con *term.Console) error {
 		out.writeFindings(p, kind)
 	}
 	out.WriteString("\n")
-	out.writeWrapped("", p.summary())
+	out.WriteString(p.summary())
 	return con.PrintText(strings.TrimPrefix(out.String(), "\n"))
 }
 
@@ -61,7 +61,7 @@ func (p *Plan) findingsOf(kind Kind) []Finding {
 }
 
 func (p *Plan) summary() string {
-	return fmt.Sprintf("%s, %s, %s. Cannot move: %d. More rights: %d. Fewer rights: %d. Unknown settings: %d.",
+	return fmt.Sprintf("%s, %s, %s.\nCannot move: %d. More rights: %d. Fewer rights: %d. Unknown settings: %d.\n",
 		plural(len(p.Accounts), "account"), plural(len(p.Programs), "program"), plural(len(p.Shares), "share"),
 		len(p.findingsOf(CannotMove)), len(p.findingsOf(MoreRights)), len(p.findingsOf(FewerRights)), len(p.findingsOf(UnknownSetting)))
 }

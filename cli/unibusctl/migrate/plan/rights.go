@@ -36,6 +36,7 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 	}
 	program.Rights = rights
 	p.explainStars(a, program)
+	p.explainStricterDenies(program)
 	return true
 }
 
@@ -128,6 +129,28 @@ func (p *planner) explainStars(a *Account, program *Program) {
 			}
 		}
 		p.add(f)
+	}
+}
+
+// explainStricterDenies names the denies that an older server has not always enforced: nats-server 2.9 delivers their subjects to a
+// subscription that overlaps the pattern only in part, and to one with wildcards in a denied queue group.
+func (p *planner) explainStricterDenies(program *Program) {
+	var major, minor int
+	_, _ = fmt.Sscanf(p.OldVersion, "%d.%d", &major, &minor) // an unknown version counts as old
+	if major > 2 || (major == 2 && minor >= 15) {
+		return
+	}
+	allowed := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}
+	for _, deny := range program.old.Permissions.Subscribe.Deny {
+		subject, _, _ := strings.Cut(normalizePattern(deny), " ")
+		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowed, false, subject) {
+			p.add(Finding{
+				Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subject},
+				What: "Older servers, such as 2.9, deliver some subjects that a pattern with wildcards or a queue group denies. " +
+					"unibus delivers none of them.",
+				Instead: "If a program has lived on such messages, narrow its denies in access.yaml.",
+			})
+		}
 	}
 }
 

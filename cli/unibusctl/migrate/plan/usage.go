@@ -140,6 +140,12 @@ func (p *planner) explainStreams(a *Account) {
 				Instead: "Share a consumer of its origin: unibusctl help sharing",
 			})
 		}
+		if s.Config.Persist == "async" {
+			p.add(Finding{
+				Kind: CannotMove, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
+				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
+			})
+		}
 		if place := s.Config.Placement; place != nil && (place.Cluster != "" || len(place.Tags) > 0) {
 			p.add(Finding{
 				Kind: CannotMove, Who: who, What: "A stream's placement does not move: the nodes have no tags, and their cluster has another name.",
