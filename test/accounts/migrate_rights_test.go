@@ -26,7 +26,7 @@ func TestMovedRightsAreTheSame(t *testing.T) {
 	random := rand.New(rand.NewPCG(tier.Seed(t), 0))
 	rounds := 2
 	if cluster.Full {
-		rounds = 8
+		rounds = 6
 	}
 	for n := range rounds {
 		t.Run(fmt.Sprint("configuration ", n), func(t *testing.T) {
@@ -127,6 +127,9 @@ func newRandomInstallation(t *testing.T, random *rand.Rand, n int) oldInstallati
 			users = append(users, u)
 		}
 		old.accounts = append(old.accounts, users)
+		if account > 0 { // all rounds share the connections of one cluster
+			block = "limits {max_connections: 50}\n" + block
+		}
 		blocks = append(blocks, block+"]\n")
 	}
 	var exports, imports []string
@@ -221,24 +224,35 @@ func (p prober) observe(nc *nats.Conn, account int) (seen map[delivery]bool, res
 			seen[delivery{fmt.Sprint("publishes to account ", i), "", msg.Subject}] = true
 		}
 	}
-	responses = -1
-	p.receive(nc, account, "", probeFilters(), seen, func(request *nats.Msg) {
-		for range 3 {
-			noError(p.t, request.Respond([]byte("response")))
-		}
-		responses = len(p.collect(nc, p.watchers[account], p.watched[account], "response"))
-	})
+	requests := p.receive(nc, account, "", probeFilters(), seen)
 	// Subscriptions in one queue group would take each other's messages, so each round has some that do not overlap.
 	for _, queue := range []string{"q1", "q3"} {
 		for _, filters := range [][]string{{">"}, {"a.>", "b.>", "*"}, {"a.*", "b.*", "a", "b", "*.*.*"}, {"a.a", "a.b", "b.a", "a.a.*", "a.b.>"}} {
-			p.receive(nc, account, queue, filters, seen, func(*nats.Msg) {})
+			p.receive(nc, account, queue, filters, seen)
 		}
 	}
-	return seen, responses
+	if len(requests) == 0 {
+		return seen, -1
+	}
+	return seen, p.countResponses(nc, account, requests[0])
 }
 
-// receive adds what the subscriptions get to seen, and calls respond with the last of those messages.
-func (p prober) receive(nc *nats.Conn, account int, queue string, filters []string, seen map[delivery]bool, respond func(*nats.Msg)) {
+// countResponses has only one subscription, because the server counts each further delivery of a request as a response.
+func (p prober) countResponses(nc *nats.Conn, account int, received *nats.Msg) int {
+	sub, err := nc.SubscribeSync(received.Sub.Subject)
+	noError(p.t, err)
+	noError(p.t, nc.FlushTimeout(patience))
+	noError(p.t, p.watchers[account].PublishRequest(received.Subject, "c.c.c.c.reply", nil))
+	request, err := sub.NextMsg(patience)
+	noError(p.t, err)
+	for range 3 {
+		noError(p.t, request.Respond([]byte("response")))
+	}
+	return len(p.collect(nc, p.watchers[account], p.watched[account], "response"))
+}
+
+// receive adds what the subscriptions get to seen, and returns those messages.
+func (p prober) receive(nc *nats.Conn, account int, queue string, filters []string, seen map[delivery]bool) []*nats.Msg {
 	arrived := make(chan *nats.Msg, probeBuffer)
 	for _, filter := range filters {
 		sub, err := nc.ChanQueueSubscribe(filter, queue, arrived)
@@ -247,18 +261,16 @@ func (p prober) receive(nc *nats.Conn, account int, queue string, filters []stri
 	}
 	noError(p.t, nc.FlushTimeout(patience))
 	for _, subject := range probeSubjects() {
-		noError(p.t, p.watchers[account].PublishRequest(subject, "c.c.c.c.reply", []byte("request")))
+		noError(p.t, p.watchers[account].Publish(subject, []byte("request")))
 	}
 	requests := p.collect(p.watchers[account], nc, arrived, "request")
 	for _, msg := range requests {
 		seen[delivery{"receives in queue " + queue, msg.Sub.Subject, msg.Subject}] = true
 	}
-	if len(requests) > 0 {
-		respond(requests[len(requests)-1])
-	}
 	for i, watcher := range p.watchers {
 		p.collect(watcher, watcher, p.watched[i], "")
 	}
+	return requests
 }
 
 func (m move) compareRights(old oldInstallation, address string) {

@@ -131,13 +131,20 @@ func (r *reader) readLimitClaims(a *Account, v value) {
 		case "max_bytes_required":
 			r.note(field, "limits."+field.key, a.ID)
 		case "subs", "data", "payload", "max_ack_pending", "mem_max_stream_bytes", "disk_max_stream_bytes":
-			if r.limit(field) > 0 {
+			if r.isOwnLimit(field) {
 				r.note(field, "limits."+field.key, a.ID)
 			}
 		default:
 			r.noteOther(field, "limits.", "", a.ID)
 		}
 	}
+}
+
+// isOwnLimit reports whether a claim limits anything. The nats CLI repeats the servers' usual payload in each JWT.
+func (r *reader) isOwnLimit(v value) bool {
+	const usualPayload = 1 << 20
+	isAsServers := v.key == "payload" && r.limit(v) >= max(r.Server.MaxPayload, usualPayload)
+	return r.limit(v) > 0 && !isAsServers
 }
 
 func (r *reader) readExportClaim(a *Account, v value) Export {

@@ -37,7 +37,7 @@ func readJWTs(texts ...string) *reader {
 func TestJWTs(t *testing.T) {
 	key, _ := nkeys.CreateAccount()
 	account := selfSigned(t, key, "account", `,"colour":"red","limits":{"subs":-1,"conn":-1}`)
-	r := readJWTs(account, selfSigned(t, key, "user", `,"src":["10.0.0.0/8"],"subs":-1`))
+	r := readJWTs(account, selfSigned(t, key, "user", `,"src":["10.0.0.0/8"],"subs":-1,"payload":1048576`))
 	if r.err != nil || len(r.Settings) != 1 || r.Settings[0] != (Setting{"accounts.colour", "test.jwt", r.Accounts[0].ID, true}) {
 		t.Fatalf("%+v: %v", r.Settings, r.err)
 	}

@@ -96,7 +96,7 @@ func (r *reader) readUserClaims(u *User, v value, account string) {
 		case "times":
 			restrict(len(r.items(field)) > 0, "only at certain times of the day")
 		case "subs", "data", "payload":
-			restrict(r.limit(field) > 0, "only with the limit %s=%d", field.key, r.limit(field))
+			restrict(r.isOwnLimit(field), "only with the limit %s=%d", field.key, r.limit(field))
 		case "issuer_account", "times_location":
 		default:
 			r.noteOtherClaim(field, "users.", "", account)
