@@ -70,6 +70,19 @@ func (s *shareSite) checkOnlyOneConsumer(t *testing.T) {
 			t.Errorf("%s from %s: %+v, %v", call, account, m, err)
 		}
 	}
+	// JetStream delivers under a stored subject that the importer chooses, so it must not deliver to one of the calls.
+	importer := s.enter(t, 1, "stats")
+	for _, call := range []string{shopAPI + ".CONSUMER.INFO.ORDERS.pull", "$JS.ACK.ORDERS.pull.1.1.1.1.1", "$JS.FC.ORDERS.mirror.a"} {
+		var refusal *jetstream.APIError
+		if _, err := importer.CreatePushConsumer(t.Context(), "COPY", jetstream.ConsumerConfig{DeliverSubject: call}); !errors.As(err, &refusal) {
+			t.Errorf("a consumer that delivers to %s: %v", call, err)
+		}
+		puller := s.conn(t, 1, "stats")
+		noError(t, errors.Join(puller.PublishRequest("$JS.API.CONSUMER.MSG.NEXT.COPY.own", call, nil), puller.Flush()))
+		if err := puller.LastError(); !errors.Is(err, nats.ErrPermissionViolation) {
+			t.Errorf("a pull with the reply subject %s: %v", call, err)
+		}
+	}
 	if _, err := stats.Request("$KV.config.colour", []byte("red"), patience); !errors.Is(err, nats.ErrNoResponders) {
 		t.Errorf("a write to the mirror of a bucket: %v", err)
 	}
@@ -184,16 +197,35 @@ func (s *shareSite) showRollup(t *testing.T) {
 }
 
 func (s *shareSite) showImportersPushConsumer(t *testing.T) {
-	stats := s.enter(t, 1, "stats")
-	requests := subscribe(t, s.conn(t, 1, "shop"), "prices.pushed")
-	wantMessages(t, stats, "COPY", uint64(s.orders))
+	shop, stats := s.enter(t, 1, "shop"), s.enter(t, 1, "stats")
+	requests := subscribe(t, shop.Conn(), "prices.pushed")
+	createStream(t, shop, jetstream.StreamConfig{Name: "LOG", Subjects: []string{"prices.pushed"}}, 0)
 	createStream(t, stats, jetstream.StreamConfig{Name: "CHOSEN"}, 1)
+	subscribe(t, stats.Conn(), "shop.prices.pushed") // a consumer delivers only to a subject that is subscribed without wildcards
 	_, err := stats.CreatePushConsumer(t.Context(), "CHOSEN", jetstream.ConsumerConfig{Durable: "name", DeliverSubject: "shop.prices.pushed"})
 	noError(t, err)
 	if m := nextMessage(t, requests); m.Subject != "CHOSEN" || !strings.HasPrefix(m.Reply, "$JS.ACK.CHOSEN.name.") {
 		t.Errorf("the responder sees the subject %s, and the reply subject %s", m.Subject, m.Reply)
 	}
-	noError(t, stats.DeleteStream(t.Context(), "CHOSEN"))
+	wantMessages(t, shop, "LOG", 1)
+	log, err := shop.Stream(t.Context(), "LOG")
+	noError(t, err)
+	if stored, err := log.GetMsg(t.Context(), 1); err != nil || stored.Subject != "CHOSEN" {
+		t.Errorf("the exporter's stream stores %+v (%v)", stored, err)
+	}
+	noError(t, errors.Join(stats.DeleteStream(t.Context(), "CHOSEN"), shop.DeleteStream(t.Context(), "LOG")))
+}
+
+func (s *shareSite) showExportersPushConsumer(t *testing.T) {
+	shop := s.enter(t, 1, "shop")
+	events := subscribe(t, s.conn(t, 1, "stats"), "shop.events.pushed")
+	createStream(t, shop, jetstream.StreamConfig{Name: "CHOSEN"}, 1)
+	_, err := shop.CreatePushConsumer(t.Context(), "CHOSEN", jetstream.ConsumerConfig{Durable: "name", DeliverSubject: "events.pushed"})
+	noError(t, err)
+	if m := nextMessage(t, events); m.Subject != "CHOSEN" || !strings.HasPrefix(m.Reply, "$JS.ACK.CHOSEN.name.") {
+		t.Errorf("the subscriber sees the subject %s, and the reply subject %s", m.Subject, m.Reply)
+	}
+	noError(t, shop.DeleteStream(t.Context(), "CHOSEN"))
 }
 
 func (s *shareSite) showResetAndAcks(t *testing.T) {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -39,6 +42,7 @@ func TestSharesBetweenAccounts(t *testing.T) {
 	t.Run("open: reply subjects of the exporter", s.showExportersReplySubjects)
 	t.Run("open: headers for a stream", s.showRollup)
 	t.Run("open: a push consumer of the importer", s.showImportersPushConsumer)
+	t.Run("open: a push consumer of the exporter", s.showExportersPushConsumer)
 	t.Run("open: reset and acks", s.showResetAndAcks)
 	t.Run("removal", s.removeByRollout)
 	t.Run("a new account", s.addWithNewAccount)
@@ -109,11 +113,11 @@ func (s *shareSite) checkResponders(t *testing.T) {
 		flags      string
 		canRespond bool
 	}{
-		"inboxes":   {"--subscribe prices.* --publish _INBOX.>", false},
-		"replies":   {"--subscribe prices.* --publish _R_.>", true},
+		"inboxes":   {"--allow-subscribe prices.* --allow-publish _INBOX.>", false},
+		"replies":   {"--allow-subscribe prices.* --allow-publish _R_.>", true},
 		"preset":    {"--preset serve:prices", true},
 		"private":   {"--preset serve:prices --private-inbox", true},
-		"responses": {"--subscribe prices.* --allow-responses 1/2m", true},
+		"responses": {"--allow-subscribe prices.* --allow-responses 1/2m", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := s.logins(t)
@@ -338,7 +342,7 @@ func TestSharesOnOneMachine(t *testing.T) {
 	shop := l.connectShop()
 	ctl(0, "account grant stats admin")
 	token := strings.TrimSpace(ctl(0, "token create --account stats"))
-	stats, err := nats.Connect(shop.Conn().ConnectedUrl(), nats.Token(token), nats.RootCAs(l.dir+"/pki/client-ca.crt"))
+	stats, err := nats.Connect(shop.Conn().ConnectedUrl(), nats.Token(token), nats.RootCAs(filepath.Join(l.dir, "pki", "client-ca.crt")))
 	noError(t, err)
 	defer stats.Close()
 	events := subscribe(t, stats, "shop.>")
@@ -361,11 +365,29 @@ func TestSharesOnOneMachine(t *testing.T) {
 		t.Errorf("after the removal it gets %s, with %d reconnects", m.Subject, stats.Reconnects)
 	}
 
+	// An interrupted removal has changed only the inventory.
+	ctl(0, "local share add "+share)
+	inventory := filepath.Join(l.dir, "nodes.env")
+	editInventory := func(edit func(string) string) {
+		text, err := os.ReadFile(inventory)
+		noError(t, errors.Join(err, os.WriteFile(inventory, []byte(edit(string(text))), 0o600)))
+	}
+	editInventory(func(text string) string { return regexp.MustCompile(`SHARE_.*events.*`).ReplaceAllString(text, "") })
+	ctl(0, "local share remove "+share+"--yes", "ended on all nodes")
+	if shown := ctl(0, "account show stats"); strings.Contains(shown, "events") {
+		t.Errorf("the servers still have the share:\n%s", shown)
+	}
+	editInventory(func(text string) string {
+		withSpace := strings.NewReplacer("DISK_GB=2", "DISK_GB=3", "MEMORY_MB=256", "MEMORY_MB=288").Replace(text)
+		return withSpace + "ACCOUNT_9=late SHARE_9='from=late to=stats subjects=late.>'\n"
+	})
+	ctl(1, "local account add shop", "not every server has the account late", "local up")
+
 	ctl(0, "local down")
 	ctl(0, "local share remove shop stats --consumer TYPO/a --yes")
 	ctl(0, "local share add shop stats --service prices.*")
 	ctl(0, "local up")
-	if shown := ctl(0, "account show stats", "prices.*"); strings.Contains(shown, "TYPO") {
+	if shown := ctl(0, "account show stats", "prices.*", "late.>"); strings.Contains(shown, "TYPO") {
 		t.Errorf("an ended share is back:\n%s", shown)
 	}
 }

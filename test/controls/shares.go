@@ -23,6 +23,11 @@ var shareControls = []Control{
 		[]Test{{Dir: ctlDir + "/lint", Name: "TestShareNeedsItsAccountsFirst"}},
 	},
 	{
+		"shared-source-after-restore", "a stream that sources through a share gets all messages twice after a restore",
+		[]Edit{{ctlDir + "/backup/account_shares.go", "return s.From, s.Stream", "return s.To, name"}},
+		[]Test{{Dir: "test/accounts", Name: "TestSharesSurviveFailures", WantMessage: "messages in MERGED: it has"}},
+	},
+	{
 		"share-ended-on-all", "the audit log calls a share ended while a silent server still has it",
 		[]Edit{{"services/membership/internal/shareaudit/auditor.go", "if isComplete && !slices", "if (isComplete || true) && !slices"}},
 		[]Test{{Dir: "services/membership/internal/shareaudit", Name: "TestEachChangeIsAuditedOnce"}},
