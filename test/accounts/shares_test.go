@@ -383,6 +383,8 @@ func TestSharesOnOneMachine(t *testing.T) {
 	})
 	ctl(1, "local account add shop", "not every server has the account late", "local up")
 
+	stats.Close()
+	shop.Conn().Close()
 	ctl(0, "local down")
 	ctl(0, "local share remove shop stats --consumer TYPO/a --yes")
 	ctl(0, "local share add shop stats --service prices.*")

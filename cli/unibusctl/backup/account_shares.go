@@ -8,7 +8,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/nodes"
 )
 
 // This file has what a backup and a restore must know of the shares between accounts.
@@ -110,7 +109,7 @@ func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*Acc
 		return nil, nil
 	}
 	running, err := r.options.Login.Shares(ctx)
-	return nodes.SharesNotIn(running, saved), err
+	return slices.DeleteFunc(saved, func(s bus.AppShare) bool { return slices.Contains(running, s) }), err
 }
 
 // findOrigin returns the stream that a sourceHeader in the writer's account names. For one behind a shared consumer, nats-server
