@@ -252,7 +252,7 @@ groups:
       - alert: UnibusConnectsUnanswered
         expr: >-
           sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
-          + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace"}[10m])) > 10
+          + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace|workload_.*"}[10m])) > 10
           or sum by (cluster, node) (increase(unibus_auth_closed_total{reason="no_lease"}[10m])) > 10
         labels:
           severity: warning

@@ -64,6 +64,7 @@ nav:
   - Run existing NATS programs:
       - use/accounts.md
       - use/account-logins.md
+      - use/workload-logins.md
       - use/sharing.md
       - use/account-rights.md
       - use/differences.md
