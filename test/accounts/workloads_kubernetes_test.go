@@ -60,13 +60,13 @@ func TestPodsOfARealKubernetes(t *testing.T) {
 	w.run(0, "conn kick billing --yes")
 	w.wantProgramsAs(pod)
 	w.run(0, "issuer list", "2 fetched")
-	w.waitForOutput(patience, "user show billing --json", "unknown key")
+	w.waitForWords(patience, "user show billing --json", "unknown key")
 
 	t.Log("an unreachable issuer")
 	pod = w.renew()
 	w.kube.Stop()
 	w.wantLoginClosed(1, tokenOf(external.StartIssuer(t).Token(w.audience, external.Claims{"iss": w.kube.URL})))
-	w.waitForOutput(2*time.Minute, "issuer list", "2, fetch FAILS")
+	w.waitForWords(2*time.Minute, "issuer list", "2, fetch FAILS")
 	cluster.WaitFor(t, patience, "every node to report the failure", func() error {
 		if n := w.Metric(cluster.Membership, "unibus_issuers_failing"); n != 3 {
 			return fmt.Errorf("%v do", n)

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
@@ -111,11 +110,8 @@ func (w ciWorld) testGitHubRecipe() {
 	program.wantBack(t)
 	noError(t, program.Flush())
 
-	var workflow struct {
-		Jobs map[string]struct{ Steps []struct{ Run string } }
-	}
-	noError(t, yaml.Unmarshal([]byte(w.recipe("permissions:")), &workflow))
-	step := exec.CommandContext(t.Context(), "bash", "-e", "-c", workflow.Jobs["announce"].Steps[0].Run)
+	_, script, _ := strings.Cut(w.recipe("permissions:"), "- run: |\n")
+	step := exec.CommandContext(t.Context(), "bash", "-e", "-c", script)
 	step.Env = append(os.Environ(), "NATS_URL="+program.ConnectedUrl(), "NATS_CA="+w.CA(), "GITHUB_SHA=abc123", "XDG_CONFIG_HOME="+t.TempDir(),
 		"PATH="+filepath.Dir(cluster.NatsCLI(t))+":"+os.Getenv("PATH"))
 	if out, err := step.CombinedOutput(); err != nil {
@@ -127,7 +123,7 @@ func (w ciWorld) testGitHubRecipe() {
 	const run = "run 4711 of octo-org/octo-repo"
 	w.run(0, "conn list --user deploy", run+": ")
 	w.run(0, "conn list --user deploy --json", `"workload_login": "main"`)
-	w.waitForOutput(patience, "audit list --user deploy --action connect", "account shop, workload login main, "+run)
+	w.waitForWords(patience, "audit list --user deploy --action connect", "account shop, workload login main, "+run)
 }
 
 func (w ciWorld) testGitLab() {
@@ -142,7 +138,7 @@ func (w ciWorld) testGitLab() {
 	unprotected := w.issuer.Token(audience, external.GitLabClaims(), external.Claims{"ref_protected": "false"})
 	w.wantRefused("another branch", tokenOf(unprotected))
 	w.run(1, "workload test "+w.writeFile("token", unprotected), "passes:", "signature", `ref_protected is "false", and must be "true"`)
-	w.waitForOutput(patience, "user show pipeline --json", "workload_claim", "job 302", `"workload_logins"`)
+	w.waitForWords(patience, "user show pipeline --json", "workload_claim", "job 302", `"workload_logins"`)
 }
 
 func (w ciWorld) testOnlyTheAccount() {
@@ -223,11 +219,11 @@ func (w ciWorld) testWrongTokens() {
 		t.Errorf("%d fetches, want at most %d", fetches, most)
 	}
 	w.wantLoginClosed(1, tokenOf(w.issuer.TokenWithKeyID("new", j.audience, external.GitHubClaims())))
-	w.waitForOutput(patience, "user show flooded --json", "unknown key")
+	w.waitForWords(patience, "user show flooded --json", "unknown key")
 
 	w.wantRefused("an expired token", tokenOf(j.token(external.Claims{"exp": now - 1})))
 	w.wantRefused("a token for a year", tokenOf(j.token(external.Claims{"exp": now + 365*86400})))
-	w.waitForOutput(patience, "audit list --user flooded --action connect", "workload_expired", "workload_lifetime")
+	w.waitForWords(patience, "audit list --user flooded --action connect", "workload_expired", "workload_lifetime")
 	denials := w.admin("audit", "list", "--user", "flooded", "--action", "connect", "--limit", "500")
 	if n := strings.Count(denials, "workload_"); n > 6 {
 		t.Errorf("the audit log has %d denials, of which only 6 are the machine's own:\n%s", n, denials)

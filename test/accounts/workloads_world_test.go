@@ -112,8 +112,8 @@ func (w loginWorld) workloads(machine string) []bus.WorkloadInfo {
 	return out.Logins
 }
 
-// waitForOutput waits until a command line of unibusctl prints each of words.
-func (w loginWorld) waitForOutput(timeout time.Duration, line string, words ...string) {
+// waitForWords waits until a command line of unibusctl prints each of words.
+func (w loginWorld) waitForWords(timeout time.Duration, line string, words ...string) {
 	w.t.Helper()
 	cluster.WaitFor(w.t, timeout, fmt.Sprintf("unibusctl %s to print %q", line, words), func() error {
 		r := w.CLI(strings.Fields(line)...)
