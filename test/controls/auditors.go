@@ -9,7 +9,7 @@ var auditorControls = []Control{
 	},
 	{
 		"auditor-payloads", "an auditor reads the messages and dead letters of any room, also in the web UI",
-		[]Edit{{"services/membership/api/may.go", "roomAudit, queueSettings:", "roomAudit, queueSettings, roomMessages:"}},
+		[]Edit{{"services/membership/api/may.go", "roomAudit, queueSettings,", "roomAudit, queueSettings, roomMessages,"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMayAuditor"}},
 	},
 	{

@@ -104,7 +104,7 @@ var loginControls = []Control{
 	},
 	{
 		"token-own-rate", "a program with a revoked token locks its user's other programs out",
-		[]Edit{{"services/authcallout/callout/ratelimit.go", "if r.tokenID == \"\" {", "if true {"}},
+		[]Edit{{"services/authcallout/callout/ratelimit.go", "if id == \"\" {", "if true {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestWrongTokensThrottleNobody", WantMessage: "have used up the rate of a valid one"}},
 	},
 	{

@@ -34,7 +34,7 @@ var settings = []Control{
 	},
 	{
 		"empty-file", "a failed export passes apply --check",
-		[]Edit{{"cli/unibusctl/access/file.go", "case f.SSO == nil && len(f.Users)", "case false && len(f.Users)"}},
+		[]Edit{{"cli/unibusctl/access/file.go", "case f.SSO == nil && len(", "case false && len("}},
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
