@@ -46,14 +46,21 @@ func printAccounts(a *app, list bus.AppAccountList) error {
 		return nil
 	}
 	header := table.Row{"account", "users", "connections", "streams", "disk"}
+	if a.IsPretty() { // a pipe keeps its released columns
+		header = append(header, "reserved")
+	}
 	return term.PrintRows(&a.Console, list, list.Accounts, header, func(i bus.AppAccountInfo) table.Row {
 		if !i.Declared {
-			return table.Row{i.Name, i.Users, "-", "-", "not declared"}
+			return table.Row{i.Name, i.Users, "-", "-", "not declared", "-"}[:len(header)]
+		}
+		reserved := "-"
+		if i.Reservations != nil {
+			reserved = fmt.Sprintf("%d%%", i.Reservations.Disk.Reserved*100/max(i.Limits.Disk, 1))
 		}
 		return table.Row{
 			i.Name, i.Users, fmt.Sprintf("%d/%d", i.Usage.Connections, i.Limits.Connections),
-			fmt.Sprintf("%d/%d", i.Usage.Streams, i.Limits.Streams), formatFraction(i.Usage.Disk, i.Limits.Disk),
-		}
+			fmt.Sprintf("%d/%d", i.Usage.Streams, i.Limits.Streams), formatFraction(i.Usage.Disk, i.Limits.Disk), reserved,
+		}[:len(header)]
 	})
 }
 
@@ -103,6 +110,11 @@ func warnAboutAccount(a *app, i bus.AppAccountInfo) {
 // warnAboutHeadroom tells of streams that will stop when they are full. resource is the key of the limit in the inventory.
 func warnAboutHeadroom(a *app, name bus.AppAccount, resource string, r bus.AppReservation, limit int64) {
 	if !r.LacksHeadroom(limit) {
+		// At a terminal, the tables have the reserved space.
+		if isMuch := r.Reserved > limit/5*4; isMuch || (r.Reserved > 0 && !a.IsPretty() && !a.JSON) {
+			a.Infof("The streams of account %s reserve %s of its %s of %s. New streams can reserve only the rest.",
+				name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource)
+		}
 		return
 	}
 	a.Infof("WARNING: the streams of account %s reserve %s of its %s of %s, which leaves no headroom: a full stream may refuse new "+
@@ -173,6 +185,7 @@ func showAccount(a *app, d accountDetail) (err error) {
 	err = errors.Join(err, showAccountUsers(a, d.Grants))
 	if len(d.Streams) > 0 {
 		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
+		a.Infof("Their limits, and the lag of their consumers: %s", bus.Command("unibusctl stream list %s", d.Name))
 	}
 	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
 	if d.Declared { // runAccountShow has said what is left of another
@@ -192,7 +205,14 @@ func showAccountLimits(a *app, i bus.AppAccountInfo) error {
 		{"consumers of one stream", fmt.Sprint(i.Usage.Consumers), fmt.Sprint(i.Limits.Consumers)},
 		{"connections", fmt.Sprint(i.Usage.Connections), fmt.Sprint(i.Limits.Connections)},
 	}
-	return showList(a, rows, table.Row{"resource", "used", "limit"}, func(r table.Row) table.Row { return r })
+	for n := range rows {
+		rows[n] = append(rows[n], "")
+	}
+	if r := i.Reservations; r != nil && a.IsPretty() { // a pipe keeps its released columns
+		rows[0][3] = term.FormatSize(r.Disk.Reserved)
+		rows[1][3] = term.FormatSize(r.Memory.Reserved)
+	}
+	return showList(a, rows, table.Row{"resource", "used", "limit", "reserved"}, func(r table.Row) table.Row { return r })
 }
 
 func showAccountUsers(a *app, grants []bus.GrantInfo) error {

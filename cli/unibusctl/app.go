@@ -47,6 +47,7 @@ func allCommands(a *app) []*cli.Command {
 		ssoCommand(a),
 		hookCommand(a),
 		queueCommand(a),
+		streamCommand(a),
 		consumerCommand(a),
 		alertCommand(a),
 		connCommand(a),

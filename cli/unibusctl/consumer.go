@@ -16,26 +16,39 @@ import (
 
 func consumerCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "consumer", Usage: "list and delete the JetStream consumers of your room",
-		Description: "A consumer is the position of a queue, or of a member's NATS program, in a durable room. Programs create\n" +
-			"their own: see unibusctl help clients.\n\n   unibusctl consumer list orders",
+		Name: "consumer", Usage: "watch the JetStream consumers of accounts and rooms",
+		Description: "A consumer is the position of a NATS program in a stream of an application account. In a durable room it\n" +
+			"is that of a queue or of a member's program. Programs create their own: see unibusctl help clients.\n\n" +
+			"   unibusctl consumer list\n   unibusctl consumer list orders",
 		Subcommands: []*cli.Command{consumerListCommand(a), consumerDeleteCommand(a)},
 	}
 }
 
 func consumerListCommand(a *app) *cli.Command {
 	var room bus.RoomID
+	var q bus.AppFiguresQuery
 	return &cli.Command{
-		Name: "list", ArgsUsage: "ROOM", Usage: "list the consumers of a room that you own, with their lag",
-		Description: "LAG counts the messages that a consumer has not delivered yet, and UNACKED those that are not acknowledged.\n" +
-			"IDLE is the time since its last delivery.\n\n   unibusctl consumer list orders --watch",
-		Flags:  []cli.Flag{a.WatchFlag()},
-		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
+		Name: "list", ArgsUsage: "[ROOM|ACCOUNT/STREAM]", Usage: "list consumers with their lag",
+		Description: "Lists those of the application accounts, the worst first, or those of a room that you own. PENDING and LAG\n" +
+			"count the messages that a consumer has not delivered yet, and UNACKED those that are not acknowledged.\n" +
+			"DELIVERED and IDLE tell of its last delivery.\n\n" +
+			"   unibusctl consumer list --account shop\n   unibusctl consumer list shop/ORDERS\n   unibusctl consumer list orders --watch",
+		Flags: figuresFlags(a, &q),
+		Before: parseArgs(func(c *cli.Context, name string) (err error) {
+			if room, err = bus.ParseRoomID(name); err == nil && !c.IsSet("account") {
+				return nil
+			}
+			room = ""
+			return parseStreamName(name, &q)
+		}),
 		Action: func(c *cli.Context) error {
+			if room == "" {
+				return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error { return runAppConsumerList(ctx, a, api, q) })
+			}
 			return watchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
 				all, err := api.Consumers(ctx, room)
 				if err != nil {
-					return err
+					return suggestAccountConsumers(ctx, api, room, err)
 				}
 				return printConsumers(a, room, all)
 			})

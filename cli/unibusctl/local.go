@@ -155,6 +155,7 @@ func printLocalStart(a *app, s local.Started) error {
 	if s.IsNew {
 		a.Infof("Next: unibusctl room create ops --durable")
 		a.Infof("Then: unibusctl invite create bob --room ops")
+		a.Infof("For existing NATS programs: unibusctl local account add shop")
 	}
 	if a.JSON {
 		return a.Print(s.Description, nil)

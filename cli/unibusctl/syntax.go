@@ -25,6 +25,8 @@ func commandSyntax() term.Syntax {
 			"queue show": "queue info", "queue rm": "queue delete", "worker": "queue work",
 			"queue dead-letters": "queue dead", "queue failed": "queue dead", "queue dlq": "queue dead", "queue peek": "queue jobs",
 			"queue replay": "queue retry", "queue requeue": "queue retry", "consumers": "consumer list",
+			"stream report": "stream list", "str": "stream", "kv ls": "stream list", "kv list": "stream list", "buckets": "stream list",
+			"consumer report": "consumer list", "lag": "consumer list", "cluster rebalance": "cluster balance",
 			"credentials": "credential", "creds": "credential", "machine create": "credential create", "machine add": "credential create",
 			"serviceaccount create": "credential create", "service-account create": "credential create",
 			"create serviceaccount": "credential create",
@@ -68,8 +70,9 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
-			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "consumer", "request", "reply", "hook", "alert"),
-			group("Users and access", "user", "invite", "account", "token", "workload", "issuer", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
+			group("Existing NATS programs", "account", "stream", "consumer"),
+			group("Users and access", "user", "invite", "token", "workload", "issuer", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import", "migrate"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
@@ -95,7 +98,7 @@ func commandGroups() map[string][]term.Group {
 		},
 		"cluster": {
 			group("Health", "status", "check", "logs", "wait", "gate"),
-			group("Maintenance", "rollout", "reload", "replicas", "convert"),
+			group("Maintenance", "rollout", "reload", "balance", "replicas", "convert"),
 			group("Recovery", "refill", "recover", "forget", "repair", "accept"),
 		},
 	}
@@ -116,7 +119,11 @@ func guessHints() map[string]term.UsageError {
 	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current", "config view", "config show")
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
 	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
-	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
+	add("a durable room stores messages, as a stream does", "unibusctl room --help", "channel", "channels")
+	add("unibusctl only watches the streams of an account. The nats CLI changes and reads them, with the context of that account",
+		"unibusctl account context --help", "stream add", "stream create", "stream edit", "stream update", "stream rm", "stream delete",
+		"stream purge", "stream view", "stream get", "stream subjects", "consumer next", "consumer pause", "consumer resume")
+	add("stream show has the consumers of an account's stream", "unibusctl consumer list", "consumer info", "consumer show")
 	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
 	add("a NATS program creates its own consumer, and a subscriber keeps a cursor", "unibusctl help programs", "consumer add", "consumer create")
 	add("a job is a message with the topic of its queue", "unibusctl pub --help", "queue pub", "queue push", "queue send", "enqueue")
@@ -144,8 +151,10 @@ func guessHints() map[string]term.UsageError {
 		"serviceaccount", "serviceaccounts", "service-account", "sa", "machine", "machines")
 	add("a fleet is the machines that have joined with a reusable invite, which user list --machines shows", "unibusctl help fleets",
 		"fleet", "fleets", "host", "hosts")
-	add("a state room keeps values by topic, which pub --topic sets and room last reads; buckets need an application account",
-		"unibusctl room last --help", "kv", "bucket", "buckets")
+	add("buckets are in an application account: stream list shows them, and the nats CLI reads them. Among rooms, a state room keeps values",
+		"unibusctl account context --help", "kv", "bucket")
+	add("subjects are rights in an application account, which account grant gives", "unibusctl account grant --help",
+		"user add --pub", "user add --sub", "user add --allow-pub", "user add --allow-sub")
 	add("apply shows the changes, and makes them only with --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
 	add("status, queue list and consumer list have --watch, and conn list -v shows the traffic of each connection",
 		"unibusctl status --watch", "top", "stats")

@@ -202,12 +202,16 @@ func clusterSummary(views []nodeView, health []nodes.Health, problems int) strin
 	return fmt.Sprintf("OK: all %d nodes are healthy.", serving)
 }
 
-// showClusterStatus prints a summary, the nodes, their problems and the next step. clusterReport and streams may be
-// nil.
-func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster, streams []nodes.StreamHealth) error {
+// showClusterStatus prints a summary, the nodes, their problems and the next step, and then what needs attention in the accounts.
+// clusterReport, streams and attention may be nil.
+func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster, streams []nodes.StreamHealth, attention *bus.Attention) error {
 	views := mergeNodes(health, clusterReport, a.Now())
 	problems := clusterProblems(a, views, clusterReport, streams)
-	err := errors.Join(a.PrintWrapped("%s", clusterSummary(views, health, len(problems))), a.PrintText("\n"), showNodes(a, views))
+	summary := clusterSummary(views, health, len(problems))
+	if healthy, isOK := strings.CutPrefix(summary, "OK: "); isOK && attention != nil && attention.Total > 0 {
+		summary = fmt.Sprintf("WARNING: %s, but %s.", strings.TrimSuffix(healthy, "."), attentionSummary(attention))
+	}
+	err := errors.Join(a.PrintWrapped("%s", summary), a.PrintText("\n"), showNodes(a, views))
 	if a.Verbose {
 		err = errors.Join(err, showNodeDetails(a, views), showStreams(a, streams))
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return streamProblem(s) != "" }) {
@@ -223,6 +227,7 @@ func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster
 	for _, step := range steps {
 		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
 	}
+	err = errors.Join(err, showAttention(a, attention))
 	if err == nil && checkAllServing(a, health) != nil {
 		return &term.CheckResult{Code: term.ExitUnavailable}
 	}
@@ -326,7 +331,11 @@ func showStreams(a *app, streams []nodes.StreamHealth) error {
 
 // nameFromInventory fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
 func nameFromInventory(a *app, health []nodes.Health) {
-	inv, err := nodes.ReadInventory(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), "nodes.env"))
+	file := cmp.Or(a.Getenv("UNIBUS_INVENTORY"), "nodes.env")
+	if cluster := findLocalCluster(a); cluster != nil {
+		file = cluster.InventoryFile()
+	}
+	inv, err := nodes.ReadInventory(file)
 	if err != nil {
 		return
 	}
@@ -347,7 +356,7 @@ func nodeNamesByAddress(ctx context.Context, a *app) map[string]string {
 		return names
 	}
 	if nodes.CountReady(health) > 0 {
-		if clusterReport := fetchClusterReport(ctx, a); clusterReport != nil {
+		if clusterReport, _ := fetchReports(ctx, a, false); clusterReport != nil {
 			nodes.NameSilent(health, clusterReport.Nodes)
 		}
 	}

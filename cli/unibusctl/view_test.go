@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -276,7 +277,7 @@ func terminalScreens() map[string]func(a *app) error {
 		"status -v": func(a *app) error {
 			a.Verbose = true
 			health, clusterReport := fixtureCluster(0)
-			return showClusterStatus(a, health, clusterReport, nil)
+			return showClusterStatus(a, health, clusterReport, nil, nil)
 		},
 		"status, a warning": func(a *app) error {
 			health, clusterReport := fixtureCluster(0)
@@ -284,13 +285,14 @@ func terminalScreens() map[string]func(a *app) error {
 				What: "its replica of ROOM_ops differs from the others",
 				Next: "unibusctl cluster refill n2",
 			}}
-			return showClusterStatus(a, health, clusterReport, nil)
+			return showClusterStatus(a, health, clusterReport, nil, nil)
 		},
 	}
+	maps.Copy(all, streamScreens())
 	for down, state := range []string{"", ", one down", ", two down", ", all down"} {
 		all["status"+state] = func(a *app) error {
 			health, clusterReport := fixtureCluster(down)
-			return showClusterStatus(a, health, clusterReport, nil)
+			return showClusterStatus(a, health, clusterReport, nil, nil)
 		}
 		if down < 3 {
 			all["doctor"+state] = func(a *app) error {

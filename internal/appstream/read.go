@@ -36,11 +36,16 @@ func ReplicasByNode(ctx context.Context, servers sys.AppSurvey, account bus.AppA
 
 // requestJsz returns the response of each server that gives one within responseTimeout, by node.
 func requestJsz(ctx context.Context, servers sys.AppSurvey, request string) (map[string]*jsz, error) {
+	return AskServers[jsz](ctx, servers, request)
+}
+
+// AskServers sends a JSZ request to all servers. The result lacks a node that has not responded within 2 s.
+func AskServers[T any](ctx context.Context, servers sys.AppSurvey, request string) (map[string]*T, error) {
 	subject := "sys.jsz" // as account CTRL imports it
 	if servers.IsSystem {
 		subject = "$SYS.REQ.SERVER.PING.JSZ"
 	}
-	byNode := map[string]*jsz{}
+	byNode := map[string]*T{}
 	inbox := servers.Conn.NewInbox()
 	sub, err := servers.Conn.ChanSubscribe(inbox, make(chan *nats.Msg, maxResponses))
 	if err == nil {
@@ -61,7 +66,7 @@ func requestJsz(ctx context.Context, servers sys.AppSurvey, request string) (map
 			Server struct {
 				Name string `json:"name"`
 			} `json:"server"`
-			Data *jsz `json:"data"`
+			Data *T `json:"data"`
 		}
 		if json.Unmarshal(m.Data, &response) == nil && response.Data != nil && slices.Contains(servers.Nodes, response.Server.Name) {
 			byNode[response.Server.Name] = response.Data

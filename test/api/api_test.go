@@ -254,6 +254,10 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 			t.Errorf("%s for somebody else: %s", path, foreign)
 		}
 	}
+	for _, path := range []string{"/v1/app-streams", "/v1/app-consumers", "/v1/attention"} {
+		user.Want(t, http.StatusOK, "GET", path, nil)
+	}
+	user.Want(t, http.StatusForbidden, "GET", "/v1/app-streams?app_account=shop", nil)
 	var own, foreign bus.AppAccountList
 	user.Want(t, http.StatusOK, "GET", "/v1/app-accounts", nil).Decode(t, &own)
 	a.As(a.Bob).Want(t, http.StatusOK, "GET", "/v1/app-accounts", nil).Decode(t, &foreign)

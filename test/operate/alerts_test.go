@@ -75,6 +75,8 @@ func alertFaults() []alertFault {
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a room without a leader", []string{"UnibusStreamUnavailable"}, nil, roomWithoutLeader},
 		{"a stream of an account without a leader", []string{"UnibusAppStreamLeaderless"}, nil, accountStreamWithoutLeader},
+		{"incidents in an account", accountIncidentAlerts, nil, accountIncidents},
+		{"an account that is not watched", []string{"UnibusAppAccountUnwatched"}, nil, accountUnwatched},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsRemoved(1)},

@@ -149,6 +149,8 @@ func dashboardExpressions(t testing.TB) map[string]string {
 	return out
 }
 
+var dashboardVariables = strings.NewReplacer("$cluster", "unibus", "$account", ".*")
+
 // dashboard has the fields of a Grafana dashboard that the tests need.
 type dashboard struct {
 	UID, Title string
@@ -366,7 +368,7 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			slices.Sort(got)
 			for _, name := range want {
 				// This cluster has no company accounts, no streams in its application account, and no state backups.
-				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_account") || name == uncopiedMetric+"{}"
+				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_") || name == uncopiedMetric+"{}"
 				if !slices.Contains(got, name) && !isOptional && !slices.Contains(leaderMetrics, name) {
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
@@ -442,9 +444,10 @@ func (m *monitored) checkScrapeOfDeadServer(t *testing.T) {
 // faults, which take minutes.
 func (m *monitored) checkPrometheus(t *testing.T) {
 	p := m.prometheus(t, shortForDuration)
+	m.startShopProgram(t, "shopper").startHealthyLoad() // for the dashboard of accounts
 	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
 	for where, expr := range dashboardExpressions(t) {
-		expr = strings.ReplaceAll(expr, "$cluster", "unibus")
+		expr = dashboardVariables.Replace(expr)
 		cluster.WaitFor(t, 20*time.Second, where, func() error { // a rate needs two scrapes
 			n, err := p.query(expr)
 			if err == nil && n == 0 && !strings.HasSuffix(expr, " > 0") {

@@ -1,0 +1,61 @@
+package rollout
+
+import (
+	"slices"
+)
+
+// ledStream is a stream with its leader.
+type ledStream struct {
+	account, name string // as nats-server knows them
+	leader        string
+	candidates    []string // the leader, and its current followers
+	target        string   // the node that should lead it
+}
+
+// planLeaders sets the targets. It first spreads the streams of each account, because one account may have all the load, and then
+// evens out the totals. Streams that are spread already stay.
+func planLeaders(streams []*ledStream, nodes []string) {
+	byAccount := map[string][]*ledStream{}
+	for _, s := range streams {
+		s.target = s.leader
+		byAccount[s.account] = append(byAccount[s.account], s)
+	}
+	for _, own := range byAccount {
+		spread(own, nodes, func(*ledStream, string) bool { return true })
+	}
+	spread(streams, nodes, func(s *ledStream, to string) bool {
+		leads := countTargets(byAccount[s.account])
+		return leads[s.target] > leads[to] // otherwise its own account would become uneven again
+	})
+}
+
+// spread moves streams as long as one can go to a node that leads at least two fewer.
+func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to string) bool) {
+	leads := countTargets(streams)
+	for {
+		var best *ledStream
+		bestNode, bestGap := "", 1
+		for _, s := range streams {
+			for _, node := range nodes {
+				if gap := leads[s.target] - leads[node]; gap > bestGap && slices.Contains(s.candidates, node) && mayMove(s, node) {
+					best, bestNode = s, node
+					bestGap = gap
+				}
+			}
+		}
+		if best == nil {
+			return
+		}
+		leads[best.target]--
+		leads[bestNode]++
+		best.target = bestNode
+	}
+}
+
+func countTargets(streams []*ledStream) map[string]int {
+	leads := map[string]int{}
+	for _, s := range streams {
+		leads[s.target]++
+	}
+	return leads
+}
