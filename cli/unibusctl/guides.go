@@ -33,6 +33,7 @@ var guideTopics = map[string][]string{
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
 	"ci":                      {"ci", "credentials", "gitops", "service-accounts"},
 	"clients":                 {"clients", "nats"},
+	"watching":                {"streams", "consumers", "lag"},
 	"company-accounts":        {"sso", "oidc", "single-sign-on"},
 	"encrypted-rooms":         {"encryption", "e2e", "end-to-end"},
 	"go-sdk":                  {"go-sdk", "sdk"},

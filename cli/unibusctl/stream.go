@@ -86,7 +86,7 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 	if !hasAccount {
 		name = s
 	}
-	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") || bus.ContainsSecret(s) {
+	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") {
 		return bus.E(bus.Invalid, "%s is not the name of a stream, such as shop/ORDERS", term.Quote(s))
 	}
 	q.Stream = name

@@ -151,7 +151,8 @@ func guessHints() map[string]term.UsageError {
 		"serviceaccount", "serviceaccounts", "service-account", "sa", "machine", "machines")
 	add("a fleet is the machines that have joined with a reusable invite, which user list --machines shows", "unibusctl help fleets",
 		"fleet", "fleets", "host", "hosts")
-	add("buckets are in an application account: stream list shows them, and the nats CLI reads them. Among rooms, a state room keeps values",
+	add("buckets are in an application account: stream list shows them, and the nats CLI reads them. Among rooms, "+
+		"a state room keeps values by topic",
 		"unibusctl account context --help", "kv", "bucket")
 	add("subjects are rights in an application account, which account grant gives", "unibusctl account grant --help",
 		"user add --pub", "user add --sub", "user add --allow-pub", "user add --allow-sub")

@@ -262,7 +262,7 @@ func showAttention(a *app, attention *bus.Attention) (err error) {
 			err = a.PrintText("\nNeeds attention:\n")
 		}
 		if strings.HasPrefix(line, " ") { // a command is never wrapped
-			err = errors.Join(err, a.PrintText(term.OneLine(line)+"\n"))
+			err = errors.Join(err, a.PrintText("  "+term.OneLine(line)+"\n"))
 		} else {
 			err = errors.Join(err, a.PrintWrapped("%s", line))
 		}

@@ -254,6 +254,82 @@ tests:
             exp_annotations:
               summary: "Account shop uses more than 80 % of its limit of disk"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # Streams and consumers of an account. All nodes report the same, which makes one alert. A short stall and a backlog make none.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n1",app_account="shop",stream="ORDERS",condition="stalled"}'
+        values: '0x8 2x100'
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n2",app_account="shop",stream="ORDERS",condition="stalled"}'
+        values: '0x8 2x100'
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n1",app_account="shop",stream="MAIL",condition="stalled"}'
+        values: '0x8 1x16 0x84'
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n1",app_account="shop",stream="MAIL",condition="behind"}'
+        values: '1x108'
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n1",app_account="shop",stream="ORDERS",condition="losing"}'
+        values: '0x40 1x68'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",condition="nearly_full"}'
+        values: '0x8 1x31 0x68'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",condition="full"}'
+        values: '0x40 1x68'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="MAIL",condition="unavailable"}'
+        values: '1x108'
+      - series: 'unibus_app_account_reserved_bytes{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '80x20 88x88'
+      - series: 'unibus_app_account_limit{cluster="c1",node="n1",app_account="shop",resource="disk"}'
+        values: '100x108'
+      - series: 'unibus_app_account_figures_incomplete{cluster="c1",node="n1",app_account="shop"}'
+        values: '1x108'
+      - series: 'unibus_app_account_figures_incomplete{cluster="c1",node="n2",app_account="shop"}'
+        values: '0x8 1x100'
+    alert_rule_test:
+      - {eval_time: 6m, alertname: UnibusAppConsumerStalled, exp_alerts: []}
+      - eval_time: 9m
+        alertname: UnibusAppConsumerStalled
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/ORDERS has consumers that have messages and make no progress: 2"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 9m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
+      - eval_time: 11m
+        alertname: UnibusAppConsumerLosing
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
+            exp_annotations:
+              summary: "Stream shop/ORDERS removes messages before a consumer has read them"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 3m, alertname: UnibusAppStreamNearLimit, exp_alerts: []}
+      - eval_time: 11m
+        alertname: UnibusAppStreamNearLimit
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/ORDERS is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 10m, alertname: UnibusAppStreamFull, exp_alerts: []}
+      - eval_time: 13m
+        alertname: UnibusAppStreamFull
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
+            exp_annotations:
+              summary: "Stream shop/ORDERS is full, and refuses new messages"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 6m, alertname: UnibusAppAccountReserved, exp_alerts: []}
+      - eval_time: 9m
+        alertname: UnibusAppAccountReserved
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, resource: disk, severity: warning}
+            exp_annotations:
+              summary: "The streams of account shop reserve more than 80 % of its disk"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
+      - {eval_time: 16m, alertname: UnibusAppAccountUnwatched, exp_alerts: []}
+      - eval_time: 19m
+        alertname: UnibusAppAccountUnwatched
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, severity: warning}
+            exp_annotations:
+              summary: "Not all streams and consumers of account shop are watched"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Durable rooms that reserve the space of others.
   - interval: 15s
     input_series:

@@ -182,6 +182,60 @@ groups:
           summary: "Account {{ $labels.app_account }} uses more than 80 % of its limit of {{ $labels.resource }}"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      # The nodes judge streams and consumers, so that status and these alerts agree.
+      - alert: UnibusAppConsumerStalled
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has consumers that have messages and make no progress: {{ $value }}"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppConsumerLosing
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="losing"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes messages before a consumer has read them"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamNearLimit
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition=~"full|nearly_full"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamFull
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="full"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is full, and refuses new messages"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppAccountReserved
+        expr: max by (cluster, app_account, resource) (unibus_app_account_reserved_bytes / unibus_app_account_limit) > 0.8
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The streams of account {{ $labels.app_account }} reserve more than 80 % of its {{ $labels.resource }}"
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
+
+      - alert: UnibusAppAccountUnwatched
+        expr: min by (cluster, app_account) (unibus_app_account_figures_incomplete) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Not all streams and consumers of account {{ $labels.app_account }} are watched"
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
+
       # What is reserved counts, not what is used: empty rooms leave no space for others.
       - alert: UnibusRoomsNearLimit
         expr: max by (cluster) (unibus_recorder_reserved_bytes) > 0.7 * max by (cluster) (unibus_recorder_reserved_limit_bytes)

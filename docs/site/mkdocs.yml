@@ -63,6 +63,7 @@ nav:
       - use/page.md
   - Run existing NATS programs:
       - use/accounts.md
+      - use/watching.md
       - use/account-logins.md
       - use/workload-logins.md
       - use/sharing.md

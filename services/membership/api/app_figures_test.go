@@ -1,0 +1,37 @@
+package api
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+func TestMaySeeFigures(t *testing.T) {
+	now := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+	granted := func(account bus.AppAccount, mode bus.AccountMode, expiresAt *time.Time) bus.User {
+		return bus.User{}.WithGrants([]bus.AccountGrant{{Account: account, AccountRights: bus.AccountRights{Mode: mode}, ExpiresAt: expiresAt}})
+	}
+	for _, tt := range []struct {
+		name string
+		role bus.Role
+		user bus.User
+		want bool
+	}{
+		{"an admin", bus.Admin, bus.User{}, true},
+		{"an auditor", bus.Auditor, bus.User{}, true},
+		{"no grant", bus.Member, bus.User{}, false},
+		{"full rights", bus.Member, granted("shop", bus.AccountFull, nil), true},
+		{"full rights that have expired", bus.Member, granted("shop", bus.AccountFull, new(now.Add(-time.Second))), false},
+		{"full rights in another account", bus.Member, granted("ci", bus.AccountFull, nil), false},
+		{"patterns", bus.Member, granted("shop", bus.AccountPatterns, nil), false},
+		{"subscribe only", bus.Member, granted("shop", bus.AccountSubscribeOnly, nil), false},
+	} {
+		if got := maySeeFigures(tt.role, tt.user, "shop", now); got != tt.want {
+			t.Errorf("%s: %t", tt.name, got)
+		}
+	}
+	if err := may(subject{role: bus.Member}, figuresList, target{hidesFigures: true}); bus.CodeOf(err) != bus.Forbidden {
+		t.Errorf("naming a hidden account: %v", err)
+	}
+}

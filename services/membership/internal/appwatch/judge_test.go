@@ -1,0 +1,156 @@
+package appwatch
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+var start = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+
+func newStream() *serverStream {
+	s := &serverStream{Name: "ORDERS", Created: start, Group: serverGroup{Leader: "n1"}}
+	s.Config.Retention, s.Config.Discard, s.Config.Replicas = "limits", "old", 1
+	s.State.FirstSeq, s.State.FirstAt = 1, start
+	return s
+}
+
+func newConsumer(name string) *serverConsumer {
+	c := &serverConsumer{Name: name, Created: start, Group: serverGroup{Leader: "n1"}}
+	c.Config.AckWait = 30 * time.Second
+	return c
+}
+
+// scene is a stream with a consumer that a test changes between two readings.
+type scene struct {
+	s   *serverStream
+	c   *serverConsumer
+	now time.Time
+}
+
+// publish stores messages, of which the consumer's filter matches some.
+func (sc *scene) publish(all, matching uint64) {
+	sc.s.State.LastSeq += all
+	sc.s.State.Messages += all
+	sc.c.Pending += matching
+}
+
+// keep removes all but the newest messages, of which the consumer has yet to read pending.
+func (sc *scene) keep(messages, pending uint64) {
+	sc.s.State.Messages = min(sc.s.State.Messages, messages)
+	sc.s.State.FirstSeq = sc.s.State.LastSeq - sc.s.State.Messages + 1
+	sc.c.Pending = min(sc.c.Pending, pending)
+}
+
+// finish delivers and acknowledges messages of a consumer without a filter.
+func (sc *scene) finish(n uint64) {
+	sc.c.Pending -= n
+	sc.c.Delivered = serverPosition{sc.c.Delivered.Deliveries + n, sc.s.State.LastSeq - sc.c.Pending, sc.now}
+	sc.c.AckFloor = sc.c.Delivered
+}
+
+func TestConsumerConditions(t *testing.T) {
+	waiting := func(sc *scene) { sc.publish(50, 50) }
+	taken := func(sc *scene) { sc.publish(1, 0); sc.c.Unacked, sc.c.Delivered = 1, serverPosition{1, 1, start} }
+	limited := func(sc *scene) { sc.s.Config.MaxMessages = 50; sc.publish(50, 50) }
+	for _, tt := range []struct {
+		name        string
+		first, each func(*scene)
+		seconds     int
+		want        bus.AppCondition
+		lost        uint64
+	}{
+		{"no messages", nil, nil, 600, bus.AppIdle, 0},
+		{"nobody takes its messages yet", waiting, nil, 50, bus.AppOK, 0},
+		{"nobody takes its messages", waiting, nil, 60, bus.AppStalled, 0},
+		{"paused", func(sc *scene) { waiting(sc); sc.c.IsPaused = true }, nil, 600, bus.AppPaused, 0},
+		{"ephemeral", func(sc *scene) { waiting(sc); sc.c.Config.InactiveThreshold = time.Hour }, nil, 600, bus.AppOK, 0},
+		{"steady backlog", waiting, func(sc *scene) { sc.publish(500, 500); sc.finish(500) }, 600, bus.AppOK, 0},
+		{"growing backlog", nil, func(sc *scene) { sc.publish(30, 30); sc.finish(10) }, 70, bus.AppBehind, 0},
+		{"slowly growing backlog", nil, func(sc *scene) { sc.publish(11, 11); sc.finish(10) }, 300, bus.AppOK, 0},
+		{"works off a burst", func(sc *scene) { sc.publish(9000, 9000) }, func(sc *scene) { sc.finish(10) }, 600, bus.AppOK, 0},
+		{"the leader keeps changing", waiting, func(sc *scene) {
+			sc.c.Group.Leader += "x"
+			sc.c.AckFloor.At = sc.now
+		}, 60, bus.AppStalled, 0},
+		{"acknowledges out of order", waiting, func(sc *scene) { sc.c.AckFloor.At = sc.now }, 600, bus.AppOK, 0},
+		{"its worker has died", taken, nil, 60, bus.AppStalled, 0},
+		{"a long job within its ack wait", func(sc *scene) { taken(sc); sc.c.Config.AckWait = 10 * time.Minute }, nil, 900, bus.AppOK, 0},
+		{"a long job in progress", taken, func(sc *scene) { sc.c.Delivered.At = sc.now }, 600, bus.AppOK, 0},
+		{"a message that was put off", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, nil, 600, bus.AppOK, 0},
+		{"fails on each delivery", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, func(sc *scene) {
+			sc.c.Delivered.Deliveries++
+			sc.c.Delivered.At = sc.now
+		}, 60, bus.AppStalled, 0},
+		{"retention overtakes it", limited, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 70, bus.AppLosing, 70},
+		{"retention overtakes a slow one", limited, func(sc *scene) { sc.finish(4); sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppLosing, 18},
+		{"keeps up with a full stream", limited, func(sc *scene) { sc.finish(20); sc.publish(20, 20); sc.keep(50, 50) }, 600, bus.AppOK, 0},
+		{"only other subjects are removed", limited, func(sc *scene) { sc.finish(sc.c.Pending); sc.publish(100, 1); sc.keep(50, 1) }, 600, bus.AppOK, 0},
+		{
+			"its filter's messages are removed", func(sc *scene) { sc.s.Config.MaxMessages = 50; sc.publish(50, 5) },
+			func(sc *scene) { sc.publish(10, 0); sc.keep(50, sc.c.Pending-1) }, 30, bus.AppLosing, 3,
+		},
+		{"its messages expire", func(sc *scene) { waiting(sc); sc.s.Config.MaxAge = 10 * time.Second }, func(sc *scene) { sc.keep(0, 0) }, 20, bus.AppLosing, 50},
+		{"a loss is forgotten", func(sc *scene) { waiting(sc); sc.s.Config.MaxAge = 10 * time.Second }, func(sc *scene) { sc.keep(0, 0) }, 920, bus.AppIdle, 50},
+		{"a purge", func(sc *scene) { limited(sc); sc.s.Config.MaxAge = time.Hour }, func(sc *scene) { sc.keep(0, 0) }, 20, bus.AppIdle, 0},
+		{"a bucket replaces values", func(sc *scene) { limited(sc); sc.s.Config.MaxPerSubject = 1 }, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppOK, 0},
+		{"paused, and overtaken", func(sc *scene) { limited(sc); sc.c.IsPaused = true }, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppPaused, 30},
+	} {
+		sc := &scene{newStream(), newConsumer("billing"), start}
+		if tt.first != nil {
+			tt.first(sc)
+		}
+		r := judgeConsumer("shop", sc.s, sc.c, nil, sc.now)
+		for range tt.seconds / 10 {
+			sc.now = sc.now.Add(10 * time.Second)
+			if tt.each != nil {
+				tt.each(sc)
+			}
+			r = judgeConsumer("shop", sc.s, sc.c, r, sc.now)
+		}
+		if r.Condition != tt.want || r.Lost != tt.lost {
+			t.Errorf("%s: %s with %d lost, want %s with %d", tt.name, r.Condition, r.Lost, tt.want, tt.lost)
+		}
+	}
+}
+
+// Neither an outage nor the past of a deleted consumer with the same name counts against a consumer.
+func TestStallBeginsAnew(t *testing.T) {
+	s, c := newStream(), newConsumer("billing")
+	c.Pending = 5
+	first := judgeConsumer("shop", s, c, nil, start)
+	if r := judgeConsumer("shop", s, c, first, start.Add(10*time.Minute)); r.Condition != bus.AppOK {
+		t.Errorf("after an outage: %s", r.Condition)
+	}
+	c.Created = start.Add(time.Minute)
+	if r := judgeConsumer("shop", s, c, first, start.Add(time.Minute)); r.Condition != bus.AppOK {
+		t.Errorf("created again: %s", r.Condition)
+	}
+}
+
+func TestStreamConditions(t *testing.T) {
+	for _, tt := range []struct {
+		retention, discard string
+		messages, bytes    uint64
+		isSealed           bool
+		want               bus.AppCondition
+	}{
+		{"limits", "old", 100, 1000, false, bus.AppOK},
+		{"limits", "new", 80, 800, false, bus.AppOK},
+		{"limits", "new", 81, 100, false, bus.AppNearlyFull},
+		{"limits", "new", 100, 100, false, bus.AppFull},
+		{"limits", "new", 3, 780, false, bus.AppFull}, // a fourth would not fit
+		{"limits", "new", 100, 1000, true, bus.AppOK},
+		{"workqueue", "old", 100, 1000, false, bus.AppNearlyFull},
+		{"interest", "new", 0, 0, false, bus.AppOK},
+	} {
+		s := newStream()
+		s.Config.MaxMessages, s.Config.MaxBytes = 100, 1000
+		s.Config.Retention, s.Config.Discard, s.Config.Sealed = tt.retention, tt.discard, tt.isSealed
+		s.State.Messages, s.State.Bytes = tt.messages, tt.bytes
+		if got := s.condition(); got != tt.want {
+			t.Errorf("%+v: %s", tt, got)
+		}
+	}
+}

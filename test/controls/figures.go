@@ -1,0 +1,27 @@
+package controls
+
+const appwatchDir = "services/membership/internal/appwatch"
+
+// figuresControls has the controls for the figures of the streams and consumers of application accounts.
+var figuresControls = []Control{
+	{
+		"figures-need-full-rights", "a user who is limited to some subjects learns the names of all streams and consumers",
+		[]Edit{{"services/membership/api/app_figures.go", "(isGranted && grant.Mode == bus.AccountFull)", `(isGranted && grant.Mode != "")`}},
+		[]Test{{Dir: "services/membership/api", Name: "TestMaySeeFigures"}},
+	},
+	{
+		"figures-of-other-accounts", "any user gets the figures of every account",
+		[]Edit{{appwatchDir + "/lists.go", `|| a == account) && v(a)`, `|| a == account)`}},
+		[]Test{{Dir: appwatchDir, Name: "TestHiddenAccountShowsNothing"}},
+	},
+	{
+		"figures-bounded-series", "a program with many consumers floods Prometheus",
+		[]Edit{{appwatchDir + "/metrics.go", "durable[:min(len(durable), maxExportedConsumers)]", "durable"}},
+		[]Test{{Dir: appwatchDir, Name: "TestSeriesAreBounded"}},
+	},
+	{
+		"figures-oversized-account", "a program makes its server build a huge response every ten seconds",
+		[]Edit{{appwatchDir + "/reader.go", "*attempt.dueAt = a.now().Add(oversizeInterval)", "*attempt.dueAt = a.now()"}},
+		[]Test{{Dir: appwatchDir, Name: "TestOversizedAccountIsLeftAlone"}},
+	},
+}
