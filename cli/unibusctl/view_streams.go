@@ -279,3 +279,11 @@ func noteAttention(a *app, attention *bus.Attention) {
 		a.Infof("%s", line)
 	}
 }
+
+// pointToProgramFaults tells admins and auditors of a cluster with accounts where to find what status cannot list: only the servers'
+// logs have permission violations.
+func pointToProgramFaults(a *app, clusterReport *bus.Cluster, attention *bus.Attention) {
+	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts && clusterReport != nil {
+		a.Infof("For permission violations of programs: unibusctl logs")
+	}
+}

@@ -144,7 +144,7 @@ func (p *shopProgram) startHealthyLoad() {
 	p.repeat(2*time.Second, func(ctx context.Context) { _, _ = bucket.PutString(ctx, secretPayload, secretPayload) })
 }
 
-// accountIncidentAlerts are those that startIncidents raises. The loss is remembered for a while.
+// accountIncidentAlerts are those that startIncidents raises.
 var accountIncidentAlerts = []string{"UnibusAppConsumerStalled", "UnibusAppStreamNearLimit", "UnibusAppStreamFull", "UnibusAppAccountReserved", "UnibusAppConsumerLosing"}
 
 // startIncidents needs an account with disk=100MB.
