@@ -23,7 +23,7 @@ const oddName = "A\x1b[2J;<b>'"
 // watched is a cluster whose account shop has healthy load, and all incidents at once.
 type watched struct {
 	*monitored
-	program *shopProgram
+	program *watchedProgram
 	began   time.Time // of the incidents
 }
 

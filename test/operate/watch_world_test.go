@@ -14,17 +14,17 @@ import (
 	"unibus.internal/test/team"
 )
 
-// shopProgram is a NATS program with full rights in the account shop. It reconnects, and repeats what fails.
-type shopProgram struct {
+// watchedProgram is a NATS program with full rights in the account shop. It reconnects, and repeats what fails.
+type watchedProgram struct {
 	t      *testing.T
 	person *team.Person
 	js     jetstream.JetStream
 }
 
-func (m *monitored) startShopProgram(t *testing.T, name string) *shopProgram {
+func (m *monitored) startShopProgram(t *testing.T, name string) *watchedProgram {
 	t.Helper()
 	m.WriteAdminSeed(m.Admin)
-	p := &shopProgram{t: t, person: m.addUser(name)}
+	p := &watchedProgram{t: t, person: m.addUser(name)}
 	must(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", name, "--default") }))
 	cluster.WaitFor(t, time.Minute, "a login to the account", func() error {
 		nc, err := nats.Connect(m.URLs(m.NATSURL), nats.RootCAs(m.CA()), nats.Nkey(p.person.Key().NKey(), p.person.Sign),
@@ -39,7 +39,7 @@ func (m *monitored) startShopProgram(t *testing.T, name string) *shopProgram {
 	return p
 }
 
-func (p *shopProgram) retry(what string, do func(ctx context.Context) error) {
+func (p *watchedProgram) retry(what string, do func(ctx context.Context) error) {
 	p.t.Helper()
 	cluster.WaitFor(p.t, time.Minute, what, func() error {
 		ctx, cancel := context.WithTimeout(p.t.Context(), 10*time.Second)
@@ -49,7 +49,7 @@ func (p *shopProgram) retry(what string, do func(ctx context.Context) error) {
 }
 
 // addStream creates a stream, by default with three replicas, and stores messages in it. Its subject is its name, unless it has others.
-func (p *shopProgram) addStream(config jetstream.StreamConfig, messages int) {
+func (p *watchedProgram) addStream(config jetstream.StreamConfig, messages int) {
 	p.t.Helper()
 	if config.Replicas == 0 {
 		config.Replicas = 3
@@ -69,14 +69,14 @@ func (p *shopProgram) addStream(config jetstream.StreamConfig, messages int) {
 // secretPayload stands for all content of an account.
 const secretPayload = "top-secret"
 
-func (p *shopProgram) deleteStreams(names ...string) {
+func (p *watchedProgram) deleteStreams(names ...string) {
 	p.t.Helper()
 	for _, name := range names {
 		p.retry("the end of "+name, func(ctx context.Context) error { return p.js.DeleteStream(ctx, name) })
 	}
 }
 
-func (p *shopProgram) addConsumer(stream string, config jetstream.ConsumerConfig) (c jetstream.Consumer) {
+func (p *watchedProgram) addConsumer(stream string, config jetstream.ConsumerConfig) (c jetstream.Consumer) {
 	p.t.Helper()
 	p.retry("a consumer of "+stream, func(ctx context.Context) (err error) {
 		c, err = p.js.CreateOrUpdateConsumer(ctx, stream, config)
@@ -86,7 +86,7 @@ func (p *shopProgram) addConsumer(stream string, config jetstream.ConsumerConfig
 }
 
 // repeat calls do at each interval, until stop is called or the test ends.
-func (p *shopProgram) repeat(interval time.Duration, do func(ctx context.Context)) (stop func()) {
+func (p *watchedProgram) repeat(interval time.Duration, do func(ctx context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(p.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -103,12 +103,12 @@ func (p *shopProgram) repeat(interval time.Duration, do func(ctx context.Context
 }
 
 // keepPublishing drops the messages that fail.
-func (p *shopProgram) keepPublishing(subject string, interval time.Duration) (stop func()) {
+func (p *watchedProgram) keepPublishing(subject string, interval time.Duration) (stop func()) {
 	return p.repeat(interval, func(ctx context.Context) { _, _ = p.js.Publish(ctx, subject, []byte(secretPayload)) })
 }
 
 // keepConsuming acknowledges up to batch messages each second.
-func (p *shopProgram) keepConsuming(c jetstream.Consumer, batch int) {
+func (p *watchedProgram) keepConsuming(c jetstream.Consumer, batch int) {
 	p.repeat(time.Second, func(context.Context) {
 		if fetched, err := c.Fetch(batch, jetstream.FetchMaxWait(time.Second)); err == nil {
 			for m := range fetched.Messages() {
@@ -119,7 +119,7 @@ func (p *shopProgram) keepConsuming(c jetstream.Consumer, batch int) {
 }
 
 // startHealthyLoad runs what an account ordinarily has, and what might be mistaken for a fault.
-func (p *shopProgram) startHealthyLoad() {
+func (p *watchedProgram) startHealthyLoad() {
 	p.t.Helper()
 	p.addStream(jetstream.StreamConfig{Name: "RING", Subjects: []string{"RING", "RING.rare"}, MaxMsgs: 150}, 150)
 	p.keepConsuming(p.addConsumer("RING", jetstream.ConsumerConfig{Durable: "reader", DeliverPolicy: jetstream.DeliverNewPolicy}), 100)
@@ -148,7 +148,7 @@ func (p *shopProgram) startHealthyLoad() {
 var accountIncidentAlerts = []string{"UnibusAppConsumerStalled", "UnibusAppStreamNearLimit", "UnibusAppStreamFull", "UnibusAppAccountReserved", "UnibusAppConsumerLosing"}
 
 // startIncidents needs an account with disk=100MB.
-func (p *shopProgram) startIncidents() (end func()) {
+func (p *watchedProgram) startIncidents() (end func()) {
 	p.t.Helper()
 	p.addStream(jetstream.StreamConfig{Name: "STUCK", MaxBytes: 28 << 20}, 5)
 	p.addConsumer("STUCK", jetstream.ConsumerConfig{Durable: "billing"})

@@ -82,12 +82,12 @@ func appFiguresOperations() []operation {
 	}
 	refusals := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
-		readOperation(operationSpec{
+		queryOperation(operationSpec{
 			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
 			summary: "List the streams and buckets of application accounts, the worst first", detail: whoAndHowOld,
 			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: refusals,
 		}, figuresList, (*api).listAppStreams),
-		readOperation(operationSpec{
+		queryOperation(operationSpec{
 			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
 			summary: "List the consumers of application accounts, the worst first", detail: whoAndHowOld,
 			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: refusals,

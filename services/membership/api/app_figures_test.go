@@ -10,7 +10,8 @@ import (
 func TestMaySeeFigures(t *testing.T) {
 	now := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 	granted := func(account bus.AppAccount, mode bus.AccountMode, expiresAt *time.Time) bus.User {
-		return bus.User{}.WithAccountGrants([]bus.AccountGrant{{Account: account, AccountRights: bus.AccountRights{Mode: mode}, ExpiresAt: expiresAt}})
+		access := bus.AccountAccess{Account: account, AccountRights: bus.AccountRights{Mode: mode}}
+		return bus.User{}.WithAccountGrants([]bus.AccountGrant{{AccountAccess: access, ExpiresAt: expiresAt}})
 	}
 	for _, tt := range []struct {
 		name string
