@@ -120,7 +120,7 @@ func guessHints() map[string]term.UsageError {
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
 	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "channel", "channels")
-	add("unibusctl only watches the streams of an account. The nats CLI changes and reads them, with the context of that account",
+	add("to change or read the streams of an account, use the nats CLI with the context of that account",
 		"unibusctl account context --help", "stream add", "stream create", "stream edit", "stream update", "stream rm", "stream delete",
 		"stream purge", "stream view", "stream get", "stream subjects", "consumer next", "consumer pause", "consumer resume")
 	add("stream show has the consumers of an account's stream", "unibusctl consumer list", "consumer info", "consumer show")

@@ -60,7 +60,7 @@ func printAppStreams(a *app, list bus.AppStreamList) error {
 			reserved = term.FormatSize(s.Reserved)
 		}
 		replicas := fmt.Sprintf("%d/%d", s.CurrentReplicas, s.Replicas)
-		row := table.Row{streamFullName(s), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
+		row := table.Row{term.OneLine(streamFullName(s)), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
 		return row[:len(header)]
 	})
 	noteOmitted(a, len(list.Streams), list.Total)
@@ -77,7 +77,7 @@ func printAppConsumers(a *app, list bus.AppConsumerList) error {
 		return nil
 	}
 	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
-		return append(table.Row{string(c.Account) + "/" + c.Stream}, consumerRow(a, c)...)
+		return append(table.Row{term.OneLine(string(c.Account) + "/" + c.Stream)}, consumerRow(a, c)...)
 	})
 	noteOmitted(a, len(list.Consumers), list.Total)
 	if !a.JSON && list.Consumers[0].Condition.NeedsAttention() {
@@ -99,7 +99,7 @@ func consumerRow(a *app, c bus.AppConsumerInfo) table.Row {
 	case c.Deliveries == 0:
 		delivered = "never"
 	}
-	return table.Row{c.Name, c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
+	return table.Row{term.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
 }
 
 func printAppStream(a *app, d streamDetail) error {
@@ -145,7 +145,7 @@ func streamFields(a *app, s bus.AppStreamInfo) [][2]string {
 	if s.Memory {
 		storage = "in memory"
 	}
-	replicas := fmt.Sprintf("%d of %d current, %s of %s; leader %s", s.CurrentReplicas, s.Replicas, storage, strings.Join(s.Nodes, ", "),
+	replicas := fmt.Sprintf("%d of %d current (%s), %s; leader %s", s.CurrentReplicas, s.Replicas, strings.Join(s.Nodes, ", "), storage,
 		cmp.Or(s.Leader, "none"))
 	return [][2]string{
 		{"Stream", streamFullName(s)},
