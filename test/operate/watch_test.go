@@ -35,8 +35,8 @@ func TestAccountIncidents(t *testing.T) {
 	w := &watched{monitored: m, program: m.startShopProgram(t, "shopper")}
 	p := m.prometheus(t, shortForDuration)
 	w.program.startHealthyLoad()
-	w.program.addStream(jetstream.StreamConfig{Name: oddName, Subjects: []string{"odd"}, Replicas: 1}, 0)
-	w.program.addConsumer(oddName, jetstream.ConsumerConfig{Durable: oddName})
+	w.program.call("STREAM.CREATE."+oddName, dict{"name": oddName, "subjects": []string{"odd"}})
+	w.program.call("CONSUMER.CREATE."+oddName+"."+oddName, dict{"stream_name": oddName, "config": dict{"durable_name": oddName, "ack_policy": "explicit"}})
 	w.program.startIncidents()
 	w.program.addStream(jetstream.StreamConfig{Name: "BUSY", Storage: jetstream.MemoryStorage, Replicas: 1}, 0)
 	w.program.keepConsuming(w.program.addConsumer("BUSY", jetstream.ConsumerConfig{Durable: "slow"}), 1)

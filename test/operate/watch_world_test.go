@@ -1,8 +1,11 @@
 package operate
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -58,12 +61,31 @@ func (p *watchedProgram) addStream(config jetstream.StreamConfig, messages int) 
 		_, err := p.js.CreateOrUpdateStream(ctx, config)
 		return err
 	})
-	for n := range messages {
-		p.retry("a message", func(ctx context.Context) error {
-			_, err := p.js.Publish(ctx, config.Name, []byte(secretPayload), jetstream.WithMsgID(fmt.Sprint(n)))
+	stored := 0
+	p.retry("its messages", func(ctx context.Context) error {
+		for ; stored < messages; stored++ {
+			if _, err := p.js.Publish(ctx, config.Name, []byte(secretPayload), jetstream.WithMsgID(fmt.Sprint(stored))); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// call makes a request to JetStream's API, also with names that nats.go refuses and the server accepts.
+func (p *watchedProgram) call(operation string, request dict) {
+	p.t.Helper()
+	p.retry(strconv.Quote(operation), func(ctx context.Context) error {
+		body, err := json.Marshal(request)
+		if err != nil {
 			return err
-		})
-	}
+		}
+		response, err := p.js.Conn().RequestWithContext(ctx, "$JS.API."+operation, body)
+		if err == nil && bytes.Contains(response.Data, []byte(`"err_code"`)) {
+			err = fmt.Errorf("%s", response.Data)
+		}
+		return err
+	})
 }
 
 // secretPayload stands for all content of an account.
