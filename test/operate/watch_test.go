@@ -18,7 +18,7 @@ import (
 )
 
 // oddName would clear a terminal, and end a shell's command.
-const oddName = "A\x1b[2J;<b>'"
+const oddName = "A\x1b[2J;<b'"
 
 // watched is a cluster whose account shop has healthy load, and all incidents at once.
 type watched struct {
@@ -131,7 +131,7 @@ func (w *watched) checkCommands(t *testing.T) {
 		{"stream show STUCK", 0, []string{"billing stalled 5 0 0 never", "reserves 84.0 MiB", "has no program"}},
 		{"stream info shop/FULL", 0, []string{"3 of 3", "refuses new messages", "stream edit"}},
 		{"stream show shop/GONE", 1, []string{"audit list"}},
-		{"stream show shop/" + oddName, 0, []string{`$'A\x1b[2J;<b>\x27'`}},
+		{"stream show shop/" + oddName, 0, []string{`$'A\x1b[2J;<b\x27'`}},
 		{"consumer list", 0, []string{"DELIVERED shop/SHORT late losing", "slow behind", "paused paused", "idle idle", "left-behind ok"}},
 		{"consumer list STUCK", 0, []string{"billing stalled"}},
 		{"consumer list --account shop --limit 1", 0, []string{"the worst 1 of 10"}},
