@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"strconv"
+	"strings"
 
 	"unibus.internal/bus"
 )
@@ -23,5 +25,13 @@ func (c *Client) Attention(ctx context.Context) (bus.Attention, error) {
 }
 
 func figuresPath(route apiPath, q bus.AppFiguresQuery) apiPath {
-	return route.withQuery("app_account", q.Account, "stream", q.Stream, "name", q.Name, "offset", q.Offset, "limit", q.Limit)
+	return route.withQuery("app_account", q.Account, "stream", quoteUnsignable(q.Stream), "name", quoteUnsignable(q.Name), "offset", q.Offset, "limit", q.Limit)
+}
+
+// quoteUnsignable quotes a name with control characters, which programs may choose, and which no signed request can contain.
+func quoteUnsignable(name string) string {
+	if strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+		return strconv.Quote(name)
+	}
+	return name
 }

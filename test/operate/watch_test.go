@@ -134,7 +134,7 @@ func (w *watched) checkCommands(t *testing.T) {
 		{"stream show shop/" + oddName, 0, []string{`$'A\x1b[2J;<b\x27'`}},
 		{"consumer list", 0, []string{"DELIVERED shop/SHORT late losing", "slow behind", "paused paused", "idle idle", "left-behind ok"}},
 		{"consumer list STUCK", 0, []string{"billing stalled"}},
-		{"consumer list --account shop --limit 1", 0, []string{"the worst 1 of 10"}},
+		{"consumer list --account shop --limit 1", 0, []string{"the worst 1 of 12"}},
 		{"consumer list shop", 1, []string{"consumer list --account shop"}},
 		{"account show shop", 0, []string{"reserve 87.0 MiB of its 100.0 MiB"}},
 	} {

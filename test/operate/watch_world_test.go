@@ -154,6 +154,8 @@ func (p *watchedProgram) startHealthyLoad() {
 	p.keepConsuming(p.addConsumer("JOBS", jetstream.ConsumerConfig{Durable: "worker"}), 100)
 	p.keepPublishing("JOBS", time.Second)
 
+	p.startLongJobs()
+
 	var bucket jetstream.KeyValue
 	p.retry("a bucket", func(ctx context.Context) (err error) {
 		bucket, err = p.js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "carts", Replicas: 3, Description: secretPayload})
@@ -164,6 +166,28 @@ func (p *watchedProgram) startHealthyLoad() {
 		Description: secretPayload, Metadata: map[string]string{secretPayload: secretPayload},
 	})
 	p.repeat(2*time.Second, func(ctx context.Context) { _, _ = bucket.PutString(ctx, secretPayload, secretPayload) })
+}
+
+// startLongJobs has one worker that says "in progress" for ever, and one that puts its message off for a day.
+func (p *watchedProgram) startLongJobs() {
+	p.t.Helper()
+	p.addStream(jetstream.StreamConfig{Name: "LONG"}, 1)
+	take := func(c jetstream.Consumer) (m jetstream.Msg) {
+		p.retry("the job", func(context.Context) (err error) {
+			m, err = c.Next(jetstream.FetchMaxWait(5 * time.Second))
+			return err
+		})
+		return m
+	}
+	job := take(p.addConsumer("LONG", jetstream.ConsumerConfig{Durable: "working"}))
+	p.repeat(3*time.Second, func(context.Context) { _ = job.InProgress() }) // the next one counts too
+	postponing := p.addConsumer("LONG", jetstream.ConsumerConfig{Durable: "postponing"})
+	p.retry("a NAK", func(context.Context) error { return take(postponing).NakWithDelay(24 * time.Hour) })
+	consuming, err := postponing.Consume(func(m jetstream.Msg) { _ = m.NakWithDelay(24 * time.Hour) })
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	p.t.Cleanup(consuming.Stop)
 }
 
 // accountIncidentAlerts are those that startIncidents raises.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -15,7 +17,7 @@ const maxAttentionItems = 100
 
 type appFiguresQuery struct {
 	Account bus.AppAccount `query:"app_account" doc:"if absent, all accounts whose figures the caller may see"`
-	Stream  string         `query:"stream" doc:"only this stream; that of a bucket is KV_ and the bucket's name"`
+	Stream  string         `query:"stream" doc:"only this stream; that of a bucket is KV_ and the bucket's name. Write a name with control characters as a JSON string"`
 	Name    string         `query:"name" doc:"only those whose name contains this, in any case"`
 	Offset  int            `query:"offset" minimum:"0" doc:"the order changes with the figures, so pages may overlap"`
 	Limit   int            `query:"limit" minimum:"1" maximum:"1000" default:"100"`
@@ -23,6 +25,18 @@ type appFiguresQuery struct {
 
 func (q *appFiguresQuery) target(c *caller) target {
 	return target{hidesFigures: q.Account != "" && !c.figuresVisibility()(q.Account)}
+}
+
+func (q *appFiguresQuery) query() bus.AppFiguresQuery {
+	return bus.AppFiguresQuery{Account: q.Account, Stream: unquoteName(q.Stream), Name: unquoteName(q.Name), Offset: q.Offset, Limit: q.Limit}
+}
+
+// unquoteName reads a name that is quoted because of its control characters. nats-server allows no backslash in a name.
+func unquoteName(s string) string {
+	if name, err := strconv.Unquote(s); err == nil && strings.Contains(s, `\`) {
+		return name
+	}
+	return s
 }
 
 // maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. Only
@@ -39,11 +53,11 @@ func (c *caller) figuresVisibility() appwatch.Visibility {
 }
 
 func (a *api) listAppStreams(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppStreamList, error) {
-	return a.figures.Streams(bus.AppFiguresQuery(*in), c.figuresVisibility())
+	return a.figures.Streams(in.query(), c.figuresVisibility())
 }
 
 func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppConsumerList, error) {
-	return a.figures.Consumers(bus.AppFiguresQuery(*in), c.figuresVisibility())
+	return a.figures.Consumers(in.query(), c.figuresVisibility())
 }
 
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
