@@ -389,6 +389,13 @@ check-docs:
 check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }
 
+.PHONY: vulnerabilities
+vulnerabilities: build ## Look up the known vulnerabilities of the programs in bin/; it needs the internet
+	$(call install,$(TOOLS),govulncheck,golang.org/x/vuln/cmd/govulncheck,golang.org/x/vuln,$(GOVULNCHECK_VERSION))
+	@bad=; for program in unibusctl unibus-membership unibus-authcallout nats-server nats; do \
+		echo "scan $$program"; $(TOOLS)/govulncheck -mode binary $(BIN)/$$program || bad+=" $$program"; done; \
+		[[ -z $$bad ]] || { echo "vulnerable, or not scanned:$$bad"; exit 1; }
+
 .PHONY: clean
 clean: down ## Stop the local cluster and remove it with everything built
 	rm -rf $(BIN) .run

@@ -6,6 +6,7 @@ NATS_SERVER_VERSION   := v2.15.3
 NATSCLI_VERSION       := v0.5.1
 GOLANGCI_LINT_VERSION := v2.15.0
 GOFUMPT_VERSION       := v0.12.0
+GOVULNCHECK_VERSION   := v1.11.0
 NATS_EXPORTER_VERSION := v0.20.2
 NFPM_VERSION          := v2.48.0
 # Real proxies and a real ntfy, for tests.
