@@ -81,7 +81,7 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 	former, err := b.User(ctx, string(m.handle))
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && !replace:
-		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.UserInfo.FixedExpiry()})
+		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.FixedExpiry()})
 	case err != nil:
 		return nil, err
 	case former.Kind().IsHook() || !former.Kind().IsMachine():
