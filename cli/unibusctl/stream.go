@@ -189,7 +189,7 @@ func findStream(ctx context.Context, a *app, api *client.Client, q bus.AppFigure
 	}
 	noteCoverage(a, list.AppCoverage)
 	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see, or it is less than ten seconds old", term.Quote(q.Stream)).
-		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list")
+		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
 }
 
 func runAppConsumerList(ctx context.Context, a *app, api *client.Client, q bus.AppFiguresQuery) error {

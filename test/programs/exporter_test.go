@@ -13,7 +13,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The exporter of NATS, run on each node as the FAQ says, shows the lag of a consumer in an account.
+// The exporter of NATS, run on each node as the guide to monitoring says, shows the lag of a consumer in an account.
 func TestExporterShowsConsumerLag(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
