@@ -49,7 +49,7 @@ func TestValidateExtendedRights(t *testing.T) {
 		"preset write-bucket:home-{handle}, preset read-objects:files, preset serve:{handle}, inbox":              "",
 		"sub orders.> workers, nosub > v1.*, pub status.{handle}.>, sub cmd.> {handle}":                           "",
 		"responses unlimited/unlimited": "",
-		"inbox, sub _INBOX.bob.x":       "",
+		"inbox, sub a.*.x":              "",
 
 		"preset bucket:carts":                 "the kinds are publish, consume",
 		"preset read-bucket":                  "write read-bucket:BUCKET",
@@ -208,7 +208,7 @@ func TestIntersectExtendedRights(t *testing.T) {
 		{"preset read-bucket:a, preset call:b", "nopub b.x", "preset read-bucket:a, preset call:b, nopub b.x"},
 		{"preset write-bucket:a, preset call:b", "preset read-bucket:a, preset call:c, inbox", "preset read-bucket:a, inbox"},
 		{"sub a, responses 5/1m", "sub a, responses 1/2m", "sub a, nopub >, responses 1/1m"},
-		{"sub a, responses 1/2m", "nopub x", "sub a, nopub >"},
+		{"sub a, responses 1/2m", "nopub x", "sub a, nopub >, nopub x"},
 		{"sub a.b, nopub x", "sub a.> q", "sub a.b q, nopub x"},
 	} {
 		a, b, want := rightsOfText(t, c[0]), rightsOfText(t, c[1]), rightsOfText(t, c[2])

@@ -106,6 +106,7 @@ func (c *Comparison) respond(t testing.TB, u User, nc *nats.Conn, replies []stri
 	if i < 0 {
 		return nil, false
 	}
+	replies = slices.Compact(slices.Sorted(slices.Values(replies))) // the server counts a second request with one as a response
 	all, allErr := c.Full.SubscribeSync(">")
 	requests, err := nc.SubscribeSync(subjects[i])
 	must(t, errors.Join(allErr, err, nc.Flush()))
