@@ -99,18 +99,18 @@ func indexAllowed(patterns []string) allowIndex {
 }
 
 // covers reports whether one pattern of the list covers pattern. Presets make long lists with many equal patterns.
-func (x allowIndex) covers(pattern string) bool {
-	return x.has[pattern] || anyPatternMatches(x.patterns, pattern, coversWithQueue)
+func (index allowIndex) covers(pattern string) bool {
+	return index.has[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
 }
 
 // admits reports whether the list certainly allows every subscription that pattern allows in another list, whose patterns with a
 // queue group are queuedBeside.
-func (x allowIndex) admits(pattern string, queuedBeside []string) bool {
+func (index allowIndex) admits(pattern string, queuedBeside []string) bool {
 	subject, queue := splitQueue(pattern)
-	if queue != "" && anyPatternMatches(x.queued, pattern, coversWithQueue) {
+	if queue != "" && anyPatternMatches(index.queued, pattern, coversWithQueue) {
 		return true
 	}
-	for _, limiting := range x.queued {
+	for _, limiting := range index.queued {
 		limited, _ := splitQueue(limiting)
 		both, overlaps := wildcard.Intersect(limited, subject)
 		isLimitedBeside := queue == "" && slices.ContainsFunc(queuedBeside, func(beside string) bool {
@@ -121,5 +121,5 @@ func (x allowIndex) admits(pattern string, queuedBeside []string) bool {
 			return false
 		}
 	}
-	return x.covers(pattern)
+	return index.covers(pattern)
 }

@@ -170,7 +170,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	rights.Presets = []bus.Preset{"read-bucket:carts"}
 	rights.Responses = bus.NewResponses(3, time.Minute)
 	rights.Subscribe.Allow = []string{"prices.> workers"}
-	rights.Inbox = "_INBOX.program"
+	rights.Inbox = "_INBOX." + string(program.Handle)
 	program.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 		MaxConnections: 7,
