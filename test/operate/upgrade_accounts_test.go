@@ -66,10 +66,10 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(refill...) }))
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI(limit...) }))
 	checkLaterGrants()
+	checkExtendedRights()
 	checkLaterWorkload()
 	checkStreamAudit()
 	checkLaterShare()
-	checkExtendedRights()
 }
 
 // useGrantsOfLevel9 lets the older services store a revoke of a group's member, and a short grant that the unibusctl in the
