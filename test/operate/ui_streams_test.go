@@ -3,6 +3,7 @@ package operate
 import (
 	"bytes"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -235,7 +236,7 @@ func (s *shopSuite) checkLimitedGrants(t *testing.T) {
 	}
 
 	// A new expiry leaves the presets and responses as they are.
-	grant("--preset", "consume:ORDERS/billing", "--allow-subscribe", "prices.get workers", "--allow-responses", "1")
+	grant("--preset", "consume:ORDERS/billing", "--allow-subscribe", "prices.get workers", "--allow-responses", "1/2m")
 	admin := inFront(t, s.adminPage)
 	admin.visit("accounts/shop", "prices.get in queue group workers")
 	admin.see("can read everybody's replies")
@@ -323,8 +324,8 @@ func (s *shopSuite) checkRefusedMachine(t *testing.T) {
 		t.Fatal("a revoked token works")
 	}
 	c := inFront(t, s.adminPage)
-	c.visit("people/legacy", "legacy was refused: the login token has ended.")
-	c.see("unibusctl token create legacy --account shop")
+	c.visit("people/legacy", "legacy was refused: the login token has ended (revoked).")
+	c.see("unibusctl token create --user legacy --account shop")
 	c.wantTexts("#grants tbody th, #tokens tbody td:nth-child(2)", "shop", "old revoked")
 	c.wantMarkupAsText("#refusals")
 	s.checkLook(t, s.adminPage, "user", 1000)
@@ -333,7 +334,7 @@ func (s *shopSuite) checkRefusedMachine(t *testing.T) {
 
 func (s *shopSuite) checkDeletedStream(t *testing.T) {
 	noFailure(t, s.js.DeleteStream(t.Context(), "DEVICES"))
-	s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": s.alice.SeedFile(t)}, nil, "room", "show", "shop")
+	s.API(1, s.alice).Want(t, http.StatusNotFound, "GET", "/v1/rooms/shop/messages", nil)
 	c := inFront(t, s.adminPage)
 	c.visit("happened", "alice asked for the room shop, which does not exist")
 	c.Wait(consoleTimeout, `![...document.querySelectorAll(".ev.no")].some(e => e.innerText.includes("see shop"))`)
@@ -356,7 +357,7 @@ func (s *shopSuite) checkIncidents(t *testing.T) {
 	s.checkLook(t, s.adminPage, "overview", 1200)
 	c.click(`#attention a[href$="/ORDERS"]`)
 	c.see("shop/ORDERS has 1 stalled consumer.")
-	c.wantTexts("#account-consumers tbody tr > :nth-child(-n+4)", "billing stalled", "pull, no client", "50", "0")
+	c.wantTexts("#account-consumers tbody tr > :nth-child(-n+4)", "billing stalled", "pull, no request open", "50", "0")
 	c.wantTexts("#consumer-graphs .part:first-child .scale span", "60", "30", "0")
 	s.checkLook(t, s.adminPage, "stream", 1000)
 	c.visit("accounts/shop", "300.0 MiB reserved")

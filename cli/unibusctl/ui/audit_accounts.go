@@ -37,6 +37,7 @@ func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, read []bus
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	stream := string(r.Account) + "/" + term.Printable(r.Stream)
 	e.Kind = "change"
+	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+term.Printable(r.Stream)), ", ")
 	e.mergeKey = strings.Join([]string{r.Action, r.Actor, stream}, " ")
 	e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " the stream ", stream}
 	if r.Stream == "" { // a flood about many streams was folded

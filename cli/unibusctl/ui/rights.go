@@ -35,7 +35,8 @@ func describeRights(r bus.AccountRights) rightsView {
 	add("allow subscribe", nameQueueGroups(r.Subscribe.Allow)...)
 	add("deny subscribe", nameQueueGroups(r.Subscribe.Deny)...)
 	if !r.Responses.IsZero() {
-		add("responses", r.Responses.Text())
+		amount, _, _ := strings.Cut(r.Responses.String(), " to any subject") // the warning says the rest
+		add("may send", amount)
 		view.Warnings = append(view.Warnings, "a response may go to any subject that the caller names, even a denied one")
 	}
 	if r.Inbox != "" {

@@ -120,14 +120,18 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64)
 func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
 	span := uint64(4) // small, because nothing is known yet about the size of the messages
+	crowded := end    // the newest match of a span that had too many; from there to end, the search halves
 	for end > first && len(page.Messages) < storedPageSize {
+		if crowded < end {
+			span = min(span, (end-crowded+1)/2)
+		}
 		begin := end - min(span, end-first)
 		found, isWhole, err := r.readSpan(ctx, filter, begin, end)
 		switch {
 		case err != nil:
 			return page, err
 		case !isWhole:
-			span = max(1, (end-found[len(found)-1].Seq)/2)
+			crowded = found[len(found)-1].Seq
 		case len(found) == 0:
 			end = begin
 			span = min(span, end/4+1) * 4

@@ -69,7 +69,7 @@ func TestPagesOfStreamHaveEveryMatch(t *testing.T) {
 			for before, more := uint64(0), true; more; {
 				requests := 0
 				page, err := readerOf(subjects, sorted, last, &requests).readMessages(t.Context(), filter, before)
-				if err != nil || requests > 600 || len(page.Messages) > storedPageSize {
+				if err != nil || requests > 250 || len(page.Messages) > storedPageSize {
 					t.Fatalf("round %d, %s before %d: %d messages in %d requests: %v", round, filter, before, len(page.Messages), requests, err)
 				}
 				for _, m := range page.Messages {

@@ -41,7 +41,7 @@ export function summary(warnings) {
 /** @param {Item} item */
 function sentence({ subject, text, page }) {
   if (subject) return [rowLink(page, foreign(subject)), " ", foreign(text + ".")];
-  return el("span", { class: "whole" }, rowLink(page, foreign(text[0].toUpperCase() + text.slice(1) + ".")));
+  return el("span", { class: "whole" }, rowLink(page, foreign(text + ".")));
 }
 
 /** @param {Item[]} all */

@@ -97,7 +97,7 @@ function nameOf(c, isChosen) {
 }
 
 /** @param {Consumer} c */
-const kindOf = c => [(c.durable ? "" : "ephemeral ") + (c.push ? "push" : "pull"), !c.connected && soft(", no client")];
+const kindOf = c => [(c.durable ? "" : "ephemeral ") + (c.push ? "push" : "pull"), !c.connected && soft(c.push ? ", no subscriber" : ", no request open")];
 
 /** @param {Consumer} c */
 const unacked = c => [count(c.unacked), c.max_unacked > 0 && c.unacked >= c.max_unacked && soft(" (its limit)")];

@@ -32,7 +32,7 @@ function stateOf(s) {
   if (s.stalled_consumers) return "has " + plural(s.stalled_consumers, "stalled consumer");
   if (s.condition === "nearly_full") return `is ${s.percent_full} % full`;
   if (s.behind_consumers) return some(s.behind_consumers, "falling behind");
-  return isBucket(s.name) ? "has " + plural(s.subjects, "key") : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
+  return isBucket(s.name) ? `has ${plural(s.messages, "revision")} of ${plural(s.subjects, "key")}` : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
 }
 
 /** @param {Update<Page>} update */
@@ -70,7 +70,7 @@ function whyNoFigures({ coverage }) {
 /** @param {Stream} s @param {Coverage | null} coverage */
 function drawFigures(s, coverage) {
   put(tiles("usage", [
-    ["Size, one replica", againstLimit(s, "bytes")], ["Messages", againstLimit(s, "messages")], [isBucket(s.name) ? "Keys" : "Subjects", count(s.subjects)],
+    ["Size, one replica", againstLimit(s, "bytes")], ["Messages", againstLimit(s, "messages")], [isBucket(s.name) ? "Keys, also deleted ones" : "Subjects", count(s.subjects)],
     ["Reserved, all replicas", s.reserved > 0 ? sizeOf(s.reserved) : soft("nothing")], ["Replicas", el("span", { class: "plain" }, replicas(s))],
     ["Newest message", el("span", { class: "plain" }, ago(s.last_at, "none"))],
   ]));
