@@ -136,5 +136,16 @@ func (j *job) resumeConsumers(ctx context.Context) error {
 			return fmt.Errorf("cannot resume its consumer %s: %w", c.Name, err)
 		}
 	}
-	return nil
+	return backup.Retry(ctx, settleTimeout, func() error { // the servers respond before they have done it
+		here, err := fetchStream(ctx, j.run.New, j.name())
+		if err != nil {
+			return err
+		}
+		for _, c := range here.consumers {
+			if old, isCopied := j.old.consumer(c.Name); isCopied && !settingsOf(c.Config).PauseUntil.Equal(settingsOf(old.Config).PauseUntil) {
+				return fmt.Errorf("its consumer %s is still paused", c.Name)
+			}
+		}
+		return nil
+	})
 }
