@@ -319,6 +319,7 @@ func TestMigrateCopyFaults(t *testing.T) {
 		s.migrate("check --stream HUGE", 1, "HUGE: unibus lacks it")
 		s.migrate("copy --stream TYPO", 1, "has no stream TYPO")
 	})
+	s.run("logins with few rights", copyWithFewRights)
 	s.run("a full account", func(s copySite) {
 		s.account = "small"
 		s.here = s.enter(s.t, 1, s.account)
@@ -351,6 +352,32 @@ func TestMigrateCopyFaults(t *testing.T) {
 			return err
 		})
 	})
+}
+
+// A login that cannot read streams is told so, and one that may take no snapshot reads message by message.
+func copyWithFewRights(s copySite) {
+	conf := filepath.Join(s.t.TempDir(), "nats.conf")
+	noError(s.t, os.WriteFile(conf, []byte(`accounts {
+		CORE {users: [{user: core, password: p}]}
+		SHOP {jetstream: enabled, users: [
+			{user: publisher, password: p, permissions: {publish: "orders.>"}}
+			{user: reader, password: p, permissions: {publish: {deny: "$JS.API.STREAM.SNAPSHOT.>"}}}
+		]}
+	}`), 0o600))
+	address := external.StartPlainNATS(s.t, filepath.Join(s.Bin, "nats-server"), conf, "--jetstream", "--store_dir", s.t.TempDir())
+	s.url = "nats://core:p@" + address
+	s.migrate("copy", 1, "has no JetStream")
+	s.url = "nats://publisher:p@" + address
+	s.migrate("copy", 1, "Permissions Violation", "$JS.API.STREAM.LIST")
+	s.url = "nats://reader:p@" + address
+	nc, err := nats.Connect(s.url)
+	noError(s.t, err)
+	defer nc.Close()
+	s.old, err = jetstream.New(nc)
+	noError(s.t, err)
+	fillStream(s.t, s.old, jetstream.StreamConfig{Name: "GUARDED"}, 40)
+	s.migrate("copy --final", 0)
+	s.wantSame("GUARDED")
 }
 
 func copyAmidWrites(s copySite) {
@@ -427,7 +454,7 @@ func interruptCopy(s copySite) {
 	if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != 130 || !strings.Contains(output.String(), "the same command does the rest") {
 		t.Errorf("after an interrupt: %v: %s", cmd.ProcessState, output)
 	}
-	s.migrate("check --stream BIG", 1)
+	s.migrate("check --stream BIG", 1, "BIG: unibus lacks it")
 	cmd, _ = s.startCopyOfBig()
 	noError(t, cmd.Process.Kill())
 	_ = cmd.Wait()

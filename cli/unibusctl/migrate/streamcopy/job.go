@@ -266,7 +266,11 @@ func (j *job) beginUpload(ctx context.Context, consumers []backup.PlacedConsumer
 	if err != nil {
 		return nil, err
 	}
-	upload, err := j.run.New.BeginUpload(ctx, j.transfer(), config, consumers)
+	// Without the response to this request, an interrupt could not remove the stream that it makes.
+	beginning, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
+	upload, err := j.run.New.BeginUpload(beginning, j.transfer(), config, consumers)
 	if upload == nil && !isRefusal(err) { // the servers may have begun, although the response is lost
 		j.isOnlyName = true
 	}
@@ -281,9 +285,10 @@ func (j *job) beginUpload(ctx context.Context, consumers []backup.PlacedConsumer
 func (j *job) abort(ctx context.Context, upload *backup.Upload) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	upload.Abort(ctx)
-	asking, cancelAsking := context.WithTimeout(ctx, cleanupTimeout/4) // nobody answers for a stream that is only a name
+	// Nobody may answer these two, for a stream that is only a name.
+	asking, cancelAsking := context.WithTimeout(ctx, cleanupTimeout/3)
 	defer cancelAsking()
+	upload.Abort(asking)
 	if s, err := fetchState(asking, j.run.New, j.name(), nil); err == nil && (pair{here: s}).describeOwnData() != "" {
 		return
 	}
@@ -432,6 +437,9 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	if own := j.describeOwnData(); own != "" {
 		return &verdict{Refused, "in unibus " + own}
 	}
+	if err := j.checkNothingTaken(ctx); err != nil {
+		return err
+	}
 	if j.here == nil || len(j.here.settings.Subjects) == 0 || slices.Equal(j.here.settings.Subjects, []string{backup.UnusedSubject(j.name())}) {
 		return nil
 	}
@@ -448,6 +456,27 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	return cmp.Or[error](j.update(ctx, before, nil), err, &verdict{Refused, "a program has just written to it in unibus"})
+}
+
+// checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that has removed them for that.
+// The old stream would not bring them back.
+func (j *job) checkNothingTaken(ctx context.Context) error {
+	if j.here == nil {
+		return nil
+	}
+	for _, o := range j.here.settings.origins() {
+		if o.External != nil || j.run.isAboutToCopy(o.Name) {
+			continue
+		}
+		here, err := fetchState(ctx, j.run.New, o.Name, nil)
+		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+			return err
+		}
+		if record, ok := j.run.Ledger.find(here); ok && here.settings.removesConsumed() && here.State.Messages < record.Copy.Messages {
+			return &verdict{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", o.Name)}
+		}
+	}
+	return nil
 }
 
 // update gives the stream in unibus the configuration of s, with these changes.

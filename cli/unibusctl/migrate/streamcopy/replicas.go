@@ -1,6 +1,7 @@
 package streamcopy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,9 @@ import (
 
 	"unibus.internal/cli/unibusctl/backup"
 )
+
+// maxFollowerSilence is when a follower counts as down. Its leader says so only after some minutes.
+const maxFollowerSilence = 15 * time.Second
 
 // waitForReplicas waits until the followers have what the leaders of the copies have. A node that is down gets it when it is back.
 //
@@ -27,10 +31,11 @@ func (r *run) waitForReplicas(ctx context.Context) {
 		return
 	}
 	var down []string
+	began := time.Now()
 	// Programs may add messages all the time, and the usage is always a little old.
 	least := int64(math.MaxInt64)
 	err := backup.Retry(ctx, timeout, func() error {
-		var list replicaCount
+		list := replicaCount{waited: time.Since(began)}
 		if err := list.fetch(ctx, r.New, copies); err != nil {
 			return err
 		}
@@ -60,9 +65,10 @@ func (r *run) waitForReplicas(ctx context.Context) {
 
 // replicaCount is what the leaders of an account's streams say about their followers.
 type replicaCount struct {
-	bytes    int64    // of all replicas that should have them by now
-	isBehind bool     // a follower of a copy is up, but not current
-	down     []string // nodes with a replica of a copy
+	waited   time.Duration // for the followers, so far
+	bytes    int64         // of all replicas that should have them by now
+	isBehind bool          // a follower of a copy is up, but not current
+	down     []string      // nodes with a replica of a copy
 }
 
 func (c *replicaCount) fetch(ctx context.Context, client *backup.Client, copies []*job) error {
@@ -92,10 +98,11 @@ func (c *replicaCount) add(s *streamInfo, isCopy bool) {
 		return
 	}
 	for _, follower := range s.Cluster.Replicas {
+		isDown := follower.Offline || cmp.Or(follower.Silence, c.waited) > maxFollowerSilence
 		switch {
-		case follower.Offline && isCopy && !slices.Contains(c.down, follower.Name):
+		case isDown && isCopy && !slices.Contains(c.down, follower.Name):
 			c.down = append(c.down, follower.Name)
-		case follower.Offline:
+		case isDown:
 		case follower.Current:
 			c.bytes += s.State.Bytes
 		case isCopy:

@@ -2,6 +2,7 @@ package streamcopy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -95,9 +96,10 @@ func (r Report) Err() error {
 
 type run struct {
 	Options
-	jobs  []*job        // in the order of their names
-	here  []*streamInfo // all that unibus had at the start
-	notes []string
+	jobs           []*job        // in the order of their names
+	here           []*streamInfo // all that unibus had at the start
+	notes          []string
+	hasBegunCopies bool
 
 	mu          sync.Mutex // guards the callbacks and these
 	done, total int64
@@ -141,6 +143,7 @@ func (r *run) execute(ctx context.Context) {
 			}
 		}
 	}
+	r.hasBegunCopies = true
 	for _, group := range groups {
 		for _, j := range group {
 			j.fail(j.findOriginEnds(ctx, group))
@@ -154,7 +157,26 @@ func (r *run) execute(ctx context.Context) {
 	}
 	r.waitForReplicas(ctx)
 	r.waitForFollowers(ctx, open)
+	r.findLateUse(ctx, open)
 	r.noteLeftovers()
+}
+
+// findLateUse looks at the old streams once more. A program that writes seldom may have missed the moment of a stream's own copy.
+func (r *run) findLateUse(ctx context.Context, jobs []*job) {
+	forEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
+		if !r.Final || !j.isDone() || j.old.settings.AllowSchedules {
+			return
+		}
+		now, err := fetchStream(ctx, r.Old, j.name())
+		if err != nil { // the copy is whole all the same, and the check asks again
+			return
+		}
+		if use := describeUse(j.record.Old, now); use != "" {
+			j.result.Action = InUse
+			j.result.Reason = "after its copy became active, " + use + " in the old cluster"
+			j.report(ctx)
+		}
+	})
 }
 
 // waitForFollowers lets the run end only when mirrors and sources have found their origins, which can take long if the first try fails.
@@ -189,6 +211,11 @@ func (r *run) job(name string) *job {
 	return r.jobs[i]
 }
 
+func (r *run) isAboutToCopy(name string) bool {
+	j := r.job(name)
+	return !r.hasBegunCopies && j != nil && j.step == stepCopy
+}
+
 func (r *run) jobsAt(s step) []*job {
 	return slices.DeleteFunc(slices.Clone(r.jobs), func(j *job) bool { return j.step != s })
 }
@@ -202,12 +229,11 @@ func (r *run) addProgress(bytes int64) {
 
 // listStreams returns the selected streams of the old cluster, and all of unibus.
 func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) {
-	if _, err := s.Old.Conn(ctx); err != nil { // a wrong login is not worth repeating
+	if err := s.checkOldLogin(ctx); err != nil {
 		return nil, nil, err
 	}
 	if old, err = s.Old.StreamNames(ctx); err != nil {
-		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).
-			WithHint("--from must be a login to the application's account, which needs JetStream, and must be allowed to use $JS.API.>")
+		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).WithHint("repeat the command when its JetStream has a leader")
 	}
 	for _, name := range s.Streams {
 		if !slices.Contains(old, name) {
@@ -220,6 +246,34 @@ func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) 
 	}
 	here, err = s.New.StreamNames(ctx)
 	return old, here, s.explainNew(err)
+}
+
+// checkOldLogin returns an error if the login cannot list streams, however long one waits.
+func (s Sides) checkOldLogin(ctx context.Context) error {
+	const (
+		probeTimeout    = 2 * time.Second
+		codeNoJetStream = 10039 // JetStream is not enabled for it
+	)
+	nc, err := s.Old.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var response struct{ Error jsapi.Error }
+	m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LIST", nil)
+	if err == nil {
+		_ = json.Unmarshal(m.Data, &response) // the real request reports what is wrong with it
+	}
+	switch {
+	case errors.Is(err, nats.ErrNoResponders), response.Error.ErrCode == codeNoJetStream:
+		return bus.E(bus.Invalid, "this account of the old cluster has no JetStream, and so no streams").
+			WithHint("--from with a login to the account that has the streams")
+	case err != nil && errors.Is(nc.LastError(), nats.ErrPermissionViolation):
+		return bus.E(bus.Forbidden, "the old cluster: %w", nc.LastError()).
+			WithHint("--from with a login that may publish to $JS.API.> and $JS.SNAPSHOT.>, and subscribe to its inbox")
+	}
+	return nil
 }
 
 // explainOld names the cluster, and a missing permission, to which the server does not respond.

@@ -83,9 +83,10 @@ type streamInfo struct {
 	Cluster *struct {
 		Leader   string `json:"leader"`
 		Replicas []struct {
-			Name    string `json:"name"`
-			Current bool   `json:"current"`
-			Offline bool   `json:"offline"`
+			Name    string        `json:"name"`
+			Current bool          `json:"current"`
+			Offline bool          `json:"offline"`
+			Silence time.Duration `json:"active"` // 0 if it has never answered
 		} `json:"replicas"`
 	} `json:"cluster"`
 
