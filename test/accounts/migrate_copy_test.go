@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -67,6 +68,24 @@ func (s copySite) fillOld(servers int) {
 	s.publish(s.old, "ORDERS.0")
 	s.take(orders, jetstream.ConsumerConfig{Durable: "late", DeliverPolicy: jetstream.DeliverNewPolicy}, 1, 10)
 
+	_, err := orders.CreateOrUpdatePushConsumer(ctx, jetstream.ConsumerConfig{
+		Durable: "pushed", DeliverSubject: "deliveries", DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: 9,
+	})
+	noError(t, err)
+
+	interest := fillStream(t, s.old, jetstream.StreamConfig{Name: "INTEREST", Retention: jetstream.InterestPolicy}, 0)
+	for _, name := range []string{"quick", "slow"} {
+		s.take(interest, jetstream.ConsumerConfig{Durable: name}, 0)
+	}
+	for range 4 {
+		s.publish(s.old, "INTEREST.0")
+	}
+	s.take(interest, jetstream.ConsumerConfig{Durable: "quick"}, 3)
+	s.take(interest, jetstream.ConsumerConfig{Durable: "slow"}, 1)
+	if !strings.HasPrefix(s.old.Conn().ConnectedServerVersion(), "2.9.") {
+		s.fillNewKinds()
+	}
+
 	cache := fillStream(t, s.old, jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage}, 150)
 	noError(t, cache.DeleteMsg(ctx, 70))
 	s.take(cache, jetstream.ConsumerConfig{Durable: "reader"}, 148)
@@ -79,7 +98,7 @@ func (s copySite) fillOld(servers int) {
 	sealed := fillStream(t, s.old, jetstream.StreamConfig{Name: "SEALED"}, 3).CachedInfo().Config
 	sealed.Sealed = true
 	sealed.MaxMsgSize = 5 // below its messages
-	_, err := s.old.UpdateStream(ctx, sealed)
+	_, err = s.old.UpdateStream(ctx, sealed)
 	noError(t, err)
 
 	kv, err := s.old.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "settings", History: 2})
@@ -110,13 +129,34 @@ func (s copySite) fillOld(servers int) {
 	noError(t, trimmed.DeleteMsg(ctx, 4))
 }
 
+// fillNewKinds makes streams with settings that nats-server 2.9 lacks.
+func (s copySite) fillNewKinds() {
+	t, ctx := s.t, s.t.Context()
+	packed := fillStream(t, s.old, jetstream.StreamConfig{Name: "PACKED", Compression: jetstream.S2Compression, FirstSeq: 100}, 3)
+	s.take(packed, jetstream.ConsumerConfig{Durable: "paused", PauseUntil: new(time.Now().Add(time.Hour))}, 0)
+	fillStream(t, s.old, jetstream.StreamConfig{Name: "TIMED", AllowMsgTTL: true, SubjectDeleteMarkerTTL: time.Hour, AllowMsgSchedules: true}, 2)
+	_, err := s.old.Publish(ctx, "TIMED.ttl", nil, jetstream.WithMsgTTL(2*time.Hour))
+	noError(t, err)
+	fillStream(t, s.old, jetstream.StreamConfig{Name: "ASYNC", PersistMode: jetstream.AsyncPersistMode}, 2)
+}
+
 var followersOfEvents = []string{"BACKUP", "ALL", "CHAIN", "DRAINED", "TRIMMED"}
 
 func rehearse(s copySite) {
 	t := s.t
 	before := s.describeOld()
 	s.migrate("check", 1, "granted account "+s.account+" to admin", "ORDERS: unibus lacks it")
-	s.migrate("copy", 0, "ORDERS: 9 messages, 4 consumers: copied, read back", "the copies are inert")
+	requests := s.watchRequests(func() {
+		s.migrate("copy", 0, "ORDERS: 9 messages, 5 consumers: copied, read back", "the copies are inert")
+	})
+	reads := regexp.MustCompile(`^\$JS\.API\.(CONSUMER\.LIST|STREAM\.(LIST|INFO|SNAPSHOT|MSG\.GET))\b`)
+	// A snapshot that cannot be read is replaced by single requests, which nothing else would show.
+	isWrong := func(subject string) bool {
+		return !reads.MatchString(subject) || subject == "$JS.API.STREAM.MSG.GET.ORDERS"
+	}
+	if !slices.Contains(requests, "$JS.API.STREAM.SNAPSHOT.ORDERS") || slices.ContainsFunc(requests, isWrong) {
+		t.Errorf("the old cluster has got %q", requests)
+	}
 	if after := s.describeOld(); !slices.Equal(before, after) {
 		t.Errorf("the old cluster was\n%s\nand is\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 	}
@@ -165,7 +205,8 @@ func checkStreams(s copySite) {
 		s.wantSame(name)
 		here := s.stream(s.here, name).CachedInfo()
 		describe := func(c jetstream.StreamConfig) string {
-			return fmt.Sprint(c.Description, c.Subjects, c.Storage, c.Retention, c.MaxAge, c.MaxMsgSize, c.Sealed, c.RePublish, c.Mirror != nil, len(c.Sources))
+			return fmt.Sprint(c.Description, c.Subjects, c.Storage, c.Retention, c.MaxAge, c.MaxMsgSize, c.Sealed, c.RePublish, c.Mirror != nil,
+				len(c.Sources), c.Compression, c.FirstSeq, c.SubjectDeleteMarkerTTL, c.AllowMsgSchedules)
 		}
 		if describe(here.Config) != describe(old.Config) || here.Config.Placement != nil || len(here.Cluster.Replicas) != 2 {
 			t.Errorf("%s had %+v, and has %+v on %+v", name, old.Config, here.Config, here.Cluster)
@@ -254,6 +295,18 @@ func checkConsumers(s copySite, servers int) {
 	s.wantLeft("CACHE", "reader", 150)
 	s.wantLeft("JOBS", "worker", 2, 4, 5)
 	s.wantLeft("READ", "reader")
+	s.wantLeft("INTEREST", "quick", 4)
+	s.wantLeft("INTEREST", "slow", 2, 3, 4)
+	deliveries, err := s.here.Conn().SubscribeSync("deliveries")
+	noError(s.t, err)
+	if m, err := deliveries.NextMsg(cluster.Patience); err != nil || m.Header.Get("Number") != "8" {
+		s.t.Errorf("the push consumer begins with %+v, %v", m, err)
+	}
+	if paused, err := s.here.Consumer(s.t.Context(), "PACKED", "paused"); err == nil { // nats-server 2.9 has none
+		if left := paused.CachedInfo().PauseRemaining; left <= 0 || left > time.Hour {
+			s.t.Errorf("a consumer that was paused for an hour is so for %s", left)
+		}
+	}
 	s.wantLeft("ANEW", "reader", 2, 3)
 }
 

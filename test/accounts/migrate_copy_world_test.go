@@ -188,6 +188,23 @@ func (s copySite) describeOld() (lines []string) {
 	return lines
 }
 
+// watchRequests returns the subjects of the requests that clients make to the old JetStream while do runs.
+func (s copySite) watchRequests(do func()) (subjects []string) {
+	s.t.Helper()
+	seen := make(chan *nats.Msg, 10_000)
+	sub, err := s.old.Conn().ChanSubscribe("$JS.API.>", seen)
+	noError(s.t, err)
+	noError(s.t, s.old.Conn().Flush())
+	do()
+	noError(s.t, errors.Join(s.old.Conn().Flush(), sub.Unsubscribe()))
+	for len(seen) > 0 {
+		if m := <-seen; strings.HasPrefix(m.Reply, nats.InboxPrefix) {
+			subjects = append(subjects, m.Subject)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(subjects)))
+}
+
 // take makes a consumer in the old cluster, fetches count messages, and acknowledges all but those with the sequences in left.
 func (s copySite) take(stream jetstream.Stream, config jetstream.ConsumerConfig, count int, left ...uint64) {
 	s.t.Helper()
