@@ -178,7 +178,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	})
 	streamAudit := streamaudit.New(streamaudit.Config{
 		Login: connectOptions("membership-ctrl.nk", " stream audit", 0), Conn: nc, View: view, Audit: auditWriter, Node: c.node,
-		Rank: func() int { return nodeRank(view) }, Log: log, Now: time.Now,
+		Log: log, Now: time.Now,
 	})
 	// Files use a separate connection, so that they delay no messages or decisions.
 	filesConn, err := sys.Connect(connectOptions("membership-bus.nk", " files", 20*time.Second))

@@ -49,7 +49,7 @@ func (w loginWorld) callJetStream(nc *nats.Conn, call, body string) {
 
 func (w loginWorld) testRemovalsAreAudited() {
 	secret, id := w.machine("cleaner")
-	nc, err := w.Dial(2, nats.Token(secret), nats.Name("nightly"))
+	nc, err := w.Dial(1, nats.Token(secret), nats.Name("nightly"))
 	noError(w.t, err)
 	defer nc.Close()
 	w.callJetStream(nc, "STREAM.CREATE.KV_carts", `{"name":"KV_carts","subjects":["$KV.carts.>"],"num_replicas":3}`)
@@ -67,16 +67,17 @@ func (w loginWorld) testRemovalsAreAudited() {
 	noError(w.t, err)
 	noError(w.t, raw.Pub("$JS.API.STREAM.DELETE.x\x1b[2J", "reply", ""))
 
+	// The first node that has not received a request itself writes it.
 	var got []string
 	for _, r := range w.waitForRemovals("cleaner", 4) {
 		got = append(got, fmt.Sprintf("%s %s %s %s: %s", r.Instance, r.Action, r.Stream, r.From, strings.Replace(r.Detail, id, "ID", 1)))
 	}
 	slices.Sort(got)
 	want := []string{
+		`membership-n1 stream.delete VICTIM 127.0.0.1: account shop, stream VICTIM, token ID`,
+		`membership-n1 stream.delete x?[2J 127.0.0.1: account shop, stream x?[2J, token ID`,
 		`membership-n2 stream.delete KV_carts 127.0.0.1: account shop, stream KV_carts, token ID, client "nightly"`,
 		`membership-n2 stream.purge KV_carts 127.0.0.1: account shop, with a filter or limit, stream KV_carts, token ID, client "nightly"`,
-		`membership-n3 stream.delete VICTIM 127.0.0.1: account shop, stream VICTIM, token ID`,
-		`membership-n3 stream.delete x?[2J 127.0.0.1: account shop, stream x?[2J, token ID`,
 	}
 	if !slices.Equal(got, want) {
 		w.t.Errorf("the audit log has:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -127,7 +128,7 @@ func (w loginWorld) testFloodOfRemovalsIsFolded() {
 
 func (w loginWorld) testRemovalAtFrozenService() {
 	secret, _ := w.machine("unseen")
-	c := w.login(2, tokenOf(secret))
+	c := w.login(1, tokenOf(secret))
 	c.KeepAlive()
 	w.Pause(2, cluster.Membership)
 	noError(w.t, c.Pub("$JS.API.STREAM.DELETE.FROZEN", "", ""))

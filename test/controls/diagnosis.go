@@ -24,7 +24,7 @@ var diagnosisControls = []Control{
 	},
 	{
 		"removal-is-written-once", "each node records the same delete",
-		[]Edit{{streamAuditDir + "/fold.go", "g.isOwn = !f.covered[g.id].After(g.firstAt)", "g.isOwn = true"}},
+		[]Edit{{streamAuditDir + "/fold.go", "case f.covered[g.id].After(g.firstAt):", "case false:"}},
 		[]Test{{Dir: streamAuditDir, Name: "TestRequestIsWrittenOnce"}},
 	},
 }

@@ -50,7 +50,7 @@ type group struct {
 	first, last     request
 	firstAt, lastAt time.Time
 	repetitions     int
-	dueAt           time.Time // when this node writes the entry, unless another one has
+	waitsFrom       time.Time // when the wait for another node's entry begins
 	isDecided       bool      // this node has begun to write it, or has heard that another one has
 	isOwn           bool      // this node writes its entries
 }
@@ -68,8 +68,8 @@ func newFolder() *folder {
 	return &folder{groups: map[groupKey]*group{}, budgets: map[groupKey]*rate.Limiter{}, covered: map[string]time.Time{}}
 }
 
-// add counts a request. delay is called for the first of a group, and returns how long to wait for another node to write it.
-func (f *folder) add(r request, now time.Time, delay func() time.Duration) {
+// add counts a request.
+func (f *folder) add(r request, now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	g := f.openGroupLocked(keyOf(r), now)
@@ -78,7 +78,7 @@ func (f *folder) add(r request, now time.Time, delay func() time.Duration) {
 		g = f.openGroupLocked(keyOf(r), now)
 	}
 	if g == nil {
-		f.groups[keyOf(r)] = &group{id: keyOf(r).id(), first: r, firstAt: now, dueAt: now.Add(delay())}
+		f.groups[keyOf(r)] = &group{id: keyOf(r).id(), first: r, firstAt: now, waitsFrom: now}
 		return
 	}
 	g.last = r
@@ -117,34 +117,38 @@ func (f *folder) noteWritten(id string, now time.Time) {
 	f.covered[id] = now.Add(foldWindow)
 }
 
-// postpone lets no group of another node's server become due before until.
-func (f *folder) postpone(ownNode string, until time.Time) {
+// postpone lets no group become due before until.
+func (f *folder) postpone(until time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, g := range f.groups {
-		if !g.isDecided && g.first.node != ownNode && g.dueAt.Before(until) {
-			g.dueAt = until
-		}
+		g.waitsFrom = until
 	}
 }
 
 // firstEntry is the entry of the first request of a group. The other nodes must hear of it once it is stored.
 type firstEntry struct {
-	id    string
-	entry bus.AuditEntry
+	id        string
+	entry     bus.AuditEntry
+	isPartial bool
 }
 
-// takeDue returns what this node must write now. With isStopping, every window ends.
-func (f *folder) takeDue(now time.Time, isStopping bool) (firsts []firstEntry, summaries []bus.AuditEntry) {
+// takeDue returns what this node must write now. With isStopping, every window ends. delay returns how long to wait for another
+// node to write a request that the server of a node has received.
+func (f *folder) takeDue(
+	now time.Time, isStopping bool, delay func(node string) time.Duration,
+) (firsts []firstEntry, summaries []bus.AuditEntry) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for key, g := range f.groups {
-		if !g.isDecided && !now.Before(g.dueAt) {
+		switch {
+		case g.isDecided:
+		case f.covered[g.id].After(g.firstAt): // at once, because a node without a lease may wait for longer than it remembers that
 			g.isDecided = true
-			g.isOwn = !f.covered[g.id].After(g.firstAt)
-			if g.isOwn {
-				firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0)})
-			}
+		case now.Sub(g.waitsFrom) >= delay(g.first.node):
+			g.isDecided = true
+			g.isOwn = true
+			firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0), g.first.isPartial})
 		}
 		if isStopping || g.hasEnded(now) {
 			f.finished = append(f.finished, g)

@@ -7,9 +7,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
 )
 
-// threeNodes runs the folders of three nodes. All requests arrive at the server of the first.
+// threeNodes runs the folders of three nodes. All requests arrive at the server of a fourth.
 type threeNodes struct {
 	now     time.Time
 	folders [3]*folder
@@ -22,9 +23,8 @@ func newThreeNodes() *threeNodes {
 }
 
 func (n *threeNodes) request(nkey, action, stream string) {
-	for i, f := range n.folders {
-		r := request{caller: caller{account: "shop", nkey: nkey, node: "n1"}, action: action, stream: stream}
-		f.add(r, n.now, func() time.Duration { return time.Duration(i) * takeoverDelay })
+	for _, f := range n.folders {
+		f.add(request{caller: caller{account: "shop", nkey: nkey, node: "n0"}, action: action, stream: stream}, n.now)
 	}
 }
 
@@ -40,7 +40,13 @@ func (n *threeNodes) pass(d time.Duration) {
 }
 
 func (n *threeNodes) tick(node int) {
-	firsts, entries := n.folders[node].takeDue(n.now, false)
+	var holders []lease.Holder
+	for i := range 4 {
+		holders = append(holders, lease.Holder{Service: "membership", Node: fmt.Sprint("n", i)})
+	}
+	firsts, entries := n.folders[node].takeDue(n.now, false, func(receiver string) time.Duration {
+		return writeDelay(holders, fmt.Sprint("n", node+1), receiver)
+	})
 	for _, first := range firsts {
 		entries = append(entries, first.entry)
 		for i, f := range n.folders {
@@ -84,6 +90,15 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 	n.pass(30 * time.Second)
 	n.isDown[0] = false // it was only frozen
 	n.pass(5 * time.Minute)
+	n.wantLog(t, "n2: account shop, stream A")
+}
+
+// A node that is out of service for long does not write afterwards what another has written meanwhile.
+func TestNodeWithoutLeaseRepeatsNothing(t *testing.T) {
+	n := newThreeNodes()
+	n.request(aliceKey, bus.AuditStreamDelete, "A")
+	n.folders[0].postpone(n.now.Add(time.Hour))
+	n.pass(2 * time.Hour)
 	n.wantLog(t, "n2: account shop, stream A")
 }
 

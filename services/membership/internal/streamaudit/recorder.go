@@ -2,6 +2,7 @@ package streamaudit
 
 import (
 	"context"
+	"encoding/json"
 	"log/slog"
 	"maps"
 	"slices"
@@ -18,7 +19,7 @@ import (
 )
 
 // writtenPrefix begins the subject on which a node tells the others that it has written the entry of a group. Its name follows,
-// and the body is the group's ID. Every release's accounts.conf allows unibus.ask.*.*.
+// and the body is an announcement. Every release's accounts.conf allows unibus.ask.*.*.
 const writtenPrefix = "unibus.ask.stream-audited."
 
 const (
@@ -38,18 +39,23 @@ type Config struct {
 	View  *lease.View
 	Audit *audit.Writer
 	Node  string
-	Rank  func() int // this node's position among those that work, from 0
 	Log   *slog.Logger
 	Now   func() time.Time
 }
 
 // Removal is a user's latest request to delete or wholly purge a stream of an account.
 type Removal struct {
-	At      time.Time
-	Account bus.AppAccount
-	Stream  string
-	NKey    string // empty if no client has made it
-	IsPurge bool
+	At      time.Time      `json:"at"`
+	Account bus.AppAccount `json:"account"`
+	Stream  string         `json:"stream"`
+	NKey    string         `json:"nkey"` // empty if no client has made it
+	IsPurge bool           `json:"purge"`
+}
+
+// announcement says that the first entry of a group is stored.
+type announcement struct {
+	ID      string   `json:"id"`
+	Removal *Removal `json:"removal,omitempty"` // for the node that has not seen the request
 }
 
 // Recorder writes the requests to the audit log. It is safe for concurrent use.
@@ -66,7 +72,7 @@ func New(cfg Config) *Recorder {
 	return &Recorder{cfg: cfg, folder: newFolder(), latest: map[bus.AppAccount]Removal{}}
 }
 
-// Latest returns the last Removal of each account that this process has seen, the newest first.
+// Latest returns the last Removal of each account that this process has heard of, the newest first.
 func (r *Recorder) Latest() []Removal {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,11 +84,7 @@ func (r *Recorder) Run(ctx context.Context) {
 	if r.cfg.View.WaitLevel(ctx, stream.Level10) != nil {
 		return
 	}
-	sub, err := r.cfg.Conn.Subscribe(writtenPrefix+"*", func(m *nats.Msg) {
-		if m.Subject != writtenPrefix+r.cfg.Node {
-			r.folder.noteWritten(string(m.Data), r.cfg.Now())
-		}
-	})
+	sub, err := r.cfg.Conn.Subscribe(writtenPrefix+"*", r.handleAnnouncement)
 	if err != nil {
 		r.cfg.Log.Error("this node does not record who deletes streams", "err", err)
 		return
@@ -94,10 +96,13 @@ func (r *Recorder) Run(ctx context.Context) {
 	for isStopping := false; !isStopping; {
 		isStopping = stream.Pause(ctx, tickInterval) != nil
 		now := r.cfg.Now()
-		if _, held := r.cfg.View.Lease(); !held { // then the node of a request may be unable to write, too
-			r.folder.postpone(r.cfg.Node, now.Add(r.standbyDelay()))
+		if _, held := r.cfg.View.Lease(); !held { // after an outage, the nodes must first see each other's leases again
+			r.folder.postpone(now.Add(takeoverDelay))
 		}
-		firsts, summaries := r.folder.takeDue(now, isStopping)
+		holders := sync.OnceValue(r.cfg.View.Holders)
+		firsts, summaries := r.folder.takeDue(now, isStopping, func(receiver string) time.Duration {
+			return writeDelay(holders(), r.cfg.Node, receiver)
+		})
 		for _, first := range firsts {
 			work.Go(func() { r.write(ctx, first) })
 		}
@@ -107,7 +112,16 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-func (r *Recorder) standbyDelay() time.Duration { return time.Duration(1+r.cfg.Rank()) * takeoverDelay }
+// writeDelay returns how long node self waits for the nodes before it to write a request that the server of receiver has got.
+func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
+	before := map[string]bool{}
+	for _, h := range holders {
+		if h.Service == "membership" && h.Node < self && h.Node != receiver {
+			before[h.Node] = true
+		}
+	}
+	return time.Duration(len(before)) * takeoverDelay
+}
 
 // write stores an entry, and then tells the other nodes. If it fails, one of them takes over.
 func (r *Recorder) write(ctx context.Context, first firstEntry) {
@@ -115,12 +129,24 @@ func (r *Recorder) write(ctx context.Context, first firstEntry) {
 	defer cancel()
 	err := r.cfg.Audit.Record(ctx, first.entry)
 	if err == nil {
-		err = r.cfg.Conn.Publish(writtenPrefix+r.cfg.Node, []byte(first.id))
+		err = r.announce(first)
 	}
 	if err != nil {
 		r.cfg.Log.Warn("a request to remove a stream is left to the other nodes to record",
 			"action", first.entry.Action, "key", first.entry.Actor, "detail", first.entry.Detail, "err", err)
 	}
+}
+
+func (r *Recorder) announce(first firstEntry) error {
+	a := announcement{ID: first.id}
+	if e := first.entry; !first.isPartial && e.Stream != "" {
+		a.Removal = &Removal{e.At, e.Account, e.Stream, e.Actor, e.Action == bus.AuditStreamPurge}
+	}
+	body, err := json.Marshal(a)
+	if err != nil {
+		return err
+	}
+	return r.cfg.Conn.Publish(writtenPrefix+r.cfg.Node, body)
 }
 
 // receive passes the requests to the folder, and reconnects until ctx ends.
@@ -130,7 +156,7 @@ func (r *Recorder) receive(ctx context.Context) {
 	for {
 		err := follow(ctx, r.cfg.Login, func(m message) {
 			if req, ok := parser.parse(m); ok {
-				r.add(req)
+				r.folder.add(req, r.cfg.Now())
 			}
 		})
 		if stream.Pause(ctx, retryInterval) != nil {
@@ -143,18 +169,17 @@ func (r *Recorder) receive(ctx context.Context) {
 	}
 }
 
-func (r *Recorder) add(req request) {
-	now := r.cfg.Now()
-	r.folder.add(req, now, func() time.Duration {
-		if req.node == r.cfg.Node {
-			return 0
-		}
-		return r.standbyDelay()
-	})
-	if req.isPartial {
+func (r *Recorder) handleAnnouncement(m *nats.Msg) {
+	var a announcement
+	if json.Unmarshal(m.Data, &a) != nil {
 		return
+	}
+	if m.Subject != writtenPrefix+r.cfg.Node {
+		r.folder.noteWritten(a.ID, r.cfg.Now())
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.latest[req.account] = Removal{now, req.account, req.stream, req.nkey, req.action == bus.AuditStreamPurge}
+	if a.Removal != nil && !a.Removal.At.Before(r.latest[a.Removal.Account].At) {
+		r.latest[a.Removal.Account] = *a.Removal
+	}
 }

@@ -2,6 +2,7 @@ package streamaudit
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"fmt"
 	"io"
 	"strings"
@@ -12,9 +13,14 @@ import (
 )
 
 var (
-	aliceKey = bus.UserKey{1}.NKey()
-	bobKey   = bus.UserKey{2}.NKey()
+	aliceKey = fixedKey(1)
+	bobKey   = fixedKey(2)
 )
+
+func fixedKey(seed byte) string {
+	private := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{seed}, ed25519.SeedSize))
+	return bus.UserKey(private[ed25519.SeedSize:]).NKey()
+}
 
 func callerLine(account, nkey string) string {
 	return fmt.Sprintf(`Nats-Request-Info: {"host":"192.0.2.7","acc":%q,"user":%q,"name":"job","server":"n1"}`, account, nkey)
