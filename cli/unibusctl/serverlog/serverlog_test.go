@@ -106,3 +106,27 @@ func FuzzParseLine(f *testing.F) {
 		}
 	})
 }
+
+// The node's script passes on only the wanted lines of the journal, whatever else a client has got into it.
+func TestReadJournal(t *testing.T) {
+	dir := t.TempDir()
+	violation := "1800000001.000000 n1 sh[17]: " + logLine("job\xff", "Publish Violation - Subject %q", "a")
+	for name, text := range map[string]string{
+		"journal":    "1800000001.000000 n1 sh[17]: noise\n" + violation + "\nfault Violation - \nend\n" + violation + "\n",
+		"ssh":        "#!/bin/sh\nexec sh -s\n",
+		"journalctl": "#!/bin/sh\ncase \"$*\" in *'--since @1800000000 '*) cat \"${0%/*}/journal\" ;; esac\n",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
+	hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{{Name: "n1", SSH: "n1.invalid"}}}).Hosts(nodes.Access{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	report, err := Read(t.Context(), hosts, time.Unix(1_800_000_000, 0))
+	if err != nil || len(report.Entries) != 1 || report.Entries[0].Count != 2 {
+		t.Errorf("%+v, %v", report, err)
+	}
+}
