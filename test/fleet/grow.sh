@@ -121,6 +121,8 @@ grow() {
 	follow 'After the move' systemctl
 	follow 'After the move' rm
 	node 1 'cd ~/bus && unibusctl cluster gate && unibusctl doctor --inventory nodes.env && unibusctl whoami'
+	node 1 'cd ~/bus && unibusctl logs --json' # the doctor has tried forbidden subjects
+	grep -qF publish_violation "$work/said" || fail "logs finds no violation in the journals: $(<"$work/said")"
 	node 1 'cd ~/bus && unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki'
 	[[ $(grep -c 'nothing differs' "$work/said") == 3 ]] || fail "it differs from a deployed cluster: $(<"$work/said")"
 	node 1 'cd ~/bus && unibusctl cluster rollout upgrade'
