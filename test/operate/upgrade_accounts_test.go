@@ -34,10 +34,9 @@ func TestUpgradeFromLevel9(t *testing.T) {
 	w.Join("counted", sender, bus.Writer)
 	checkLaterGrants := useGrantsOfLevel9(grantWorld{w, t}, now)
 	requestDelete, checkStreamAudit := useStreamAudit(t, w)
-	checks = append(checks, requestDelete)
 	before := readableState(t, w, old)
 
-	rollThereAndBack(t, w, old, now, sender, append(checks, program.checkProgress)...)
+	rollThereAndBack(t, w, old, now, sender, append(checks, requestDelete, program.checkProgress)...)
 	wantLevel(t, w, stream.Level9)
 	refill := []string{"cluster", "refill", "n1", "--stream", "shop/ORDERS", "--yes"}
 	if r := w.CLI(refill...); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") || !strings.Contains(r.Stderr, "cluster rollout finish") {
