@@ -155,7 +155,7 @@ func TestSourceIdentity(t *testing.T) {
 	reports := []*StreamReport{
 		report("shop", "NEW", ActionWrite), report("shop", "SAME", ActionSame), report("shop", "OTHER", ActionSkip), report("ci", "CI", ActionWrite),
 	}
-	w := &streamWriter{StreamReport: reports[0], restorer: &accountRestorer{report: reports}}
+	w := &streamWriter{StreamReport: reports[0], restorer: &accountRestorer{backup: &Restorable{}, report: reports}}
 	for position, wantIdentity := range map[string]string{"NEW 9": "", "SAME 1": "", "NEW 10": " id", "OTHER 1": " id", "CI 1": " id"} {
 		const header = "NATS/1.0\r\nA: b\r\nNats-Stream-Source: %s > > a.b%s\r\nC: d\r\n\r\n"
 		got := withoutSourceIdentity(entry{header: fmt.Appendf(nil, header, position, " id")}, w.isRestoredOrigin)
