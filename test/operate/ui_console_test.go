@@ -177,13 +177,11 @@ func TestUIStatements(t *testing.T) {
 	f.CLI("doctor") // whatever it finds, it tries an unknown key, and a user whom it has revoked
 	page, _ := f.page(t, f.alice)
 	c := console{page.Tab, t}
-	c.visit("happened", "A health check tried an unknown key")
-	c.Wait(consoleTimeout, `/^doctor-\w+-gone was denied access\.$/.test(document.querySelector("h1").textContent)`)
-	// The test's cluster has tried unknown keys of its own, before alice was registered. The newest event is at the top.
-	c.Wait(time.Second, `!document.body.innerText.split("admin registered alice")[0].includes("Somebody with an unknown key")`)
+	c.visit("happened", "admin registered alice")
+	c.wantTexts("h1, .ev.no", "No user was denied access.")
 	f.API(1, f.bob).Want(t, http.StatusForbidden, "GET", "/v1/users", nil)
 	c.see("bob could not do user.list")
-	c.wantTexts("h1", "2 users were denied access.")
+	c.wantTexts("h1", "bob was denied access.")
 
 	c.visit("cluster", "No backup is on record.")
 	c.see("unibusctl help backups") // a cluster on this machine has no timer

@@ -92,11 +92,19 @@ export async function change(out, action, about) {
 /** @param {string} hours "0": never; empty: unchanged */
 const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
 
+/** Returns a list whose first option is empty, and selected. @param {string} name @param {Record<string, string>} options */
+function openChoice(name, options) {
+  const select = choice(name, options, "");
+  select.prepend(el("option", { value: "" }));
+  select.selectedIndex = 0;
+  return select;
+}
+
 /** The form sends no rights unless the admin chooses some, so presets and patterns stay. @param {string} account @param {Access[]} grants */
 function grantAccess(account, grants) {
   const [user, names] = userInput();
-  const mode = choice("mode", { "": "", full: "full: every subject, with JetStream", "subscribe-only": "subscribe only" }, "");
-  const hours = choice("hours", { "": "", 0: "never", 8: "in 8 hours", 720: "in 30 days" }, "");
+  const mode = openChoice("mode", { full: "full: every subject, with JetStream", "subscribe-only": "subscribe only" });
+  const hours = openChoice("hours", { 0: "never", 8: "in 8 hours", 720: "in 30 days" });
   const present = el("div", { id: "present-grant", "aria-live": "polite" });
   const explain = () => {
     const grant = grants.find(g => g.handle === user.value.trim().toLowerCase() || g.nkey === user.value.trim());
