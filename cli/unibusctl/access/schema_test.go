@@ -232,7 +232,7 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)
 
 	file := addEntry[File](g, fields{"version": enumOf(1, 2, fullVersion)})
-	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +(publish|subscribe) +\S+( +\S+| +in +\S+)?$`}
+	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +(publish|subscribe) +\S+( +\S+|( +queue +\S+)? +in +\S+)?$`}
 	byUser := &jsonschema.Schema{
 		Type: "object", AdditionalProperties: anyOf(sentence, &jsonschema.Schema{Type: "array", Items: sentence.CloneSchemas()}),
 	}
