@@ -208,7 +208,7 @@ func TestUIQueues(t *testing.T) {
 	}
 }
 
-// screenshotBusyQueue takes the picture for the README: a queue that works off bursts of jobs, of which three have failed.
+// screenshotBusyQueue takes the picture for the manual: a queue that works off bursts of jobs, of which three have failed.
 func (u *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
 	u.AddRoom("photos", u.alice, bus.RoomOptions{Durable: true})
 	u.Join("photos", u.bob, bus.Writer)
