@@ -272,8 +272,10 @@ func workloadTestCommand(a *app) *cli.Command {
 // readWorkloadToken sends no other secret to a node, such as a seed whose file was named by mistake.
 func readWorkloadToken(a *app, name string) (string, error) {
 	const maxSize = 32 << 10
-	in := a.Stdin()
-	if name != "-" {
+	var in io.Reader
+	if name == "-" {
+		in = a.Stdin()
+	} else {
 		file, err := os.Open(name)
 		if err != nil {
 			return "", bus.E(bus.Invalid, "%w", err)
