@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/migrate/plan"
 	"unibus.internal/cli/unibusctl/migrate/streamcopy"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -73,6 +74,9 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 		defer old.Close()
 		if _, err := old.Conn(ctx); err != nil { // before anything is granted
 			return err
+		}
+		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
+			a.WarnAlways("--from is a login to the old account %s, and you have named %s", term.Quote(name), s.account)
 		}
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err

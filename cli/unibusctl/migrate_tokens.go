@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -17,6 +19,8 @@ type migrateTokensOptions struct {
 	files   []string
 	out     string
 	expires deadline
+
+	hasExpires bool
 }
 
 func migrateTokensCommand(a *app) *cli.Command {
@@ -38,6 +42,7 @@ func migrateTokensCommand(a *app) *cli.Command {
 			if o.out == "" {
 				return term.Usagef("--out needs the name of a directory")
 			}
+			o.hasExpires = c.IsSet("expires")
 			return runMigrateTokens(c.Context, a, o)
 		},
 	}
@@ -61,7 +66,29 @@ func runMigrateTokens(ctx context.Context, a *app, o migrateTokensOptions) error
 	if err != nil {
 		return err
 	}
-	return printProgramLogins(a, logins)
+	err = printProgramLogins(a, logins)
+	printTokenExpiry(a, logins, o.hasExpires)
+	return err
+}
+
+// printTokenExpiry says when the first program will be locked out, and names the tokens that --expires has not changed.
+func printTokenExpiry(a *app, logins []tokens.Login, hasExpires bool) {
+	var first *time.Time
+	var kept []string
+	for _, l := range logins {
+		if l.ExpiresAt != nil && (first == nil || l.ExpiresAt.Before(*first)) {
+			first = l.ExpiresAt
+		}
+		if l.NKey == "" && !l.IsNew {
+			kept = append(kept, string(l.Handle))
+		}
+	}
+	if first != nil {
+		a.Infof("The first token expires at %s. For all: unibusctl token list", term.FormatTime(first))
+	}
+	if hasExpires && len(kept) > 0 {
+		a.WarnAlways("--expires applies only to new tokens. These keep the expiry that they had: %s", strings.Join(kept, ", "))
+	}
 }
 
 func printProgramLogins(a *app, logins []tokens.Login) error {
@@ -86,7 +113,7 @@ func printProgramLogins(a *app, logins []tokens.Login) error {
 		return table.Row{l.Handle, l.Account, "the token in " + l.File}
 	})
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey != "" }) {
-		a.Infof("A program with a creds file needs its key in each address: tls://KEY@HOST:PORT")
+		a.Infof("A program with a creds file needs its key in each address, as KEY@HOST:PORT")
 	}
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
 		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")

@@ -96,6 +96,8 @@ func checkInstallationMoves(t *testing.T, server string) {
 		}
 	}
 
+	l.run(1, "migrate check stats --from "+logins["shop"], `a login to the old account "SHOP"`)
+
 	t.Run("the plan names the mapping", func(t *testing.T) {
 		left := slices.DeleteFunc(slices.Clone(m.plan.Findings), func(f moveFinding) bool {
 			return f.Kind == "note" || f.Kind == "fewer_rights" || strings.Contains(f.What, "system account")
@@ -203,7 +205,8 @@ func (m move) checkSecondRun(planArgs string) {
 	m.run(0, "local account import "+m.files+"/accounts.env")
 	m.run(0, "apply "+m.files+"/access.yaml --check")
 	issue := "migrate tokens " + m.files + "/access.yaml --out " + m.files + "/tokens"
-	m.run(0, issue, "carts.token")
+	m.run(0, issue, "carts.token", "KEY@HOST:PORT")
+	m.run(0, issue+" --expires 30d", "keep the expiry that they had")
 	noError(m.t, os.Remove(m.files+"/tokens/carts.token"))
 	m.run(0, issue, "of an earlier run")
 	if now := m.run(0, "token list"); strings.Count(now, "\n") != strings.Count(tokens, "\n") {

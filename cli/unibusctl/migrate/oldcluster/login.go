@@ -75,7 +75,7 @@ func (s Source) Resolve(contexts string) (l Login, err error) {
 	}
 	l.settings.CA = cmp.Or(s.CA, l.settings.CA)
 	if len(l.servers()) == 0 {
-		return l, term.Usagef("--from needs a URL such as nats://USER:PASSWORD@HOST:4222, or a context of the nats CLI; " +
+		return l, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a context of the nats CLI; " +
 			"in a URL, write the characters / ? # %% , of a password as %%2F %%3F %%23 %%25 %%2C")
 	}
 	return l, nil
@@ -157,7 +157,7 @@ func (l Login) Connect(ctx context.Context, more ...nats.Option) (*nats.Conn, er
 		return nc, nil
 	case errors.Is(err, nats.ErrAuthorization), strings.Contains(strings.ToLower(err.Error()), nats.AUTHORIZATION_ERR):
 		return nil, bus.E(bus.Invalid, "the old cluster at %s refuses the login", l).
-			WithHint("--from nats://USER:PASSWORD@HOST:4222, --from-creds FILE, or --from CONTEXT of the nats CLI")
+			WithHint("--from USER:PASSWORD@HOST:4222, --from-creds FILE, or --from CONTEXT of the nats CLI")
 	case strings.Contains(err.Error(), "x509:"):
 		return nil, bus.E(bus.Invalid, "the certificate of the old cluster at %s is not trusted: %w", l, err).
 			WithHint("the same command with --from-ca FILE")

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"unibus.internal/bus"
 )
 
 // A login is a URL or a context, and neither its name nor an error has its secret.
@@ -28,12 +30,15 @@ func TestResolve(t *testing.T) {
 		"nats://u:hunter2/x@a:1": "--from needs a URL",
 		"nats://hunter2/x@a:1":   "--from needs a URL",
 		"nats://hunter2,x@a:1":   "--from needs a URL",
-		"":                       "--from needs a URL",
+		"":                       "such as USER:PASSWORD@HOST",
 	} {
 		login, err := Source{From: from}.Resolve(dir)
 		got := fmt.Sprint(err)
 		if err == nil {
 			got = login.String()
+		}
+		if printed := bus.RedactSecrets(got); printed != got {
+			t.Errorf("%s: the message is printed as %s", from, printed)
 		}
 		if !strings.Contains(got, want) || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %s, want %s", from, got, want)

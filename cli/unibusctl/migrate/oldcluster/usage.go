@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
 )
@@ -107,6 +108,36 @@ func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 			WithHint("--from with a user of the system account, or with one who has no permissions")
 	}
 	return u, ctx.Err()
+}
+
+// AccountName returns the name of the login's account. It is empty if the server does not say, or if the account has no name that a
+// person has chosen: the global account, or one of operator mode.
+func (l Login) AccountName(ctx context.Context) string {
+	const timeout = 2 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	nc, err := l.Connect(ctx) // a connection of its own, because a refused request stays the last error of one
+	if err != nil {
+		return ""
+	}
+	defer nc.Close()
+	id, _ := nc.GetClientID() // without one, the server lists all connections of the account
+	name := ""
+	_ = request(ctx, nc, "$SYS.REQ.ACCOUNT.PING.CONNZ", fmt.Sprintf(`{"auth":true,"cid":%d}`, id), func(data []byte) (isValid, isLast bool) {
+		var response struct {
+			Server struct{ ID string }
+			Data   struct{ Connections []Connection }
+		}
+		isValid = json.Unmarshal(data, &response) == nil && response.Server.ID == nc.ConnectedServerId()
+		if isValid && len(response.Data.Connections) > 0 {
+			name = response.Data.Connections[0].Account
+		}
+		return isValid, true
+	})
+	if name == globalAccount || nkeys.IsValidPublicAccountKey(name) {
+		return ""
+	}
+	return name
 }
 
 func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {

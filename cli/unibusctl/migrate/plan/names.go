@@ -59,6 +59,9 @@ func (p *planner) accountWish(old *oldconf.Account) nameWish {
 	return nameWish{chosen: p.chosenName(old.Name, old.ID), candidates: []string{name}, identity: old.ID}
 }
 
+// AccountNameFor returns the name that a plan gives an old account, unless it is renamed or has a namesake.
+func AccountNameFor(old string) bus.AppAccount { return bus.AppAccount(toName(old, "account")) }
+
 func (p *planner) userWish(a *Account, u oldconf.User) nameWish {
 	wish := nameWish{identity: a.old.ID + "/" + cmp.Or(u.NKey, u.Name)}
 	switch {

@@ -45,6 +45,8 @@ type Login struct {
 	TokenID string `json:"token_id,omitempty"`
 	File    string `json:"file,omitempty"` // empty if an earlier run has created the token, and its file is not in the directory
 	IsNew   bool   `json:"new"`
+
+	ExpiresAt *time.Time `json:"expires_at"` // of the token
 }
 
 type issuer struct {
@@ -71,7 +73,7 @@ func Issue(ctx context.Context, cluster Cluster, f access.File, o Options) ([]Lo
 			if err := errors.Join(ctx.Err(), i.prepareDir()); err != nil {
 				return nil, err
 			}
-			if l.TokenID, err = i.create(ctx, *l); err != nil {
+			if err := i.create(ctx, l); err != nil {
 				return nil, err
 			}
 		}
@@ -152,17 +154,23 @@ func (i *issuer) findToken(l *Login, path string) error {
 	})
 	text, err := bus.ReadText(path)
 	id, _ := bus.LoginTokenID(strings.TrimSpace(string(text)))
+	inFile := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool { return t.ID == id && t.Handle == l.Handle && t.Account == l.Account })
 	switch earlier := slices.IndexFunc(valid, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
 	case errors.Is(err, fs.ErrNotExist) && earlier >= 0:
 		l.TokenID = valid[earlier].ID
+		l.ExpiresAt = valid[earlier].ExpiresAt
 	case errors.Is(err, fs.ErrNotExist):
 		l.File = path
 		l.IsNew = true
 	case err != nil:
 		return bus.E(bus.Invalid, "no token was created: %w", err)
-	case slices.ContainsFunc(valid, func(t bus.LoginTokenInfo) bool { return t.ID == id }):
+	case inFile >= 0 && i.tokens[inFile].Ended == "":
 		l.File = path
 		l.TokenID = id
+		l.ExpiresAt = i.tokens[inFile].ExpiresAt
+	case inFile >= 0:
+		return bus.E(bus.Conflict, "no token was created: %s exists, and its token has ended (%s)", path, i.tokens[inFile].Ended).
+			WithHint("for a new token, remove the file, or choose another --out")
 	default:
 		return bus.E(bus.Conflict, "no token was created: %s exists, and has no valid token of %s in this cluster", path, l.Handle).
 			WithHint("move it away, or choose another --out")
@@ -183,21 +191,23 @@ func (i *issuer) prepareDir() error {
 }
 
 // create goes on after an interruption, so that no token is left whose secret nobody has.
-func (i *issuer) create(ctx context.Context, l Login) (id string, err error) {
+func (i *issuer) create(ctx context.Context, l *Login) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), i.Timeout)
 	defer cancel()
 	wanted := bus.NewLoginToken{Account: l.Account, Name: tokenName, TTL: i.TTL, Permanent: i.TTL == 0}
 	created, err := i.cluster.CreateLoginToken(ctx, string(l.Handle), wanted)
 	if err != nil {
-		return "", bus.E(bus.CodeOf(err), "the token of %s: %w", l.Handle, err).WithHint("the same command, which keeps the tokens so far")
+		return bus.E(bus.CodeOf(err), "the token of %s: %w", l.Handle, err).WithHint("the same command, which keeps the tokens so far")
 	}
 	cause := term.WriteFile(l.File, []byte(created.Token+"\n"), 0o600, false)
 	if cause == nil {
-		return created.ID, nil
+		l.TokenID = created.ID
+		l.ExpiresAt = created.ExpiresAt
+		return nil
 	}
 	if _, err := i.cluster.RevokeLoginToken(ctx, created.ID); err != nil {
-		return "", bus.E(bus.Invalid, "the token of %s was created, but its secret is lost: %w", l.Handle, cause).
+		return bus.E(bus.Invalid, "the token of %s was created, but its secret is lost: %w", l.Handle, cause).
 			WithHint("unibusctl token revoke %s", created.ID)
 	}
-	return "", bus.E(bus.Invalid, "the token of %s cannot be written, and is revoked again: %w", l.Handle, cause)
+	return bus.E(bus.Invalid, "the token of %s cannot be written, and is revoked again: %w", l.Handle, cause)
 }
