@@ -30,7 +30,7 @@ import (
 func TestMigrateCopy(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	site := startBackupSite(t, "oldest", "older", "pinned", "clustered")
+	site := startBackupSite(t, "oldest streams=30", "older streams=30", "pinned streams=30", "clustered streams=30")
 	pinned := filepath.Join(site.Bin, "nats-server")
 	for _, old := range []struct {
 		account, program string
