@@ -218,7 +218,7 @@ clients controls monitoring programs sso upstream:
 
 ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
 	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1 ALL=1
-	cp $(BIN)/pictures/ui-{rooms,cluster,queue,account}{,-dark}.png docs/use/
+	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/use/
 
 needs-clients:
 	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
