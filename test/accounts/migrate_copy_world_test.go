@@ -211,18 +211,28 @@ func (s copySite) take(stream jetstream.Stream, config jetstream.ConsumerConfig,
 	config.AckWait = 3 * time.Second
 	consumer, err := stream.CreateOrUpdateConsumer(s.t.Context(), config)
 	noError(s.t, err)
-	if count == 0 {
-		return
-	}
-	batch, err := consumer.Fetch(count)
-	noError(s.t, err)
-	for m := range batch.Messages() {
-		meta, err := m.Metadata()
-		noError(s.t, err)
-		if !slices.Contains(left, meta.Sequence.Stream) {
-			noError(s.t, m.DoubleAck(s.t.Context()))
+	// In a cluster, a new consumer may not take the first request.
+	eventually(s.t, "the messages for "+config.Durable, func(ctx context.Context) error {
+		if count == 0 {
+			return nil
 		}
-	}
+		batch, err := consumer.Fetch(count, jetstream.FetchMaxWait(2*time.Second))
+		if err != nil {
+			return err
+		}
+		for m := range batch.Messages() {
+			count--
+			meta, err := m.Metadata()
+			noError(s.t, err)
+			if !slices.Contains(left, meta.Sequence.Stream) {
+				noError(s.t, m.DoubleAck(ctx))
+			}
+		}
+		if count > 0 {
+			return fmt.Errorf("%d are missing: %w", count, batch.Error())
+		}
+		return nil
+	})
 }
 
 // wantLeft wants a consumer in unibus to get exactly the messages with these sequences.
