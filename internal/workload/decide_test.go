@@ -189,6 +189,15 @@ func TestExplain(t *testing.T) {
 	}
 }
 
+// A pod's default token is the usual mistake, and the fault lies with the pod, not with the list of logins.
+func TestExplainDefaultAudience(t *testing.T) {
+	s := gitHubSite()
+	got := Explain(s.state(), sign(object{"aud": "https://kubernetes.default.svc"}))
+	if got.Failed != "audience" || !strings.HasPrefix(got.Hint, "ask for a token with") {
+		t.Errorf("%+v", got)
+	}
+}
+
 // The claims of each platform, as its documentation has them, match and name the pod, run or job.
 func TestPlatforms(t *testing.T) {
 	pod := object{"namespace": "shop", "pod": object{"name": "billing-0"}, "serviceaccount": object{"name": "billing"}}

@@ -78,7 +78,7 @@ func (v Verdict) hint(state access.State) string {
 	case "", Malformed:
 		return ""
 	case NoLogin:
-		return "unibusctl workload list --verbose"
+		return "ask for a token with a listed audience: unibusctl workload list --verbose"
 	case UnknownKey:
 		if issuer, _ := state.Issuer(v.Workload.Issuer); issuer.Pasted {
 			return bus.Command("if the issuer has new keys: unibusctl issuer set %s --keys FILE", issuer.Name)
