@@ -41,6 +41,8 @@ type Entry struct {
 	Node    string `json:"node"`
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty"`
+
+	cid string // the server's number of the connection
 }
 
 var (
@@ -48,7 +50,7 @@ var (
 	// a format, so it can look like anything. What follows the last user is the server's, apart from texts without spaces.
 	linePattern = regexp.MustCompile(`^(.*) - "([\w$-]+)/(?:[^"/ ]+/)?(?:user|nkey):(U[A-Z2-7]{55})" - ` +
 		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: )(.*)$`)
-	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:\d+(?: - (.*))?$`)
+	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
 	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
 )
 
@@ -67,7 +69,8 @@ func parseLine(line string) (Entry, bool) {
 	}
 	if client := clientPattern.FindStringSubmatch(match[1]); client != nil {
 		e.Address = client[1]
-		e.Client = bus.RedactSecrets(unquote(client[2]))
+		e.cid = client[2]
+		e.Client = bus.RedactSecrets(unquote(client[3]))
 	}
 	switch {
 	case strings.HasPrefix(match[4], "Slow"):

@@ -102,13 +102,33 @@ type nodeLog struct {
 	entries tally
 	isCut   bool
 	err     error
+
+	dropped map[connection]bool
+}
+
+// connection has the address too, because a server that restarts uses its numbers again.
+type connection struct{ address, cid string }
+
+// isRepeatedDrop reports whether e is a further line about a slow consumer that has been counted. A server can log one drop twice:
+// when too much is pending, and again when the write that was under way times out.
+func (l *nodeLog) isRepeatedDrop(e Entry) bool {
+	if e.Kind != SlowConsumer || e.cid == "" {
+		return false
+	}
+	if l.dropped == nil {
+		l.dropped = map[connection]bool{}
+	}
+	c := connection{e.Address, e.cid}
+	isRepeated := l.dropped[c]
+	l.dropped[c] = true
+	return isRepeated
 }
 
 func (l *nodeLog) addLine(line string, at time.Time) {
 	if at.Before(l.since) {
 		return
 	}
-	if e, ok := parseLine(line); ok {
+	if e, ok := parseLine(line); ok && !l.isRepeatedDrop(e) {
 		e.Node = l.node
 		e.First = at.UTC().Truncate(time.Millisecond)
 		e.Last = e.First

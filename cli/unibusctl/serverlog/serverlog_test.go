@@ -67,6 +67,26 @@ func TestJournalIsCounted(t *testing.T) {
 	}
 }
 
+func TestDropIsCountedOnce(t *testing.T) {
+	pending := logLine("job", "Slow Consumer Detected: MaxPending of 67108864 Exceeded")
+	deadline := logLine("job", "Slow Consumer Detected: WriteDeadline of 10s exceeded with 9 chunks of 524311 total bytes.")
+	l := nodeLog{node: "n1", entries: tally{}}
+	for _, step := range []struct {
+		line string
+		want int
+	}{
+		{pending, 1},
+		{deadline, 1},
+		{strings.Replace(deadline, "cid:9", "cid:10", 1), 2},
+		{strings.Replace(pending, ":4711", ":4712", 1), 3},
+	} {
+		l.addLine(step.line, time.Unix(1_800_000_000, 0))
+		if got := l.entries[tallyKey{kind: SlowConsumer, nkey: aliceKey, account: "APP_shop"}].Count; got != step.want {
+			t.Errorf("%d drops, want %d, after %s", got, step.want, step.line)
+		}
+	}
+}
+
 // A node without a log is named, and the others are read, also what a rotation has moved.
 func TestReadFiles(t *testing.T) {
 	dir := t.TempDir()
