@@ -111,9 +111,14 @@ func warnAboutAccount(a *app, i bus.AppAccountInfo) {
 func warnAboutHeadroom(a *app, name bus.AppAccount, resource string, r bus.AppReservation, limit int64) {
 	if !r.LacksHeadroom(limit) {
 		// At a terminal, the tables have the reserved space.
-		if isMuch := r.Reserved > limit/5*4; isMuch || (r.Reserved > 0 && !a.IsPretty() && !a.JSON) {
+		isMuch := r.Reserved > limit/5*4
+		if isMuch || (r.Reserved > 0 && !a.IsPretty() && !a.JSON) {
 			a.Infof("The streams of account %s reserve %s of its %s of %s. New streams can reserve only the rest.",
 				name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource)
+		}
+		if isMuch {
+			a.Infof("To make room, give the account more %s, or lower a max_bytes. What each stream reserves: %s",
+				resource, bus.Command("unibusctl stream list %s", name))
 		}
 		return
 	}

@@ -187,9 +187,24 @@ func findStream(ctx context.Context, a *app, api *client.Client, q bus.AppFigure
 		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: name one, as in %s", list.Total, term.Quote(q.Stream),
 			bus.ShellQuote(streamFullName(list.Streams[0])))
 	}
+	if s, isBucket := findBucket(ctx, api, q); isBucket {
+		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, whose stream is %s", term.Quote(q.Stream), term.Quote(s.Name)).
+			WithHint("unibusctl stream show %s", streamFullName(s))
+	}
 	noteCoverage(a, list.AppCoverage)
 	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see, or it is less than ten seconds old", term.Quote(q.Stream)).
 		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
+}
+
+// findBucket returns the stream of a key-value bucket or an object store whose name is q.Stream.
+func findBucket(ctx context.Context, api *client.Client, q bus.AppFiguresQuery) (bus.AppStreamInfo, bool) {
+	for _, prefix := range []string{"KV_", "OBJ_"} {
+		list, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: q.Account, Stream: prefix + q.Stream})
+		if err == nil && len(list.Streams) > 0 {
+			return list.Streams[0], true
+		}
+	}
+	return bus.AppStreamInfo{}, false
 }
 
 func runAppConsumerList(ctx context.Context, a *app, api *client.Client, q bus.AppFiguresQuery) error {

@@ -161,11 +161,11 @@ func streamFields(a *app, s bus.AppStreamInfo) [][2]string {
 func streamAdvice(d streamDetail) (lines []string) {
 	s := d.Stream
 	natsContext := "unibus-" + string(s.Account)
-	switch s.Condition {
-	case bus.AppFull, bus.AppNearlyFull:
-		lines = append(lines, "Remove messages, let its consumers catch up, or raise its limit: "+
-			bus.Command("nats --context %s stream edit -- %s", natsContext, s.Name))
-	case bus.AppUnavailable:
+	isAtLimit := s.Condition == bus.AppFull || s.Condition == bus.AppNearlyFull
+	switch {
+	case isAtLimit:
+		lines = append(lines, "Remove messages, let its consumers catch up, or raise its limit.")
+	case s.Condition == bus.AppUnavailable:
 		lines = append(lines, "These are its last known figures. To see which node is missing: unibusctl status")
 	}
 	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
@@ -175,9 +175,27 @@ func streamAdvice(d streamDetail) (lines []string) {
 	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
 		read = bus.Command("kv ls -- %s", bucket)
 	}
-	return append(lines,
+	lines = append(lines,
 		"With a grant, the web UI shows its messages. So does the nats CLI, after: "+bus.Command("unibusctl account context %s", s.Account),
 		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(read)))
+	if isAtLimit { // last, because it needs the context too
+		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
+	}
+	return lines
+}
+
+// nearestLimitFlag returns the flag of nats stream edit for the limit of which the stream uses the larger part.
+func nearestLimitFlag(s bus.AppStreamInfo) bus.ShellLiteral {
+	partOf := func(used uint64, limit int64) float64 {
+		if limit <= 0 {
+			return 0
+		}
+		return float64(used) / float64(limit)
+	}
+	if partOf(s.Messages, s.MaxMessages) > partOf(s.Bytes, s.MaxBytes) {
+		return "--max-msgs=N"
+	}
+	return "--max-bytes=SIZE"
 }
 
 func consumerAdvice(c bus.AppConsumerInfo) string {

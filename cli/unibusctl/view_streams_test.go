@@ -42,6 +42,20 @@ func streamScreens() map[string]func(a *app) error {
 	}
 }
 
+func TestNearestLimitFlag(t *testing.T) {
+	for _, tt := range []struct {
+		maxMessages, maxBytes int64
+		want                  bus.ShellLiteral
+	}{
+		{50, 0, "--max-msgs=N"}, {50, 9000, "--max-msgs=N"}, {0, 1000, "--max-bytes=SIZE"}, {900, 1000, "--max-bytes=SIZE"},
+	} {
+		s := bus.AppStreamInfo{Messages: 50, Bytes: 990, MaxMessages: tt.maxMessages, MaxBytes: tt.maxBytes}
+		if got := nearestLimitFlag(s); got != tt.want {
+			t.Errorf("%+v: got %s", tt, got)
+		}
+	}
+}
+
 func TestFetchPages(t *testing.T) {
 	for _, tt := range []struct{ total, limit, want, requests int }{
 		{0, 100, 0, 1}, {250, 100, 100, 1}, {2500, 0, 2500, 3}, {2500, 1500, 1500, 2}, {1000, 0, 1000, 2}, {2500, 1000, 1000, 1},
