@@ -59,6 +59,9 @@ func ParsePreset(s string) (Preset, error) {
 		}
 		_, _, hasForm := kind.subjects(target)
 		publish, subscribe, _ := kind.subjects(withLongestHandle(target))
+		if !hasForm && !strings.Contains(kind.target, "SUBJECT") {
+			return "", E(Invalid, "preset %s is refused: write %s:%s", quoteInput(s), name, kind.target)
+		}
 		if !hasForm {
 			return "", E(Invalid, "preset %s is refused: write %s:%s, where a subject begins with a name that is not reserved by $ or _",
 				quoteInput(s), name, kind.target)

@@ -178,7 +178,7 @@ func (s AppShare) validateConsumer() error {
 	for _, name := range []string{s.Stream, s.Consumer} {
 		if !shareNamePattern.MatchString(name) || len(name) > maxShareTextLength {
 			return E(Invalid, "consumer %s is refused: expected STREAM/CONSUMER, each 1 to %d letters, digits and _ - : = + ~ %% ,",
-				quoteInput(s.Name()), maxShareTextLength)
+				quoteInput(strings.TrimSuffix(s.Name(), "/")), maxShareTextLength)
 		}
 	}
 	return nil

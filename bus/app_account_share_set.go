@@ -75,6 +75,7 @@ func (s AppShare) followName(services []AppShare, account AppAccount, isLeft map
 func (s AppShare) checkConflict(other AppShare) error {
 	isSameConsumer := s.Kind == ShareConsumer && other.Kind == ShareConsumer && s.Name() == other.Name()
 	bothHavePatterns := s.Kind != ShareConsumer && other.Kind != ShareConsumer
+	isSameSubjects := s.Kind == ShareSubjects && other.Kind == ShareSubjects && s.From == other.From && s.Subject == other.Subject
 	switch {
 	case s == other:
 		return E(Invalid, "the share %q is given twice", s)
@@ -84,6 +85,10 @@ func (s AppShare) checkConflict(other AppShare) error {
 	case isSameConsumer && (s.To == other.To || s.To == other.From || s.From == other.To):
 		// The subject of an ack names the stream and the consumer, but no account.
 		return E(Invalid, "%s and %s both share a consumer %s, whose acks would get mixed up: give one of them another name", other.From, s.From, s.Name())
+	case isSameSubjects && s.To == other.To:
+		// With two such imports, nats-server neither reloads nor starts.
+		return E(Invalid, "%s gets %s from %s already, as %s: to give it another name, remove that share first",
+			s.To, s.Subject, s.From, other.ImportedAs())
 	case bothHavePatterns && s.To == other.To && wildcard.Overlaps(s.ImportedAs(), other.ImportedAs()):
 		return E(Invalid, "in account %s, %s from %s overlaps %s from %s: rename one of them with as",
 			s.To, s.ImportedAs(), s.From, other.ImportedAs(), other.From)
