@@ -258,7 +258,7 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 			varz, err := monitor.Varz(ctx)
 			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares)
 			if err == nil && !isLoaded {
-				err = errors.New(lastLines(c.logFile(n.Name, natsServer), 1))
+				err = errors.New(reloadFailure(lastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
 			}
 			return err
 		})
@@ -268,6 +268,24 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// reloadLogLines is how far back a server's log is searched for the outcome of a reload.
+const reloadLogLines = 50
+
+// reloadFailure returns the line of a server's log that says why its latest reload has failed, or else the last line. Refused
+// logins soon follow the line that matters.
+func reloadFailure(log string) string {
+	lines := strings.Split(log, "\n")
+	for _, line := range slices.Backward(lines) {
+		if strings.Contains(line, "Reloaded server configuration") {
+			break
+		}
+		if strings.Contains(line, "Failed to reload server configuration") {
+			return line
+		}
+	}
+	return lines[len(lines)-1]
 }
 
 // checkAccountsMove returns an error unless the machines have every account and share of the local cluster.
