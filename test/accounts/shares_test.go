@@ -339,6 +339,13 @@ func TestSharesOnOneMachine(t *testing.T) {
 	ctl(0, "local share add "+share+"--as shop.>", "shared already")
 	ctl(1, "local share add shop stats --service shop.x", "overlaps")
 
+	// What nats-server cannot load is not saved, or the next start would stop every node.
+	localConf := filepath.Join(l.dir, "n1", "etc", "nats", "conf.d", "local.conf")
+	noError(t, os.WriteFile(localConf, []byte("no_such_setting: 1\n"), 0o600))
+	ctl(1, "local share add shop stats --subjects unsaved.>", "nats-server refuses", "no_such_setting")
+	noError(t, os.WriteFile(localConf, nil, 0o600))
+	ctl(1, "local share remove shop stats --subjects unsaved.> --yes", "there is no share")
+
 	shop := l.connectShop()
 	ctl(0, "account grant stats admin")
 	token := strings.TrimSpace(ctl(0, "token create --account stats"))

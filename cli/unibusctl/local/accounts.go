@@ -133,7 +133,7 @@ func (c *Cluster) writeDeclarations(ctx context.Context, d declarations) error {
 	}
 	rendered := c.renderedAccounts()
 	if err = c.configure(); err == nil {
-		err = c.checkAccountRules()
+		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx))
 	}
 	if err != nil {
 		return errors.Join(err, c.replaceInventory(earlier), c.configure())
@@ -184,6 +184,17 @@ func (c *Cluster) checkAccountRules() error {
 				return bus.E(bus.Invalid, "%s", f.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(f.Fix))
 			}
 		}
+	}
+	return nil
+}
+
+// checkServerAccepts returns an error if nats-server cannot load the configuration. The next start would stop all three nodes.
+func (c *Cluster) checkServerAccepts(ctx context.Context) error {
+	if c.findPrograms() != nil {
+		return nil //nolint:nilerr // without the server nothing can start, and local up says so
+	}
+	if _, err := lint.Digest(ctx, c.programs[natsServer], c.path(c.localNodes()[0].Name, "etc")); err != nil {
+		return bus.E(bus.Invalid, "nats-server refuses the new configuration, so nothing was changed: %w", err)
 	}
 	return nil
 }
