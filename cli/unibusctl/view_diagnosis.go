@@ -22,7 +22,10 @@ const (
 
 // printDiagnosedUser prints a user with their diagnosis. What a pipe gets is released, so there the problems go to stderr.
 func printDiagnosedUser(a *app, u bus.UserDetail, d bus.UserDiagnosis) error {
+	isEmpty := len(d.Grants)+len(d.Tokens)+len(d.Workloads)+len(d.Connections)+len(d.Missing)+len(d.Refusals)+len(d.Disconnects) == 0
 	switch {
+	case a.JSON && isEmpty: // as with --direct
+		return printUser(a, u, nil)
 	case a.JSON:
 		return a.Print(map[string]any{"user": u, "diagnosis": d}, nil)
 	case a.IsBrief():

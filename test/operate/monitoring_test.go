@@ -74,7 +74,8 @@ func TestMetricsAreDocumented(t *testing.T) {
 				return err
 			}
 			b, err := os.ReadFile(path)
-			for _, m := range literal.FindAllStringSubmatch(strings.ReplaceAll(string(b), `json:"`, ""), -1) { // a field is no metric
+			noMetrics := strings.NewReplacer(`json:"`, "", `AppSharesKey = "`, "") // a field, and a key of the servers' metadata
+			for _, m := range literal.FindAllStringSubmatch(noMetrics.Replace(string(b)), -1) {
 				made = append(made, m[1])
 			}
 			return err
