@@ -245,9 +245,9 @@ func (s *shopSuite) checkLimitedGrants(t *testing.T) {
 	admin.fill("dialog [name=hours]", "720")
 	admin.click("dialog[open] .main")
 	cluster.WaitFor(t, consoleTimeout, "the expiry", func() error {
-		var user bus.UserDetail
-		s.readAs(t, s.alice, &user, "user", "show", "carol")
-		if g := user.Grants[0]; g.ExpiresAt == nil || len(g.Presets) != 1 || g.Responses.IsZero() {
+		var shown struct{ User bus.UserDetail }
+		s.readAs(t, s.alice, &shown, "user", "show", "carol")
+		if g := shown.User.Grants; len(g) != 1 || g[0].ExpiresAt == nil || len(g[0].Presets) != 1 || g[0].Responses.IsZero() {
 			return fmt.Errorf("the grant is %+v", g)
 		}
 		return nil
