@@ -31,11 +31,12 @@ var ended = map[string]map[string]string{
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
 var amendments = map[string][]amendment{
-	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
-	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions),
-	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel, knownInvite}, noAuthService, emptyClusterCloses8, moreSubscriptions),
+	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM),
+	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM),
+	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel, knownInvite}, noAuthService, emptyClusterCloses8, moreSubscriptions,
+		commandWithM),
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
-		moreSubscriptions, auditorRoutes),
+		moreSubscriptions, auditorRoutes, commandWithM),
 }
 
 const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"
@@ -52,6 +53,11 @@ var moreMemory = amendment{
 	"test/accounts/servers_declare_test.go", "disk=3GB memory=32MB", "disk=3GB memory=128MB",
 	"a new account refused one memory bucket of 16 MB with three replicas",
 }
+
+var commandWithM = []amendment{{
+	"cli/unibusctl/testdata/script/manual.txtar", "m --generate-bash-completion\n! stdout .\n", "m --generate-bash-completion\nstdout migrate\n! stdout manual\n",
+	"the script shows that the command manual is hidden, and took it that no other begins with m",
+}}
 
 var knownInvite = amendment{
 	"test/operate/fleet_test.go", `"ann", "--yes"); strings.Contains(r.Stdout+r.Stderr, kept.ID) {`,
@@ -265,7 +271,10 @@ var fullAccount = []amendment{
 
 var auditorRoutes = []amendment{
 	{
-		"test/api/auditor_test.go", "listAppAccounts listQueueSettings", "listAppAccounts listQueueSettings listCredentials",
-		"nobody could list the credentials that a user has made or seen, and the test refuses every route that it does not know",
+		"test/api/auditor_test.go", "listAppAccounts listQueueSettings",
+		"listAppAccounts listQueueSettings listCredentials listIssuers listWorkloadLogins listAppStreams listAppConsumers listAttention " +
+			"diagnoseUser listConnectionEvents",
+		"auditors may read these new routes, and the test refuses every route that it does not know",
 	},
+	{"test/api/auditor_test.go", `"{hook}", "ci", `, `"{issuer}", "prod", "{hook}", "ci", `, "the test fills in the parameters of every route"},
 }

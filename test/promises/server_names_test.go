@@ -69,6 +69,8 @@ var newServerNames = map[string]string{
 	"bus/sys.FormatAppShares":  "the same",
 	"bus/sys.RequestAppShares": "only package sys asks the servers, and the audit log and backups need their shares",
 
+	"bus/sys.AppSurvey.SkipsConsumers": "only package sys asks the servers, and a scrape must not make them list thousands of consumers",
+
 	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
 }
 
