@@ -16,10 +16,10 @@ type QueueStatus struct {
 	Delayed  int        `json:"delayed"`   // jobs that have failed, and whose retry is not due yet
 
 	IdleWorkers int `json:"idle_workers"` // open requests for jobs
+	DeadLetters int `json:"dead_letters"` // those that nobody has retried or discarded
 
 	// AtMaxPending is true if new jobs wait because as many are running or delayed as the queue allows.
 	AtMaxPending bool `json:"at_max_pending,omitempty"`
-	DeadLetters int `json:"dead_letters"` // those that nobody has retried or discarded
 
 	Deliveries uint64     `json:"deliveries"` // of all its jobs so far, with every attempt; 0 from a node of an earlier release
 	LostJobs   uint64     `json:"lost_jobs"`  // unfinished jobs that the room's retention has removed

@@ -25,8 +25,9 @@ func (e AuditEntry) IsAboutAccount(account AppAccount) bool {
 		s, err := ParseShare(e.Detail)
 		return err == nil && s.Involves(account)
 	}
-	if e.Action == "account.expire" { // "account shop stats"
+	if e.Action == "account.expire" { // "account shop stats; ended tokens ID"
 		names, _, _ := strings.Cut(strings.TrimPrefix(e.Detail, "account "), ",")
+		names, _, _ = strings.Cut(names, ";")
 		if slices.Contains(strings.Fields(names), string(account)) {
 			return true
 		}
