@@ -341,9 +341,10 @@ func TestSharesOnOneMachine(t *testing.T) {
 
 	// What nats-server cannot load is not saved, or the next start would stop every node.
 	localConf := filepath.Join(l.dir, "n1", "etc", "nats", "conf.d", "local.conf")
-	noError(t, os.WriteFile(localConf, []byte("no_such_setting: 1\n"), 0o600))
+	rendered, err := os.ReadFile(localConf)
+	noError(t, errors.Join(err, os.WriteFile(localConf, []byte("no_such_setting: 1\n"), 0o600)))
 	ctl(1, "local share add shop stats --subjects unsaved.>", "nats-server refuses", "no_such_setting")
-	noError(t, os.WriteFile(localConf, nil, 0o600))
+	noError(t, os.WriteFile(localConf, rendered, 0o600))
 	ctl(1, "local share remove shop stats --subjects unsaved.> --yes", "there is no share")
 
 	shop := l.connectShop()
