@@ -330,7 +330,11 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 	worker = work(successor)
 	finish(4)
 	w.run(w.owner, 0, "", "room", "archive", "ending", "--yes")
-	worker.wantExit(t, 1, "only writers")
+	worker.wantExit(t, 1, "")
+	// The worker learns first either that its role has ended, or that the room's queue is gone.
+	if said := worker.output.String(); !strings.Contains(said, "only writers") && !strings.Contains(said, "room ending is archived") {
+		t.Error("the worker does not say why it has ended")
+	}
 	if got := strings.Join(readLines(dir, "done"), " "); got != "1 2 3 4" {
 		t.Errorf("the jobs %s are done, want each of four once", got)
 	}
