@@ -248,7 +248,10 @@ func (w loginWorld) testEventsSurviveRestart() {
 	w.Kill(3, cluster.Membership)
 	w.StartNode(3, cluster.Membership)
 	w.WaitHealthy(time.Minute, 3)
-	if e := w.waitForEvent("remembered", bus.Refusal, "token_ended"); e.Count < 3 {
-		w.t.Errorf("the restarted node has %+v", e)
-	}
+	cluster.WaitFor(w.t, patience, "the restarted node to count the refusals of all three", func() error {
+		if e := w.waitForEvent("remembered", bus.Refusal, "token_ended"); e.Count < 3 {
+			return fmt.Errorf("it has %+v", e)
+		}
+		return nil
+	})
 }
