@@ -146,9 +146,6 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 	return out, nil
 }
 
-// GrantOf returns the entry that gives these rights permanently.
-func GrantOf(r bus.AccountRights) Grant { return exportGrant(r, "") }
-
 func exportGrant(r bus.AccountRights, expires string) Grant {
 	g := Grant{
 		Access: omitDefault(r.Mode, bus.AccountPatterns), Presets: r.Presets, Responses: r.Responses.Text(), PrivateInbox: r.Inbox != "",
