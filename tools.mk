@@ -1,7 +1,7 @@
 # The version of every program that is not ours, in this place only. unibusctl reads
 # configurations with the parser of the same nats-server; make check compares. GO_VERSION builds
 # releases, and everything else takes the Go of the machine.
-GO_VERSION            := go1.26.8
+GO_VERSION            := go1.26.12
 NATS_SERVER_VERSION   := v2.15.3
 NATSCLI_VERSION       := v0.5.1
 GOLANGCI_LINT_VERSION := v2.15.0
