@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -22,7 +23,7 @@ var documentedCommandPattern = regexp.MustCompile("(?m)^[^`\n]*?\\bunibusctl [^\
 // The parser accepts every command in the documentation, with its words, its flags and
 // the number of its arguments. A command within a sentence may lack its arguments.
 func TestDocumentedCommandsAreUnderstood(t *testing.T) {
-	checked := 0
+	checked := map[string]bool{} // building the parser is slow, and the pages repeat many commands
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path == "../../bin" { // what make has built and unpacked
 			return fs.SkipDir
@@ -49,7 +50,11 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 					continue
 				}
 				for _, command := range commandsIn(strings.Trim(shown, "`")) {
-					checked++
+					key := fmt.Sprintf("%t %q", inline, command)
+					if checked[key] {
+						continue
+					}
+					checked[key] = true
 					if why := parseErrorFor(command, inline); why != "" {
 						t.Errorf("%s:%d: %s: %s", strings.TrimPrefix(path, "../../"), n+1, strings.Join(command, " "), why)
 					}
@@ -58,8 +63,8 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil || checked < 100 {
-		t.Errorf("%d commands were checked: %v", checked, err)
+	if err != nil || len(checked) < 100 {
+		t.Errorf("%d commands were checked: %v", len(checked), err)
 	}
 }
 
