@@ -281,8 +281,9 @@ KEY ?= FILE
 PARTS ?=
 .PHONY: release
 release: ## All files of a release in bin/release/, signed: VERSION=v1.0.0 KEY=FILE RPM_KEY=ID
-	$(call need,gpg rpmsign ssh mkdocs-material)
+	$(call need,gpg rpmsign ssh mkdocs-material jq)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
+	$(call install,$(TOOLS),cyclonedx-gomod,github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod,github.com/CycloneDX/cyclonedx-gomod,$(CYCLONEDX_VERSION))
 	@deploy/package/release.sh $(VERSION) $(KEY) $(BIN)/release $(TOOLS)
 
 .PHONY: elsewhere

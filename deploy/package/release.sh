@@ -61,6 +61,15 @@ fetch() {
 
 archive() { deploy/package/pack.sh "$work" "$1" | gzip -9n >"$out/$1.tar.gz"; }
 
+# describe PLATFORM PROGRAM...: writes the software bill of materials of each program.
+describe() {
+	local dir=$work/unibus-$plain-sbom/${1/\//-} program
+	mkdir -p "$dir"
+	for program in "${@:2}"; do
+		deploy/package/sbom.sh "$tools/cyclonedx-gomod" "$version" "$program" >"$dir/${program##*/}.cdx.json"
+	done
+}
+
 # The packages, and an archive with all programs that is laid out as a checkout is after make
 # build. The programs of this machine write the manual pages of both architectures, so they come first.
 for arch in "$host" $([[ $host == arm64 ]] && echo amd64 || echo arm64); do
@@ -74,6 +83,7 @@ for arch in "$host" $([[ $host == arm64 ]] && echo amd64 || echo arm64); do
 	fetch github.com/nats-io/natscli/nats NATSCLI_VERSION "$arch" "$bin"
 	deploy/package/build.sh "$bin" "$out" "$version" "$tools/nfpm" "$arch" "$work/unibus-$plain-linux-$host/bin"
 	deploy/package/notices.sh "$bin"/* >"$work/$name/NOTICES.txt"
+	describe "linux/$arch" "$bin"/*
 	cp -r --parents README.md NEWS.md deploy/{haproxy,hooks,monitoring,nats,systemd} "$work/$name"
 	find docs \( -name '*.md' -o -name '*.png' -o -name '*.json' \) -exec cp --parents -t "$work/$name" {} +
 	archive "$name"
@@ -89,8 +99,10 @@ for platform in $PLATFORMS; do
 	[[ $system != windows ]] || file+=.exe
 	build cli/unibusctl "$system" "$arch" "$work/$name/$file"
 	deploy/package/notices.sh "$work/$name/$file" >"$work/$name/NOTICES.txt"
+	describe "$platform" "$work/$name/$file"
 	archive "$name"
 done
+archive "unibus-$plain-sbom"
 
 # The manual as a web site.
 make --no-print-directory --silent site

@@ -1,11 +1,12 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # elsewhere.sh has the variables
-# What can be checked without installing anything: signatures, licences and the site.
+# What can be checked without installing anything: signatures, licences, bills of materials and the site.
 
 try_files() {
 	check_sums
 	check_rpm_signatures
 	check_notices
+	check_sbom
 	check_runbook_links
 }
 
@@ -62,6 +63,31 @@ check_notices() {
 		count=$((count + 1))
 	done
 	echo "$count packages and archives have the licence of each module in their programs"
+}
+
+# Each program in an archive has a bill of materials, with its checksum, its platform, its Go and each of its modules.
+check_sbom() {
+	local archive platform program sbom missing count=0
+	mkdir "$work/sbom"
+	tar -xf "$release/unibus-$plain-sbom.tar.gz" -C "$work/sbom" --strip-components 1
+	for archive in "$release"/unibus*-{linux,darwin,windows}-*.tar.gz; do
+		[[ -f $archive ]] || continue
+		platform=$(grep -oE '(linux|darwin|windows)-[a-z0-9]+' <<<"${archive##*/}")
+		mkdir "$work/programs"
+		tar -xf "$archive" -C "$work/programs"
+		for program in $(go version "$work/programs" | cut -d: -f1); do
+			sbom=$work/sbom/$platform/${program##*/}.cdx.json
+			grep -qF "$(sha256sum <"$program" | cut -c-64)" "$sbom" || fail "$sbom is not about $program"
+			grep -qF "goarch=${platform#*-}&goos=${platform%-*}" "$sbom" || fail "$sbom is not about $platform"
+			missing=$(go version -m "$program" | awk 'NR == 1 { print "std", $2 } $1 == "dep" && $2 !~ /^unibus\./ { print $2, $3 }' |
+				grep -vxF "$(jq -r '.components[] | "\(.name) \(.version)"' "$sbom")" || true)
+			[[ -z $missing ]] || fail "$sbom lacks $missing"
+			count=$((count + 1))
+		done
+		rm -rf "$work/programs"
+	done
+	((count)) || fail "the archives have no programs"
+	echo "$count programs have a bill of materials with each of their modules"
 }
 
 # Released rules stay in use after an upgrade, so their links count too.
