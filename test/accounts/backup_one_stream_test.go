@@ -35,6 +35,7 @@ func TestRestoreOfOneStream(t *testing.T) {
 		{"copies of buckets", s.restoreCopiesOfBuckets},
 		{"changed settings", s.restoreChangedSettings},
 		{"headers", s.restoreUnwelcomeHeaders},
+		{"behind its mirror", s.restoreQueueBehindMirror},
 		{"interrupted", s.repeatInterruptedRestore},
 		{"full account", s.restoreFullAccount},
 		{"a room with other messages", s.skipRoomWithOtherMessages},
@@ -285,6 +286,31 @@ func (s *backupSite) restoreUnwelcomeHeaders(t *testing.T) {
 		s.want(t, 0, s.restoreStream("headers.backup", name), "there already")
 		waitForMessages(t, shop, name, 2)
 	}
+}
+
+// restoreQueueBehindMirror restores a work queue whose mirror has later messages, as when they arrive between the two copies. The mirror
+// must get the next message of the restored queue.
+func (s *backupSite) restoreQueueBehindMirror(t *testing.T) {
+	ctx := t.Context()
+	shop := s.enter(t, 1, "shop")
+	queue := jetstream.StreamConfig{Name: "TASKS", Retention: jetstream.WorkQueuePolicy, Replicas: 3}
+	fillStream(t, shop, queue, 5)
+	_, err := shop.CreateStream(ctx, jetstream.StreamConfig{Name: "DONE", Mirror: &jetstream.StreamSource{Name: "TASKS"}, Replicas: 3})
+	noError(t, err)
+	waitForMessages(t, shop, "DONE", 5)
+	noError(t, shop.DeleteStream(ctx, "TASKS"))
+	fillStream(t, shop, queue, 2)
+	s.mustCreate(t, "behind.backup")
+	noError(t, shop.DeleteStream(ctx, "DONE"))
+	noError(t, shop.DeleteStream(ctx, "TASKS"))
+	s.want(t, 0, s.restoreStream("behind.backup", "TASKS"), "continues with 6")
+	s.want(t, 0, s.restoreStream("behind.backup", "DONE"), "5 messages")
+	stored, err := shop.Publish(ctx, "TASKS.new", nil)
+	noError(t, err)
+	if stored.Sequence != 6 {
+		t.Errorf("the next message has sequence number %d, want 6", stored.Sequence)
+	}
+	waitForMessages(t, shop, "DONE", 6)
 }
 
 // killRestoreOf runs a restore, and kills it when the servers have all of the stream.

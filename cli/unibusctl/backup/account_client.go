@@ -86,7 +86,7 @@ type streamSettings struct {
 	Storage        string            `json:"storage"`
 	Replicas       int               `json:"num_replicas"`
 	AllowSchedules bool              `json:"allow_msg_schedules"`
-	Mirror         *struct{}         `json:"mirror"`
+	Mirror         *mirrorOrigin     `json:"mirror"`
 	Sources        []json.RawMessage `json:"sources"`
 
 	Subjects       []string          `json:"subjects"`

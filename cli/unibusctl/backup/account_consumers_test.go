@@ -49,7 +49,7 @@ func TestConsumersBeginWhereTheyBegan(t *testing.T) {
 		},
 		"a mirror": {
 			policy: `"new"`, reached: sequencePair{5, 7}, unacknowledged: 1, want: "2 []",
-			edit: func(_ *streamConsumer, s *savedStream) { s.settings.Mirror = &struct{}{} },
+			edit: func(_ *streamConsumer, s *savedStream) { s.settings.Mirror = &mirrorOrigin{} },
 		},
 		"an older backup": {
 			policy: `"new"`, want: "0 []", isInDoubt: true,

@@ -117,6 +117,7 @@ func (w *streamWriter) send(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	w.continueAfterMirrors()
 	if err := w.begin(ctx, consumers); err != nil {
 		return err
 	}
