@@ -235,11 +235,26 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	if len(outdated) == 0 {
 		return nil
 	}
-	if err := c.checkSettings(outdated); err != nil {
+	if err := cmp.Or(c.checkSettings(outdated), c.checkServersCanRestart(ctx, outdated)); err != nil {
 		return err
 	}
 	c.Infof("Restarting %d of the processes, because their program or configuration has changed.", len(outdated))
 	return c.stop(ctx, outdated)
+}
+
+// checkServersCanRestart returns an error if one of the processes with these keys is a nats-server that would refuse its
+// configuration. The running server still has the last good one.
+func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) error {
+	for _, n := range c.localNodes() {
+		if !slices.Contains(keys, processKey(n.Name, natsServer)) {
+			continue
+		}
+		if _, err := lint.Digest(ctx, c.programs[natsServer], c.path(n.Name, "etc")); err != nil {
+			return bus.E(bus.Invalid, "nothing was started or stopped, because nats-server refuses the configuration of %s: %w", n.Name, err).
+				WithHint("correct the line, and repeat the command; the settings of all nodes come from %s", c.path(nodeconf.CommonFile))
+		}
+	}
+	return nil
 }
 
 // startMissing starts every service that does not run, and returns the keys of those that it has started.
