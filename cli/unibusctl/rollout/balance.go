@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 const (
@@ -236,13 +237,11 @@ func callStream(ctx context.Context, nc *nats.Conn, verb, name, request string) 
 		return leaderGroup{}, err
 	}
 	var response struct {
-		Group leaderGroup `json:"cluster"`
-		Error *struct {
-			Description string `json:"description"`
-		} `json:"error"`
+		Group leaderGroup  `json:"cluster"`
+		Error *jsapi.Error `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &response); err != nil || response.Error == nil {
 		return response.Group, err
 	}
-	return leaderGroup{}, errors.New(response.Error.Description)
+	return leaderGroup{}, response.Error
 }

@@ -92,7 +92,7 @@ func FormatDuration(d time.Duration) string {
 }
 
 // Pluralize returns a number with its noun: 1 node, 3 nodes.
-func Pluralize(n int, noun string) string {
+func Pluralize[N int | uint64](n N, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}

@@ -62,7 +62,7 @@ func (p *Plan) findingsOf(kind Kind) []Finding {
 
 func (p *Plan) summary() string {
 	return fmt.Sprintf("%s, %s, %s.\nCannot move: %d. More rights: %d. Fewer rights: %d. Unknown settings: %d.\n",
-		plural(len(p.Accounts), "account"), plural(len(p.Programs), "program"), plural(len(p.Shares), "share"),
+		term.Pluralize(len(p.Accounts), "account"), term.Pluralize(len(p.Programs), "program"), term.Pluralize(len(p.Shares), "share"),
 		len(p.findingsOf(CannotMove)), len(p.findingsOf(MoreRights)), len(p.findingsOf(FewerRights)), len(p.findingsOf(UnknownSetting)))
 }
 
@@ -99,7 +99,8 @@ func (p *printer) writeAccounts(plan *Plan) {
 			was = "was the global account"
 		}
 		if u := a.Usage; u != nil {
-			was += fmt.Sprintf(", with %s of %s and %s", plural(u.Streams, "stream"), term.FormatSize(u.Bytes), plural(u.Connections, "connection"))
+			was += fmt.Sprintf(", with %s of %s and %s",
+				term.Pluralize(u.Streams, "stream"), term.FormatSize(u.Bytes), term.Pluralize(u.Connections, "connection"))
 		}
 		p.writeWrapped("    ", was)
 	}

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // planPrograms makes a machine of each user who can move.
@@ -109,7 +110,7 @@ func (p *planner) explainMissingUsers(a *Account) {
 		slices.Sort(names)
 		p.add(Finding{
 			Kind: CannotMove, At: []string{a.old.At}, Who: names, Instead: instead,
-			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, plural(len(unknown), "connection")),
+			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknown), "connection")),
 		})
 	case len(a.old.Users) == 0:
 		p.add(Finding{Kind: Note, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})

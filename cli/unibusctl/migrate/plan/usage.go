@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // takeUsage gives each account its streams and connections.
@@ -116,17 +117,10 @@ func (p *planner) connectedAs(kind string) (who []string) {
 	for _, a := range p.Accounts {
 		if count := len(slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool { return !isOfKind(c) })); count > 0 {
 			who = append(who, a.handles(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
-			who = append(who, fmt.Sprintf("%s to %s now", plural(count, "connection"), a.Name))
+			who = append(who, fmt.Sprintf("%s to %s now", term.Pluralize(count, "connection"), a.Name))
 		}
 	}
 	return who
-}
-
-func plural(count int, noun string) string {
-	if count == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", count, noun)
 }
 
 // explainStreams names the settings of streams that will not work in unibus.

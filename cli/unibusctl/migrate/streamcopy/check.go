@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // This file compares the streams of both sides. It changes nothing.
@@ -117,7 +118,7 @@ func (c *Comparison) compareStates(p pair) {
 	case here.LastSeq < old.LastSeq:
 		c.addProblem("it ends with message %d in the old cluster, and with %d in unibus", old.LastSeq, here.LastSeq)
 	case here.Messages < old.Messages && !p.here.settings.removesMessages():
-		c.addProblem("it has %s in the old cluster, and %d in unibus", count(old.Messages, "message"), here.Messages)
+		c.addProblem("it has %s in the old cluster, and %d in unibus", term.Pluralize(old.Messages, "message"), here.Messages)
 	}
 }
 

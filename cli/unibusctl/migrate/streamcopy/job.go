@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -307,7 +308,7 @@ func (j *job) checkOld(ctx context.Context, messages uint64) error {
 	isSame := now.State.LastSeq == before.LastSeq && now.Created.Equal(j.old.Created)
 	if messages > before.Messages || (isSame && messages < now.State.Messages) {
 		j.mustReadOneByOne = true
-		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", count(before.Messages, "message"), messages)
+		return fmt.Errorf("the old cluster counts %s, but gives %d; its replica may be damaged", term.Pluralize(before.Messages, "message"), messages)
 	}
 	j.canBeFinal = j.canBeFinal && (messages == before.Messages || j.run.Final)
 	return nil
@@ -398,7 +399,7 @@ func (j *job) compareRest(ctx context.Context, messages, sent uint64) error {
 	// A live stream, which a rehearsal reads, may exceed its limits over the time of the copy.
 	mayRemove := s.expires() || s.removesConsumed() || isFilling || (!j.run.Final && s.removesMessages())
 	if messages >= sent || !mayRemove {
-		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", messages, count(sent, "message"))
+		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", messages, term.Pluralize(sent, "message"))
 	}
 	if !s.expires() {
 		j.canBeFinal = j.canBeFinal && j.run.Final

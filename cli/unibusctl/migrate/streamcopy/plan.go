@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -37,7 +38,7 @@ func (p pair) describeOwnData() string {
 	lastSeq := p.here.State.LastSeq
 	if end, isInert := p.here.inertEnd(); isInert {
 		if lastSeq > end && p.here.settings.Mirror == nil {
-			return "it has stored " + count(lastSeq-end, "message")
+			return "it has stored " + term.Pluralize(lastSeq-end, "message")
 		}
 		return ""
 	}

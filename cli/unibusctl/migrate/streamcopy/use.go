@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // This file tells whether programs have used a stream between two moments.
@@ -19,9 +21,9 @@ func describeUse(before fingerprint, now *streamInfo) string {
 	case after.Created.Sub(before.Created).Abs() > creationTolerance, after.LastSeq < before.LastSeq:
 		return "it was made anew"
 	case after.LastSeq > before.LastSeq:
-		return "it has stored " + count(after.LastSeq-before.LastSeq, "message")
+		return "it has stored " + term.Pluralize(after.LastSeq-before.LastSeq, "message")
 	case after.Messages < before.Messages && !now.settings.expires():
-		return "it has lost " + count(before.Messages-after.Messages, "message")
+		return "it has lost " + term.Pluralize(before.Messages-after.Messages, "message")
 	case after.Settings != before.Settings:
 		return "its settings were changed"
 	}
@@ -42,11 +44,4 @@ func describeUse(before fingerprint, now *streamInfo) string {
 		}
 	}
 	return ""
-}
-
-func count[N int | uint64](n N, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
