@@ -3,6 +3,7 @@ package api
 import (
 	"reflect"
 	"slices"
+	"sync"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -25,11 +26,49 @@ func maskExtendedRights(response any) any {
 }
 
 func hasExtendedRights(v reflect.Value) bool {
-	if v.IsValid() && v.Type() == reflect.TypeFor[bus.AccountRights]() {
+	if !v.IsValid() || !canHoldRights(v.Type()) {
+		return false
+	}
+	if v.Type() == reflect.TypeFor[bus.AccountRights]() {
 		rights, _ := reflect.TypeAssert[bus.AccountRights](v)
 		return rights.IsExtended()
 	}
 	return slices.ContainsFunc(partsOf(v), hasExtendedRights)
+}
+
+// holdsRights caches the results of canHoldRights, by reflect.Type.
+var holdsRights sync.Map
+
+// canHoldRights reports whether a value of type t can contain bus.AccountRights. Most responses cannot, and so are not searched.
+func canHoldRights(t reflect.Type) bool {
+	cached, isCached := holdsRights.Load(t)
+	if !isCached {
+		cached = reachesRights(t, map[reflect.Type]bool{})
+		holdsRights.Store(t, cached)
+	}
+	canHold, _ := cached.(bool)
+	return canHold
+}
+
+// reachesRights searches t and the types of its parts. visited ends the search in a type that contains itself.
+func reachesRights(t reflect.Type, visited map[reflect.Type]bool) bool {
+	if visited[t] {
+		return false
+	}
+	visited[t] = true
+	switch kind := t.Kind(); {
+	case t == reflect.TypeFor[bus.AccountRights]():
+		return true
+	case kind == reflect.Pointer, kind == reflect.Slice:
+		return reachesRights(t.Elem(), visited)
+	case kind == reflect.Struct:
+		for field := range t.Fields() {
+			if reachesRights(field.Type, visited) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // maskInPlace changes v itself, but only copies of what v points to.
