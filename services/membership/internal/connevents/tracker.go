@@ -150,7 +150,7 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 	client := bus.RedactSecrets(string(e.Name))
 	closed := event{
 		Kind: bus.Disconnect, Node: string(e.Node), Address: string(e.Host), Count: 1, Last: now,
-		Client: strings.Clone(client[:min(len(client), maxClientName)]), // the copies free the long texts of which they are parts
+		Client: strings.Clone(bus.Truncate(client, maxClientName)), // a substring would keep the whole long text in memory
 		Login:  connreport.Login{User: string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason},
 	}
 	if reason == reasonKicked {

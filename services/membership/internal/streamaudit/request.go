@@ -87,12 +87,11 @@ func parseCaller(line []byte) caller {
 	if key, err := bus.ParseUserKey(info.User); err == nil {
 		c.nkey = key.NKey()
 	}
-	name := bus.RedactSecrets(info.Name)
-	c.client = strings.ToValidUTF8(name[:min(len(name), maxClientName)], "")
+	c.client = bus.Truncate(bus.RedactSecrets(info.Name), maxClientName)
 	return c
 }
 
-// hasPurgeOptions reports whether a purge asks to keep some messages. In doubt it is one of the whole stream.
+// hasPurgeOptions reports whether a purge asks to keep some messages. A body that cannot be read counts as a purge of everything.
 func hasPurgeOptions(body []byte) bool {
 	var options struct {
 		Filter    string `json:"filter"`
