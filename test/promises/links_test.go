@@ -1,0 +1,66 @@
+package promises
+
+import (
+	"io/fs"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus/stream"
+)
+
+// A link to a page or heading of a released manual still leads somewhere. The release of level 8 has given the headings their names.
+func TestLinksIntoTheManual(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r release) {
+		if r.level >= stream.Level8 {
+			r.check(t, "manual", r.linkTargets(t), today.linkTargets(t))
+		}
+	})
+}
+
+var (
+	keptAnchorPattern = regexp.MustCompile(`^<a id="(.*)"></a>`)
+	// A repository browser leaves these characters of a heading out of its anchor.
+	notInAnchorPattern = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+)
+
+// linkTargets returns the README and each page of the manual, and each of their anchors.
+func (r release) linkTargets(t *testing.T) facts {
+	t.Helper()
+	pages := []string{"README.md"}
+	err := fs.WalkDir(os.DirFS(r.tree(t)), "docs", func(path string, _ fs.DirEntry, err error) error {
+		if strings.HasSuffix(path, ".md") {
+			pages = append(pages, path)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	targets := newFacts()
+	for _, page := range pages {
+		targets.promise("%s", page)
+		for _, anchor := range findAnchors(r.readFile(t, page)) {
+			targets.promise("%s#%s", page, anchor)
+		}
+	}
+	return targets
+}
+
+func findAnchors(page string) (anchors []string) {
+	isCode := false
+	for line := range strings.Lines(page) {
+		if strings.HasPrefix(line, "```") {
+			isCode = !isCode
+		}
+		if kept := keptAnchorPattern.FindStringSubmatch(line); kept != nil {
+			anchors = append(anchors, kept[1])
+		}
+		if strings.HasPrefix(line, "#") && !isCode {
+			heading := strings.ToLower(strings.TrimSpace(strings.TrimLeft(line, "#")))
+			anchors = append(anchors, strings.ReplaceAll(notInAnchorPattern.ReplaceAllString(heading, ""), " ", "-"))
+		}
+	}
+	return anchors
+}
