@@ -1,7 +1,7 @@
 """MkDocs hooks that build the site from the Markdown files of the repository, as they are.
 
-docs/X.md becomes X.html, README.md the index, and other files keep their path. The build fails for a link or anchor that leads
-nowhere, a page outside the navigation, and anything that a browser would load from another host.
+docs/X.md becomes X.html, README.md the index, docs/README.md contents.html, and other files keep their path. The build fails for a
+link or anchor that leads nowhere, a page outside the navigation, and anything that a browser would load from another host.
 """
 
 import json
@@ -27,6 +27,8 @@ def site_path(file):
     path = file.relative_to(ROOT)
     if path == Path("README.md"):
         return Path("index.md")
+    if path == Path("docs/README.md"):
+        return Path("contents.md")  # MkDocs would take a README.md for a second index
     if path.parts[0] == "docs":
         return path.relative_to("docs")
     return path if path.suffix == ".md" else Path(f"{path}.txt")  # a browser shows it, and does not download it

@@ -51,6 +51,16 @@ nav:
       - Concepts: start/concepts.md
       - FAQ: start/faq.md
       - start/glossary.md
+      - contents.md
+  - Run existing NATS programs:
+      - use/accounts.md
+      - use/watching.md
+      - use/account-logins.md
+      - use/workload-logins.md
+      - use/sharing.md
+      - use/account-rights.md
+      - use/differences.md
+      - use/moving-an-application.md
   - Manage access:
       - use/people.md
       - use/rooms.md
@@ -61,15 +71,6 @@ nav:
       - use/access-as-a-file.md
       - use/ci.md
       - use/page.md
-  - Run existing NATS programs:
-      - use/accounts.md
-      - use/watching.md
-      - use/account-logins.md
-      - use/workload-logins.md
-      - use/sharing.md
-      - use/account-rights.md
-      - use/differences.md
-      - use/moving-an-application.md
   - Write programs:
       - use/programs.md
       - use/clients.md
