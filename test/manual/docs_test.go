@@ -48,7 +48,6 @@ var notRun = []rule{
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
-	{`^npm install`, "make docs installs these modules at their pinned versions"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
