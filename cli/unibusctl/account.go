@@ -66,7 +66,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 		limited.Inbox = bus.PrivateInbox
 	}
 	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || limited.IsExtended()
-	if r.full && !hasPatterns { // with patterns it only drops the earlier ones
+	if r.full && !hasPatterns { // together with patterns, the flag only drops the earlier patterns
 		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
 	}
 	if r.subscribeOnly {
@@ -219,7 +219,7 @@ func runAccountContext(ctx context.Context, a *app, o accountContextOptions) err
 			WithHint("unibusctl account list shows yours; an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
 	}
 	label := string(o.account)
-	if label == string(me.Handle) || label == "ops" || label == "sys" { // the names of user context
+	if label == string(me.Handle) || label == "ops" || label == "sys" { // the command user context uses these labels
 		label += "-account"
 	}
 	n := join.NATSContext{

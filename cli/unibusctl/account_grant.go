@@ -7,7 +7,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// runAccountGrant changes a grant, and then says what its result leaves out: what the grant ends with, and what follows it.
+// runAccountGrant changes a grant, and then prints what the result does not show: when the grant ends,
+// and which grant follows it.
 func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
 	var before bus.GrantInfo
 	grant := func(ctx context.Context, b backend) (_ bus.Change, err error) {
@@ -27,7 +28,7 @@ func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
 	})
 }
 
-// lookUpGrant returns the user's present grant, or zero. It serves only notes, so a failure must not stop the change.
+// lookUpGrant returns the user's present grant, or zero. It ignores errors, because the grant is needed only for notes.
 func (o accountGrantOptions) lookUpGrant(ctx context.Context, b backend) bus.GrantInfo {
 	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: o.account, User: o.user})
 	g, _ := findGrant(grants, o.account)

@@ -17,8 +17,9 @@ func warnOfLeaks(a *app, given bus.AccountAccess) {
 	}
 }
 
-// warnOfGrantedLeaks is warnOfLeaks after a command has given user the rights named, which may be nil. It reads the grants, because
-// the command has kept the patterns that it does not name. The change is made, so a failure to read them is no error.
+// warnOfGrantedLeaks calls warnOfLeaks for the user's grants after a command has changed them. named holds the rights on the
+// command line, and may be nil. It reads the whole grants, because they keep the patterns that the command has not named. The
+// change is already made, so a failed read is not an error.
 func warnOfGrantedLeaks(ctx context.Context, a *app, user string, named *bus.AccountRights, accounts ...bus.AppAccount) {
 	if named == nil || named.Mode != bus.AccountPatterns {
 		return

@@ -75,7 +75,7 @@ func warnAboutAccounts(a *app, list bus.AppAccountList) {
 			warnAboutAccount(a, account)
 		}
 	}
-	var ended []string // no command removes these, so they get one line and no warning
+	var ended []string // no command removes such grants, so they get one line and no warning
 	for _, left := range list.Leftovers {
 		if left.HasOnlyEnded() {
 			ended = append(ended, string(left.Account))
@@ -193,7 +193,7 @@ func showAccount(a *app, d accountDetail) (err error) {
 		a.Infof("Their limits, and the lag of their consumers: %s", bus.Command("unibusctl stream list %s", d.Name))
 	}
 	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
-	if d.Declared { // runAccountShow has said what is left of another
+	if d.Declared { // for an undeclared account, runAccountShow has printed what is left of it
 		warnAboutAccount(a, d.AppAccountInfo)
 	}
 	if len(d.Grants) == 0 {
@@ -247,7 +247,7 @@ func showAccountUsers(a *app, grants []bus.GrantInfo) error {
 	return showAccountPatterns(a, grants)
 }
 
-// showAccountPatterns prints each set of patterns once, because all hosts of a fleet have the same.
+// showAccountPatterns prints each set of patterns once, because all hosts of a fleet have the same set.
 func showAccountPatterns(a *app, grants []bus.GrantInfo) error {
 	var texts []string
 	users := map[string][]string{}

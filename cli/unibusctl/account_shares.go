@@ -65,8 +65,8 @@ func isMuteResponder(g bus.AccountAccess, s bus.AppShare) bool {
 	return namesService || repliesInAccount
 }
 
-// readSharesOf returns the shares from and to the accounts of a user's grants. They only add to what the caller shows, so a
-// failure is a warning.
+// readSharesOf returns the shares from and to the accounts of a user's grants. The shares are only additional information, so a
+// failure is just a warning.
 func readSharesOf(ctx context.Context, a *app, user string, grants []bus.GrantInfo) (shares []bus.AppShareInfo) {
 	if len(grants) == 0 {
 		return nil

@@ -266,7 +266,8 @@ func checkCanI(verb, subject string) error {
 	return nil
 }
 
-// suggestOtherSubject explains a no that comes from the form of the subject, and not from the user's rights.
+// suggestOtherSubject prints a hint if the answer is no because of the form of the subject, and not because
+// of the user's rights.
 func suggestOtherSubject(a *app, info bus.AccessInfo, o aclCanIOptions) {
 	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
 	coversFeed := func(r bus.SubjectRule) bool { return wildcard.Covers(r.Subject, "feed."+rest) }

@@ -127,7 +127,8 @@ func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cl
 	}
 }
 
-// findRoom sets the room to first. If that is none of the user's rooms but names an open alert, it is the first ALERT instead.
+// findRoom sets the room to first. If first is not one of the user's rooms but names an open alert, it is
+// taken as the first ALERT argument instead.
 func (o *alertActionOptions) findRoom(ctx context.Context, a *app, session *messaging.Session, me bus.UserDetail, first string) error {
 	room, notARoom := bus.ParseRoomID(first)
 	o.room = room

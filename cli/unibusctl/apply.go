@@ -68,7 +68,7 @@ func applyCommand(a *app) *cli.Command {
 			o.HostRetry = fleetRetry
 			o.PrintExposedHooks = func(c bus.Change) {
 				printExposedHooks(a, c)
-				if all := c.Consequences; all != nil { // the plan has named the rest
+				if all := c.Consequences; all != nil { // the plan has already shown the other consequences
 					c.Consequences = &bus.Consequences{Left: all.Left, LeftIn: all.LeftIn}
 				}
 				printConsequences(a, c)
@@ -164,7 +164,8 @@ func readAccessFile(a *app, name string) (access.File, error) {
 	return access.ParseNamed(name, file)
 }
 
-// openSecretsFile opens the file of --secrets-out. It appends, because a run that continues an interrupted one must keep its secrets.
+// openSecretsFile opens the file of --secrets-out. It appends, because a run that continues an interrupted one must
+// keep the secrets that are in the file.
 func openSecretsFile(name string) (*os.File, error) {
 	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND|os.O_SYNC, 0o600)
 	if err != nil {

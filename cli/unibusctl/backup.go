@@ -288,8 +288,8 @@ func openVerifiedBackup(a *app, source backupSource) (*backup.File, error) {
 	return backup.Open(file, source.signer)
 }
 
-// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails before it has read
-// many gigabytes.
+// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails at once, and not
+// after reading a file of many gigabytes.
 func openBackupToRestore(a *app, source backupSource, o backup.Options) (*backup.Restorable, error) {
 	if source.keys != nil && !o.DryRun && !a.CanConfirm() {
 		return nil, a.Confirm("restore " + source.path + "?")

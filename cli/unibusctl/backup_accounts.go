@@ -76,8 +76,8 @@ func runRestoreAccount(ctx context.Context, a *app, from backupSource, account b
 	})
 }
 
-// adviseRestart is for a restore into a cluster that runs. A watcher whose stream was deleted reports nothing, and waits for
-// sequence numbers that the restored stream may not have reached.
+// adviseRestart advises restarting the programs after a restore into a running cluster. A watcher whose stream was deleted
+// reports no error, and waits for sequence numbers that the restored stream may not have reached.
 func adviseRestart(a *app, report backup.Report) {
 	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
 	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {

@@ -18,7 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// maxLogRowsPerUser keeps a user with ever new subjects from burying the others.
+// maxLogRowsPerUser keeps a user who is denied many different subjects from crowding out the other users.
 const maxLogRowsPerUser = 10
 
 type clusterLogsOptions struct {
@@ -97,8 +97,8 @@ func runClusterLogs(ctx context.Context, a *app, o clusterLogsOptions) error {
 	return nil
 }
 
-// readHandles returns the handle of each key. The logs are needed most when the cluster does not answer, so that is only a warning,
-// unless the caller has named a handle.
+// readHandles returns the handle of each key. The logs are needed most when the cluster does not answer, so a failed request is
+// only a warning, unless the caller has asked for a handle.
 func readHandles(ctx context.Context, a *app, wanted string) (map[string]bus.Handle, error) {
 	users, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.UserInfo, error) {
 		return b.AllUsers(ctx, bus.UserQuery{})
@@ -151,8 +151,9 @@ func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Han
 	return err
 }
 
-// thinLogEntries leaves out the older entries of users with many, and those of the doctor's users. It returns the names of both:
-// anybody who may choose a handle could take one like the doctor's.
+// thinLogEntries leaves out the older entries of users who have many, and all entries of the doctor's
+// temporary users. It returns the names of both kinds of users, because anybody who may choose a handle could
+// otherwise hide behind a name like the doctor's.
 func thinLogEntries(entries []serverlog.Entry, nameOf func(nkey string) string) (shown []serverlog.Entry, leftOut []string) {
 	rows := map[string]int{}
 	for _, e := range entries {

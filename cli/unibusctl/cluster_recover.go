@@ -49,8 +49,8 @@ func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 	}
 }
 
-// isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path. That of an application
-// account begins with the account.
+// isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path. The name of an
+// application account's stream begins with the account.
 func isStreamName(name string) bool {
 	if _, isApp := nodes.ParseAppStream(name); isApp {
 		return true

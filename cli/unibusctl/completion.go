@@ -147,7 +147,8 @@ func consumerNames(ctx context.Context, a *app, room bus.RoomID) (names []string
 	return names
 }
 
-// plainNamePattern matches the names that a shell can insert unquoted. Any writer of a room chooses those of its alerts.
+// plainNamePattern matches the names that a shell can insert unquoted. The names of a room's alerts need this check, because
+// any writer of the room can choose them.
 var plainNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // alertNames returns the names of a room's open alerts, or their IDs where a name needs quotes.

@@ -114,7 +114,7 @@ func describeClient(c bus.ConnectionInfo) string {
 		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
 	client := strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version))
-	if c.Instance != "" { // first, because its issuer has signed it, while the client chooses the rest
+	if c.Instance != "" { // preferred, because the issuer has signed it, while the client chooses the other names
 		client = c.Instance + ": " + client
 	}
 	return term.OneLine(client)

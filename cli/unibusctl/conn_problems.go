@@ -64,8 +64,8 @@ func runConnProblems(ctx context.Context, a *app, q bus.ConnectionEventQuery) er
 // diagnosisTimeout outlasts the nodes' wait for a server that does not answer.
 const diagnosisTimeout = 8 * time.Second
 
-// runUserShow prints a user, with the diagnosis if the caller may have it. That only adds to the record, so its failure is none of
-// the command.
+// runUserShow prints a user, with the diagnosis if the caller may have it. The diagnosis is only additional information, so the
+// command succeeds without it.
 func runUserShow(ctx context.Context, a *app, user string) error {
 	return a.readBackend(ctx, func(ctx context.Context, b backend) error {
 		u, err := b.User(ctx, user)
@@ -89,7 +89,8 @@ func runUserShow(ctx context.Context, a *app, user string) error {
 	})
 }
 
-// mayDiagnose spares a member who looks at another user a denial in the audit log.
+// mayDiagnose reports whether the caller may get the diagnosis of u. Checking first avoids a denial in the audit log when a
+// member looks at another user.
 func mayDiagnose(ctx context.Context, api *client.Client, u bus.UserDetail) bool {
 	me, err := api.Me(ctx)
 	return err == nil && (me.Role.MayInspect() || me.SignPub == u.SignPub)

@@ -25,8 +25,8 @@ func printConsequences(a *app, change bus.Change) {
 	if change.Consequences != nil {
 		c = *change.Consequences
 	}
-	c.Left.Tokens = change.Tokens // older nodes send only these
-	// printExposedHooks and printAccessLossImpact put the rest on stdout.
+	c.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+	// Leave out the hooks that printExposedHooks and printAccessLossImpact print on stdout.
 	isPrinted := func(h bus.HookInfo) bool {
 		return slices.ContainsFunc(change.Hooks, func(other bus.HookInfo) bool { return other.SignPub == h.SignPub })
 	}
@@ -43,7 +43,7 @@ func printConsequences(a *app, change bus.Change) {
 func previewChange(ctx context.Context, a *app, b backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	before, err := b.UserAccess(ctx, user)
 	switch code := bus.CodeOf(err); {
-	case code == bus.NotFound || code == bus.Forbidden: // the change itself says so, or the node is older
+	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this, or the node is too old for previews
 		return
 	case err != nil:
 		a.Infof("WARNING: what this ends or leaves behind is unknown: %v", err)
@@ -56,7 +56,8 @@ func previewChange(ctx context.Context, a *app, b backend, user string, edit con
 	printNotes(a, c)
 }
 
-// previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it needs nothing to work.
+// previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it makes no
+// request, so it cannot hold up the change.
 func previewBeforePrompt(ctx context.Context, a *app, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	if a.Yes || !a.CanConfirm() {
 		return
@@ -67,16 +68,17 @@ func previewBeforePrompt(ctx context.Context, a *app, user string, edit conseque
 	})
 }
 
-// withoutLeft is for a preview of a change that is no off-boarding, or whose result lists only a part of what the user has seen.
+// withoutLeft removes from a preview the credentials that stay valid. It is for changes that do not off-board a user, and for
+// those whose result lists only some of these credentials.
 func withoutLeft(c *bus.Consequences) { c.Left = bus.Credentials{} }
 
-// withoutHooks is for a preview of a command that prints the hooks by itself.
+// withoutHooks removes the hooks from a preview, for a command that prints them itself.
 func withoutHooks(c *bus.Consequences) {
 	c.Left.Hooks = nil
 	c.Ended.Hooks = nil
 }
 
-// withRevokedHooks is for the preview of user revoke --hooks, after which there is no read token to renew either.
+// withRevokedHooks adjusts the preview of user revoke --hooks, which leaves no hook behind, and no read token to renew.
 func withRevokedHooks(c *bus.Consequences) {
 	c.Ended.Hooks = slices.Concat(c.Ended.Hooks, c.Left.Hooks)
 	c.Left.Hooks = nil

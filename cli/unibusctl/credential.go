@@ -182,7 +182,8 @@ type credentialOutput struct {
 	replaces bool
 }
 
-// openCredentialOutput refuses an existing file, unless that holds the credential of former, which is about to be revoked.
+// openCredentialOutput refuses an existing file, unless the file holds the credential of former, whose
+// key is about to be revoked.
 func openCredentialOutput(a *app, path string, former *bus.UserDetail) (out credentialOutput, err error) {
 	out = credentialOutput{a: a, path: path, replaces: path != "" && term.Exists(path)}
 	if path == "" {
@@ -214,7 +215,7 @@ func (o credentialOutput) close() {
 func (o credentialOutput) deliver(handle bus.Handle, key bus.UserKey, text string) error {
 	result := map[string]any{"handle": handle, "nkey": key.NKey()}
 	if o.file == nil {
-		signal.Ignore(syscall.SIGPIPE) // it would end the command without a word about the machine
+		signal.Ignore(syscall.SIGPIPE) // SIGPIPE would end the command before it reports the new machine
 		result["credential"] = text
 		return o.a.PrintResult(result, "%s", text)
 	}

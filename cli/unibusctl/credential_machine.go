@@ -56,8 +56,8 @@ func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags)
 	return nil
 }
 
-// check finds the mistakes that would stop the command halfway, when the handle is spent or the old key revoked. With replace
-// it returns the machine as it is now.
+// check finds the mistakes that would stop the command halfway, after the handle is taken or the old key is revoked. With
+// replace it returns the machine as it is now.
 func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bool) (*bus.UserDetail, error) {
 	var me bus.UserDetail
 	var err error
@@ -106,8 +106,8 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 	return &former, m.keepRoles(ctx, b, former.NKey)
 }
 
-// checkDelegation refuses a machine that would outlast the admin me, who is zero with --direct. was is the machine without what
-// the flags name.
+// checkDelegation refuses a machine whose access would outlast that of the calling admin, me, who is zero with --direct. was is
+// the machine before the flags are applied.
 func (m *machineAccess) checkDelegation(ctx context.Context, a *app, b backend, me, was bus.UserInfo) (err error) {
 	end := was.ExpiresAt
 	if m.expires != nil {
@@ -116,7 +116,7 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *app, b backend, 
 		}
 	}
 	latest := me.FixedExpiry()
-	if cmp.Or(m.role, was.Role) == bus.Admin { // it would let a user of single sign-on stay without signing in
+	if cmp.Or(m.role, was.Role) == bus.Admin { // an admin machine would give a user of single sign-on access without signing in
 		latest = me.ExpiresAt
 	}
 	if latest == nil || (end != nil && !end.After(*latest)) {
@@ -192,7 +192,8 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b backend) error {
 	return nil
 }
 
-// hasGrant reports whether the machine is known to have an account. That grant may change even if a server lacks the account.
+// hasGrant reports whether the machine is known to have an account. An existing grant may be changed even if
+// a server lacks the account.
 func (m *machineAccess) hasGrant(ctx context.Context, b backend, account bus.AppAccount) bool {
 	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: account, User: string(m.handle)})
 	return len(grants) > 0
@@ -232,7 +233,8 @@ func (s *machineSetup) run(ctx context.Context, a *app, former *bus.UserDetail) 
 	return nil
 }
 
-// register adds the user with the new key, or gives it to former. That comes first, so that an old key gains nothing.
+// register adds the user with the new key, or gives that key to former. This step comes first, so that the
+// old key never gets the new access.
 func (s *machineSetup) register(ctx context.Context, a *app, former *bus.UserDetail) error {
 	if former != nil {
 		s.isMarked = true
@@ -244,7 +246,7 @@ func (s *machineSetup) register(ctx context.Context, a *app, former *bus.UserDet
 		return err
 	}
 	role := cmp.Or(s.role, bus.Member)
-	if role == bus.Admin { // an admin whose key nobody has must not count as the last one
+	if role == bus.Admin { // the role comes later: until its key is delivered, it must not count as the last admin
 		role = bus.Member
 	}
 	err := s.record(s.backend.AddUser(ctx, s.key, s.handle, role))
@@ -287,8 +289,8 @@ func (s *machineSetup) grant(ctx context.Context, a *app) error {
 	return nil
 }
 
-// record remembers a change that is committed but not confirmed. The command goes on, or no credential could be replaced while
-// a node is down.
+// record remembers a change that is committed but not confirmed. The command goes on, because otherwise no credential could be
+// replaced while a node is down.
 func (s *machineSetup) record(change bus.Change, err error) error {
 	if err == nil && s.unconfirmed == nil {
 		s.unconfirmed = checkConfirmed(change, bus.Command("keep the credential; unibusctl user show %s shows its access", s.handle))

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// This file lets a credential stand in for a profile. Its key and its CA stay in memory, so whatever needs their files, or a
-// place beside them, must be refused or told another place.
+// This file lets a credential stand in for a profile. Its key and its CA stay in memory, so a command that needs them as
+// files, or that stores something next to these files, must be refused or be given another path.
 
 // inCredential is what env shows in place of the path of a key or a CA.
 const inCredential = "(in memory)"
@@ -23,7 +23,8 @@ const inCredential = "(in memory)"
 // openCredential makes a credential the profile, if the settings have one. name is the value of --profile.
 func openCredential(a *app, name string) (isFound bool, err error) {
 	if name == "" && isCredentialEmpty(a) {
-		// A CI system gives an empty value for a secret that it withholds. The selected profile may be an admin's.
+		// A CI system gives an empty value for a secret that it withholds. Do not fall back to the
+		// selected profile, which may be an admin's.
 		return true, bus.E(bus.Invalid, "%s is set but empty: is the secret available to this job?", client.CredentialVariable).
 			WithHint("give it the credential, or: unset %s", client.CredentialVariable)
 	}
@@ -44,7 +45,8 @@ func isCredentialEmpty(a *app) bool {
 	return slices.Contains(a.environ, client.CredentialVariable+"=") && !hasOtherKey
 }
 
-// credentialInput is stdin, unless that is a terminal, which would show the key, and block a shell's completion.
+// credentialInput reads a credential from stdin. It refuses a terminal, which would show the key, and
+// would block a shell's completion.
 type credentialInput struct {
 	a      *app
 	reader io.Reader
@@ -60,7 +62,8 @@ func (i *credentialInput) Read(b []byte) (int, error) {
 	return i.reader.Read(b)
 }
 
-// spentInput is stdin after the credential was read from it. A command must not take it for empty, and succeed.
+// spentInput is stdin after the credential was read from it. Reading it fails, so that a command does not
+// mistake it for empty input and succeed.
 type spentInput struct{}
 
 func (spentInput) Read([]byte) (int, error) {
@@ -82,7 +85,8 @@ func (a *app) signer() (*sig.Identity, error) {
 	return readSigner(a.settings.identity)
 }
 
-// requireProfileFiles returns an error unless the key and the CA are in files. what begins its sentence.
+// requireProfileFiles returns an error unless the key and the CA are in files. what names the feature that needs the files,
+// and begins the error's text.
 func requireProfileFiles(a *app, what string) error {
 	switch {
 	case a.usesCredentialKey():
@@ -107,8 +111,9 @@ func (noTrustFile) Update(change func(*client.Trust) error) error {
 	})
 }
 
-// commandEnviron returns the environment for the command of --exec, which inherits the profile or credential. One from a
-// pipe is spent, and becomes an empty credential: the command would otherwise take a message on its stdin for one.
+// commandEnviron returns the environment for the command of --exec, which inherits the profile or credential. A credential
+// that was read from a pipe cannot be read again, so the command gets an empty credential instead. Otherwise it would
+// mistake the message on its stdin for the credential.
 func commandEnviron() []string {
 	environ := os.Environ()
 	for i, line := range environ {

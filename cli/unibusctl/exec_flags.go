@@ -23,8 +23,9 @@ func execTimeoutFlag(to *time.Duration, byDefault time.Duration) cli.Flag {
 	return &cli.StringFlag{Name: "exec-timeout", Usage: execTimeoutUsage(byDefault), Action: parseInto(to, bus.ParseDuration)}
 }
 
-// resolveExecTimeout sets the limit of --exec, unless --exec-timeout has set it. The flag --timeout counts, as it did before that
-// flag existed. Its variables do not: they are set for network calls, often for another program.
+// resolveExecTimeout sets the limit of --exec, unless --exec-timeout has set it. The flag --timeout sets the limit too, as it did
+// before --exec-timeout existed. The environment variables for --timeout do not, because they are meant for network calls, often
+// those of another program.
 func resolveExecTimeout(a *app, limit *time.Duration, byDefault time.Duration) (err error) {
 	if a.settingSource("timeout") == "flag --timeout" {
 		*limit = cmp.Or(*limit, a.Timeout)

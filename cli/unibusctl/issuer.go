@@ -62,7 +62,8 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	return s, cmp.Or(err, s.Validate())
 }
 
-// readSettingFile refuses an empty file, which a failed command leaves, and which would mean the default.
+// readSettingFile reads the file that a flag names. It refuses an empty file, such as a failed command leaves, because an
+// empty setting would mean the default.
 func readSettingFile(flag, path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -260,7 +261,8 @@ func runIssuerRemove(ctx context.Context, a *app, name bus.IssuerName, revokesLo
 	if !revokesLogins {
 		return a.promptAndMakeChange(ctx, fmt.Sprintf("remove issuer %s?", name), remove)
 	}
-	// Those that are revoked already are included, so that a second run confirms what the first could not.
+	// The list includes logins that are revoked already, so that a second run confirms the revokes that
+	// the first run could not.
 	logins, err := listWorkloads(ctx, a, workloadFilter{issuer: name})
 	if err != nil {
 		return err
@@ -285,7 +287,7 @@ func runIssuerRemove(ctx context.Context, a *app, name bus.IssuerName, revokesLo
 	return cmp.Or(a.makeChange(ctx, remove), unconfirmed)
 }
 
-// revokeQuietly leaves stdout to the one result of the command.
+// revokeQuietly revokes a workload login without printing on stdout, which is reserved for the command's one result.
 func revokeQuietly(ctx context.Context, a *app, w bus.WorkloadInfo) (done bus.Change, err error) {
 	err = a.runWithInterruptGrace(ctx, "unibusctl workload list shows it", func(ctx context.Context, b backend) (err error) {
 		done, err = b.RevokeWorkloadLogin(ctx, w.NKey, w.Name)

@@ -21,8 +21,8 @@ const inviteVariable = "UNIBUS_INVITE"
 // maxJoinRetryDelay bounds the growing delay between two tries of join --retry.
 const maxJoinRetryDelay = 15 * time.Second
 
-// isUnattended reports whether join runs from a script. A person is asked to correct a handle, which they keep for good, but
-// nobody reads an error at boot.
+// isUnattended reports whether join runs from a script. That decides what happens to an invalid handle: a person is asked to
+// correct it, because they keep it for good, but nobody reads an error while a host boots.
 func isUnattended(a *app, c *cli.Context) bool {
 	return c.IsSet("retry") || c.IsSet("invite-file") || a.Getenv(inviteVariable) != ""
 }

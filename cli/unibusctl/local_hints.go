@@ -12,8 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// findLocalCluster returns the local cluster whose addresses are in use, or nil. It is that of the profile, or of the file env
-// in a cluster's directory.
+// findLocalCluster returns the local cluster whose addresses are in use, or nil. It looks in the profile's directory, and then
+// in UNIBUS_LOCAL, which the file env of a local cluster sets.
 func findLocalCluster(a *app) *local.Cluster {
 	if p := a.settings.profile; slices.Equal(nodes.SplitURLs(a.settings.apiURL), p.APIURLs) {
 		if cluster := local.Find(&a.Console, p.Dir); cluster != nil {
@@ -88,8 +88,8 @@ func (rewrite hintRewriter) applyToReport(report *bus.Cluster) {
 	}
 }
 
-// isAboutClusterInUse reports whether the hints of a command, such as "unibusctl cluster status", are about the cluster of
-// the settings. Those of the others are about the machines of an inventory, or about no machine.
+// isAboutClusterInUse reports whether the hints of a command, such as "unibusctl cluster status", are about the cluster of the
+// settings. The hints of the other commands are about the machines of an inventory, or about no machine.
 func isAboutClusterInUse(command string) bool {
 	noun, verb, _ := strings.Cut(strings.TrimPrefix(command, "unibusctl "), " ")
 	switch noun {

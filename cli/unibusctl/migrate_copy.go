@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// ledgerSuffix, and then an account's name, are appended to the identity path to name the list of that account's copies.
+	// ledgerSuffix forms the path of an account's ledger of copies: the identity's path, then ledgerSuffix,
+	// then the account's name.
 	ledgerSuffix = ".copied-"
 	// moveGrantTerm is how long the grant lasts that an admin gets for a move.
 	moveGrantTerm = 24 * time.Hour
@@ -83,7 +84,8 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 		}
 		here := backup.NewClient(func(context.Context) (*nats.Conn, error) {
 			cfg := client.DialConfig{URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: term.Program + " migrate"}
-			// The default handler writes to stderr. Without a reconnect, no chunk of an upload can get lost between two others.
+			// The default error handler writes to stderr. Reconnects are off, because a chunk in the middle
+			// of an upload could get lost in one.
 			return client.ConnectAccount(cfg, s.account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), nats.NoReconnect())
 		})
 		defer here.Close()

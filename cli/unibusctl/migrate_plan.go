@@ -71,7 +71,7 @@ func runMigratePlan(ctx context.Context, a *app, o migratePlanOptions) error {
 func makeMigrationPlan(ctx context.Context, a *app, o migratePlanOptions) (*plan.Plan, error) {
 	options := plan.Options{Names: map[string]string{}}
 	for _, rename := range o.renames {
-		at := strings.LastIndex(rename, "=") // the name of a certificate's user has more
+		at := strings.LastIndex(rename, "=") // the name of a certificate's user contains = too
 		if at < 1 || at == len(rename)-1 {
 			return nil, term.Usagef("--rename needs OLD=NEW, not %s", term.Quote(rename))
 		}

@@ -139,8 +139,8 @@ func runProfileSave(a *app, name string) error {
 	return nil
 }
 
-// natsURLsToKeep returns the NATS servers for a new profile or credential. If only the API was chosen, those of the settings
-// belong to another cluster.
+// natsURLsToKeep returns the NATS servers for a new profile or credential. If the user has chosen only the API URL, the NATS
+// URLs in the settings belong to another cluster, so it derives them from the API URL.
 func natsURLsToKeep(a *app) []string {
 	from := a.settingSource("nats-url")
 	isChosen := from != "default" && !strings.HasPrefix(from, "profile ")

@@ -103,8 +103,8 @@ func queueArgs(room *bus.RoomID, name *string) cli.BeforeFunc {
 	return parseArgs(parseInto(room, bus.ParseRoomID), parseInto(name, bus.ParseQueueName))
 }
 
-// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info. It repeats
-// the last two with --watch.
+// withQueue opens a room, calls open to get one of its queues, and calls do with the room and the queue's info. With --watch
+// it calls open and do repeatedly.
 func withQueue(
 	ctx context.Context, a *app, room bus.RoomID, open func(context.Context, *client.Room) (*client.Queue, error),
 	do func(*client.Room, client.QueueInfo) error,

@@ -12,7 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// deleteValueTimeout allows for a topic on which each host of a fleet has a value. Each is a change of its own.
+// deleteValueTimeout allows for a topic on which each host of a fleet has a value. Each value is
+// deleted by a separate change.
 const deleteValueTimeout = 10 * time.Minute
 
 func roomDeleteValueCommand(a *app) *cli.Command {

@@ -92,8 +92,8 @@ func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user
 	}
 }
 
-// lostEnd returns how the membership m would have ended, if grant makes it permanent. Otherwise it returns "". Whoever lowers a
-// role does not expect that it then lasts longer.
+// lostEnd returns how the membership m would have ended, if grant makes it permanent. Otherwise it returns "". It serves a
+// warning, because somebody who lowers a role does not expect the membership to last longer.
 func lostEnd(m bus.MemberInfo, grant bus.MemberGrant) string {
 	namesTopics := grant.Topics != nil || grant.AllTopics
 	permanentRole := m.Role
@@ -137,7 +137,7 @@ func buildMemberGrant(
 	current = findMember(members, user)
 	switch {
 	case o.expires != nil:
-		if current.ExpiresAt != nil { // only the expiry changes; for anybody else, the default role is the temporary one
+		if current.ExpiresAt != nil { // a temporary member keeps their role; anybody else gets the default role until the expiry
 			grant.Role = current.Role
 		}
 	case current.Role != "" && !o.roleIsSet:

@@ -116,7 +116,7 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 	grant, skipReason := grantAfterMove(m)
 	status := memberStatus(m)
-	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin) // nobody can give them a key
+	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin) // nobody can give an inactive user the key of an encrypted room
 	switch {
 	case skipReason != "":
 	case coversGrant(there, grant):

@@ -48,7 +48,7 @@ func readPagerFile(a *app, path string) (pagerFile, error) {
 		case line.BeforeComment == nil:
 		case slices.Contains(wordSettings, line.Name):
 			line.Value = *line.BeforeComment
-		case line.Name == "COMMAND" && strings.HasPrefix(line.Value, *line.BeforeComment+" "): // its shell skips the comment
+		case line.Name == "COMMAND" && strings.HasPrefix(line.Value, *line.BeforeComment+" "): // the shell that runs COMMAND skips the comment
 		default:
 			a.WarnAlways("line %d of --env-file: # and what follows it are part of %s. Give a comment a line of its own, "+
 				"or put the whole value into quotes", line.Line, line.Name)

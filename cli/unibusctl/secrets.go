@@ -12,8 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// This file keeps a secret that stands in place of a path, name or address away from the commands. They would print it, name a
-// file or a room after it, or send it to a name server. The console also removes secrets from all that goes to stderr.
+// This file keeps commands from seeing a secret that was given by mistake as a path, name or address. They would print it,
+// name a file or a room after it, or send it to a name server. The console also removes secrets from all that goes to stderr.
 
 // The flags and arguments that may have a secret: content, commands, and addresses of hooks.
 var (
@@ -65,8 +65,9 @@ func misplacedCredentialError(place string) error {
 	return &term.UsageError{Problem: place + " has a secret: a credential, which belongs in " + client.CredentialVariable, Next: "unibusctl help ci"}
 }
 
-// hideSecretVariables makes a.Getenv return each setting without its secret, and warns about those that have one.
-// It is no error, because a script may set a variable that its commands do not use. Only a misplaced credential is one.
+// hideSecretVariables makes a.Getenv return each setting without its secret, and warns about each variable
+// that has a secret. That is only a warning, because a script may set a variable that its commands do not
+// use. Only a credential in the wrong variable is an error.
 func hideSecretVariables(a *app) (err error) {
 	getenv := a.Getenv
 	hidden := map[string]string{}

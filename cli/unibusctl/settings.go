@@ -192,7 +192,7 @@ func (a *app) configure(c *cli.Context) error {
 }
 
 // warnAboutUnknownVariables names each UNIBUS_ variable that resembles a setting and is none. A script may have variables of its
-// own with that prefix, so only unibusctl env names the others too.
+// own with that prefix, so other unknown variables are named only by unibusctl env.
 func warnAboutUnknownVariables(a *app) {
 	for _, m := range setting.CheckEnviron(term.Program, a.environ) {
 		if m.IsTypo || a.Command == term.Program+" env" {

@@ -115,7 +115,8 @@ func explainOlderNode(err error) error {
 	return err
 }
 
-// fetchPages returns up to q.Limit entries, or all if that is 0. The order may change between two pages, so it drops repeated ones.
+// fetchPages returns up to q.Limit entries, or all if that is 0. The order may change between two pages, so it
+// drops repeated entries.
 func fetchPages[T any](q bus.AppFiguresQuery, nameOf func(T) string, fetch func(bus.AppFiguresQuery) ([]T, error)) ([]T, error) {
 	all := []T{}
 	isListed := map[string]bool{}

@@ -209,7 +209,8 @@ func showTokens(a *app, tokens []bus.LoginTokenInfo) error {
 	})
 }
 
-// describeTokenEnd words the reasons that could be read as a token that still works, or will again.
+// describeTokenEnd says why a token has ended. It rewords the reasons whose names could suggest that the token still
+// works, or will work again.
 func describeTokenEnd(end bus.TokenEnd) string {
 	switch end {
 	case bus.TokenRestored:

@@ -442,7 +442,7 @@ func printAccessLossImpact(a *app, c bus.Change) {
 	}
 	for _, i := range c.Remains.Invites {
 		next := "unibusctl invite create makes another one"
-		if i.Reusable != nil { // another one could not rebuild its hosts
+		if i.Reusable != nil { // a new invite could not rebuild this invite's hosts
 			next = bus.Command("unibusctl invite renew %s", i.ID)
 		}
 		_ = a.PrintWrapped("their invite %s for %s is %s: %s", i.ID, describeInvite(i), labelForOutput(a, "dead", "invalidated"), next)

@@ -40,8 +40,8 @@ func (n nodeView) isDown() bool {
 	return !n.health.Reached && n.health.Hint == "" && !isVouchedFor
 }
 
-// diskFree returns the free space of the node's disk, or "" if it is not known. A node whose disk is full stops its server, and so
-// its reports: the last one that the others have is from before.
+// diskFree returns the free space of the node's disk, or "" if it is not known. A node whose disk is full stops its server, and with it
+// its reports, so the last report that the other nodes have is from before the disk filled up.
 func (n nodeView) diskFree() string {
 	r := n.report
 	if r == nil || n.isDown() || r.Status == bus.NodeUnresponsive || r.Space.Free == 0 {
@@ -275,7 +275,7 @@ func nextSteps(a *app, views []nodeView, health []nodes.Health, problems []bus.N
 	}
 	rewrite := newHintRewriter(a)
 	for _, p := range problems {
-		p.Next = rewrite("", p.Next) // that of a certificate is not from a node
+		p.Next = rewrite("", p.Next) // a certificate's hint is not from a node, and so is not rewritten yet
 		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.
 		if p.Next != "" && p.Next != "unibusctl cluster status" && !slices.Contains(steps, p.Next) {
 			steps = append(steps, p.Next)

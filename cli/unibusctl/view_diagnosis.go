@@ -16,11 +16,13 @@ const (
 	maxShownPerList = 5
 	// maxShownProblems bounds the entries of conn problems at a terminal.
 	maxShownProblems = 20
-	// recentProblemAge is how long a script's user is told of a refusal or a slow consumer.
+	// recentProblemAge is how old a refusal or a slow consumer may be, and still be reported when the
+	// output goes to a pipe.
 	recentProblemAge = time.Hour
 )
 
-// printDiagnosedUser prints a user with their diagnosis. What a pipe gets is released, so there the problems go to stderr.
+// printDiagnosedUser prints a user with their diagnosis. The output into a pipe must stay as earlier releases print it, so
+// there the problems go to stderr.
 func printDiagnosedUser(a *app, u bus.UserDetail, d bus.UserDiagnosis) error {
 	isEmpty := len(d.Grants)+len(d.Tokens)+len(d.Workloads)+len(d.Connections)+len(d.Missing)+len(d.Refusals)+len(d.Disconnects) == 0
 	switch {
@@ -74,7 +76,8 @@ func diagnosisFields(a *app, d bus.UserDiagnosis) (f fieldList) {
 	if isProgram && len(d.Refusals) == 0 {
 		f.add("Refused", "never since "+term.FormatTime(&d.KnownSince))
 	}
-	// Of the routine disconnects only the last is of interest, and only for a program: it says why that is not connected.
+	// Of the routine disconnects only the last is of interest, and only for a program: it says why the
+	// program is not connected.
 	var disconnects []bus.ConnectionEvent
 	for i, e := range d.Disconnects {
 		if !e.Routine || (i == 0 && isProgram) {
@@ -140,7 +143,7 @@ func eventLabel(e bus.ConnectionEvent) string {
 	return "Disconnected"
 }
 
-// addEvent adds a refusal or a disconnect, and what to do unless told has that.
+// addEvent adds a refusal or a disconnect, and its advice unless told shows that this advice was already given.
 func addEvent(a *app, f *fieldList, e bus.ConnectionEvent, told map[bus.Explanation]bool) {
 	f.add(eventLabel(e), describeEvent(a, e))
 	if advice := (bus.Explanation{Advice: e.Advice, Next: e.Next}); !told[advice] {

@@ -66,7 +66,7 @@ func printQueue(a *app, q client.QueueInfo) error {
 	f.add("Topics", strings.Join(q.Topics, ", "))
 	f.add("Waiting", waiting)
 	f.add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
-	if a.IsPretty() { // the lines for a pipe are released
+	if a.IsPretty() { // the output into a pipe must stay as released
 		f.add("Running", q.Running)
 	}
 	f.add("Idle workers", q.IdleWorkers)

@@ -288,7 +288,7 @@ func showAttention(a *app, attention *bus.Attention) (err error) {
 	return err
 }
 
-// noteAttention is for pipes, whose stdout is as earlier releases have printed it.
+// noteAttention prints on stderr what needs attention. It is for pipes, where stdout must stay as earlier releases print it.
 func noteAttention(a *app, attention *bus.Attention) {
 	for i, line := range attentionLines(a, attention) {
 		if i == 0 {

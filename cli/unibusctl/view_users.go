@@ -147,7 +147,7 @@ func joinEach[T any](list []T, describe func(T) string) string {
 
 // showInvites prints invites. handles has the names of the users who have used one.
 func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.Handle) error {
-	// Without the column, a list with a reusable invite still has space for the rooms.
+	// The column role can be left out, so that a list with a reusable invite still has space for the rooms.
 	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
 	hasReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
 	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {

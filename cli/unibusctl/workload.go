@@ -269,7 +269,8 @@ func workloadTestCommand(a *app) *cli.Command {
 	}
 }
 
-// readWorkloadToken sends no other secret to a node, such as a seed whose file was named by mistake.
+// readWorkloadToken reads a token from a file, or from stdin for "-". It refuses any other secret, such as a seed whose
+// file was named by mistake, so that this is never sent to a node.
 func readWorkloadToken(a *app, name string) (string, error) {
 	const maxSize = 32 << 10
 	var in io.Reader

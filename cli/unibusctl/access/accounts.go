@@ -16,10 +16,10 @@ import (
 // inventory.
 type Account struct {
 	Users  largeMap[bus.Handle, Grant] `yaml:"users,omitempty" json:"users,omitempty"`
-	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // of the section sso
+	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
 }
 
-// Grant is what a user or group may do in an account. The file has it as a mapping, or as the value of access alone.
+// Grant is what a user or group may do in an account. A file writes it as a mapping, or for short as just the value of the field access.
 type Grant struct {
 	Access    bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"` // empty if there are patterns
 	Publish   *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
@@ -37,7 +37,7 @@ type Grant struct {
 	Then *LaterGrant `yaml:"then,omitempty" json:"then,omitempty"`
 }
 
-// LaterGrant is a Grant that follows another, and that none follows.
+// LaterGrant is the Grant that begins when another one expires. It has no Then of its own.
 type LaterGrant struct {
 	Access         bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"`
 	Publish        *Patterns       `yaml:"publish,omitempty" json:"publish,omitempty"`
@@ -65,7 +65,7 @@ type Patterns struct {
 // grantFields is Grant without its methods.
 type grantFields Grant
 
-// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+// UnmarshalYAML has the older of the YAML library's two signatures, because with the newer one the library accepts unknown fields.
 func (g *Grant) UnmarshalYAML(decode func(any) error) error {
 	var found nodeFinder
 	if err := decode(&found); err != nil {
@@ -88,10 +88,10 @@ func (g Grant) MarshalYAML() (any, error) {
 	return &n, err
 }
 
-// rights is rightsFor for the entry of a group or an invite, which keeps {handle}.
+// rights is like rightsFor, but leaves {handle} in the patterns. It is for the entry of a group or an invite.
 func (g Grant) rights() (bus.AccountRights, error) { return g.rightsFor(bus.HandlePlaceholder) }
 
-// rightsFor returns what the entry grants the user h. Nothing that is missing or empty stands for full access.
+// rightsFor returns what the entry grants the user h. A missing or empty field never means full access.
 func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
@@ -123,7 +123,8 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	return r, r.Validate()
 }
 
-// connectionLimit refuses 0, which a reader could take for no connections, and which would mean any number.
+// connectionLimit returns the entry's max_connections. It refuses 0: a reader could take that for "no connections", while the cluster
+// takes it for "any number".
 func (g Grant) connectionLimit() (bus.ConnectionLimit, error) {
 	if g.MaxConnections == nil {
 		return 0, nil
@@ -178,8 +179,8 @@ func exportUserGrant(g bus.GrantInfo) Grant {
 	return entry
 }
 
-// exportAccounts adds the grants of f's users and of the groups to f. A cluster without any keeps the version that earlier
-// releases read.
+// exportAccounts adds the grants of f's users and of the groups to f. If there are no grants, f keeps the version that
+// earlier releases can read.
 func exportAccounts(f *File, s State) {
 	accounts := map[bus.AppAccount]Account{}
 	entry := func(name bus.AppAccount) Account {
@@ -237,8 +238,8 @@ func (s *State) readTokens(ctx context.Context, from Grants) (err error) {
 	return err
 }
 
-// readDeclaredAccounts reads the accounts that the servers have, if f may grant or test one. They stay unknown after an error: the cluster
-// checks each grant again, and silent servers must not keep a file from taking access away.
+// readDeclaredAccounts reads the accounts that the servers have, if f may grant or test one. It ignores an error and leaves the accounts
+// unknown: the cluster checks each grant again, and servers that do not answer must not keep a file from taking access away.
 func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 	if len(f.Accounts) == 0 && !f.Tests.nameAccounts() && !slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
 		return
@@ -255,7 +256,7 @@ func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 	}
 }
 
-// groupAccounts returns the accounts that a group has after the file is applied. have are its present ones, of which those stay
+// groupAccounts returns the accounts that a group has after the file is applied. have holds the group's present accounts; it keeps any
 // that the file does not name.
 func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.AccountAccess, error) {
 	var out []bus.AccountAccess
@@ -280,7 +281,7 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)
 		}
 		if i := slices.IndexFunc(have, func(old bus.AccountAccess) bool { return old.Account == name && old.Equal(rights) }); i >= 0 {
-			rights = have[i].AccountRights // another order of the patterns is no change
+			rights = have[i].AccountRights // patterns in a different order are not a change
 		}
 		out = append(out, bus.AccountAccess{Account: name, AccountRights: rights})
 	}

@@ -80,7 +80,7 @@ type appliedStep struct {
 
 	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
 
-	Left bus.Credentials `json:"left,omitzero"` // all that they have made or seen, and that stays valid: see bus.Consequences
+	Left bus.Credentials `json:"left,omitzero"` // credentials that the user has made or seen, and that stay valid
 
 	Audience string `json:"audience,omitempty"` // of the workload login that the step has set
 
@@ -152,11 +152,11 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 	return a.reportSuccess(ctx)
 }
 
-// converge applies plan, and then further ones until the state matches the file.
+// converge applies plan, and then plans and applies again until the state matches the file.
 func (a *applier) converge(ctx context.Context, plan Plan) error {
 	for try := 1; ; try++ {
 		err := a.applyPlan(ctx, plan)
-		// An unconfirmed change may not show yet, and such a run does not end with exit code 0 anyway.
+		// The state may not show an unconfirmed change yet, and a run with an unconfirmed change fails anyway.
 		cannotCompare := plan.ResignsCaller || a.unconfirmedError() != nil || a.incomplete != nil
 		switch {
 		case err == nil && (len(a.result.Steps) == 0 || cannotCompare):
@@ -174,7 +174,7 @@ func (a *applier) converge(ctx context.Context, plan Plan) error {
 			return err
 		default: // the next plan shows whether the last step was made
 			a.Infof("WARNING: %v; comparing the state with the file again", err)
-			_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
+			_ = stream.Pause(ctx, time.Second) // if ctx has ended, the next plan fails
 			if plan, err = a.planAgain(ctx); err != nil {
 				return err
 			}
@@ -288,7 +288,7 @@ func (a *applier) recordNotes(p Plan) {
 	}
 }
 
-// appendNew adds to list the texts that no earlier plan of the run has had, and returns them.
+// appendNew appends to list the texts that it does not have yet, and returns only these new texts.
 func appendNew(list *[]string, texts []string) []string {
 	isKnown := map[string]bool{}
 	for _, text := range *list {
@@ -335,7 +335,7 @@ func (a *applier) printPlan(p Plan) error {
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
 	case p.Obstacle != nil:
 		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
-		if p.Obstacle.Code != bus.Forbidden { // the file is at fault, and not who runs the plan
+		if p.Obstacle.Code != bus.Forbidden { // the fault is in the file, not in the caller's rights
 			a.Infof("Try: %s", p.Obstacle.Hint)
 		}
 		return nil

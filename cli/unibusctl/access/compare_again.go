@@ -14,14 +14,14 @@ import (
 )
 
 // This file makes the last comparison of a run. Nothing locks the cluster, so another run or an admin may have changed it between
-// two steps, and exit code 0 must mean that the file holds.
+// two steps, and exit code 0 must mean that the cluster matches the file.
 
 // maxComparisons gives a queue's replicas time to show a change, and another run time to withdraw its invites.
 const maxComparisons = 3
 
-// compareAgain returns the steps that are still needed after a plan was applied, such as a new invite in place of one that has ended
-// with its admin. It returns an error if they would repeat a step or take access away: somebody else is at work then, and no run
-// fights with another.
+// compareAgain returns the steps that are still needed after a plan was applied, for example to replace an invite that has ended
+// together with its admin's rights. It returns an error if these steps would repeat an earlier step or take access away: somebody
+// else is then changing the cluster, and two runs must not undo each other's work.
 func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
 	for try := 1; ; try++ {
 		plan, err := a.planAgain(ctx)
@@ -34,11 +34,12 @@ func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
 		if err == nil || try == maxComparisons || !isWorthRetrying(err) || ctx.Err() != nil {
 			return plan, err
 		}
-		_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
+		_ = stream.Pause(ctx, time.Second) // if ctx has ended, the next plan fails
 	}
 }
 
-// planAgain is makePlan for a run that may have made changes, so that its errors must not say that nothing was changed.
+// planAgain is like makePlan, for a run that may have made changes already. Its errors therefore never say that
+// nothing was changed.
 func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 	plan, err := a.makePlan(ctx)
 	if err == nil && plan.Obstacle != nil {
@@ -72,8 +73,8 @@ func (a *applier) checkFollowUp(plan Plan) error {
 		term.JoinFirst(contested, maxReportedMistakes, len(contested))).WithHint("unibusctl audit list")
 }
 
-// withdrawSecondInvites withdraws each invite of this run that another run has created first. Both runs see the same order, so
-// exactly one invite stays.
+// withdrawSecondInvites withdraws each invite that this run has created after a concurrent run created the same invite. Both runs
+// see the invites in the same order, so exactly one stays.
 func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
 	var withdrawn []string
 	for _, own := range s.Invites {
@@ -108,7 +109,8 @@ func (a *applier) hasEarlierInvite(s State, own bus.InviteInfo) bool {
 	})
 }
 
-// isSameReuse reports whether a and b both work once, or both give the same to the same hosts.
+// isSameReuse reports whether a and b are both single-use invites, or both reusable invites that give the same
+// access to the same hosts.
 func isSameReuse(a, b bus.InviteInfo) bool {
 	if a.Reusable == nil || b.Reusable == nil {
 		return a.Reusable == b.Reusable

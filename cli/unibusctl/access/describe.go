@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// This file prints the steps of a plan. A terminal gets all that is known of them. A pipe gets the lines that earlier releases
-// print, because scripts read them, and stderr the whole form of each step that has more.
+// This file prints the steps of a plan. A terminal gets all that is known about each step. A pipe gets only the lines that earlier
+// releases print, because scripts read them; if a step has more to say, its full form then goes to stderr.
 
 const (
 	wideningMark     = "[widens access]"
@@ -43,7 +43,7 @@ func (a *applier) recordStep(s Step) error {
 	switch {
 	case a.Verbose, hasMore && !a.JSON:
 		for _, line := range s.wholeForm(more) {
-			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail { // stderr keeps no indent, and "- PATTERN" is no step
+			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail { // stderr drops the indent, so "- PATTERN" would look like a step
 				line = "|   " + rest
 			}
 			a.Infof("%s", line)
@@ -58,8 +58,8 @@ func (a *applier) printLines(lines []string) error {
 	return a.PrintText(strings.Join(lines, "\n") + "\n")
 }
 
-// isOutputFrozen reports whether stdout must stay as releases have printed it before they knew fullVersion: into a pipe, for a file
-// that they could read.
+// isOutputFrozen reports whether stdout must look exactly as in the releases before fullVersion. That is the case if stdout is a
+// pipe, and the file has a version that those releases can read.
 func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fullVersion }
 
 // annotateFrozenStep prints on stderr what a frozen stdout lacks.
@@ -145,15 +145,15 @@ func (s Step) describeEffects(listsAll bool) []string {
 	return lines
 }
 
-// The subjects of steps that are about a user, and not about one of their rooms or accounts.
+// These are the values of a step's subject if the step is about the user, and not about one of the user's rooms or accounts.
 const (
 	subjectLogin   = "login"
 	subjectRole    = "role"
 	subjectDefault = "default account"
 )
 
-// describeRights returns the lines about the rights of who that begin, change or end. The step's description names subject, such as
-// "room ops", so of that only the terms that come and go are left to say.
+// describeRights returns a line for each right of the user who that begins, changes or ends. subject, such as "room ops", is named
+// in the step's description already, so for it the lines list only the terms that are added and removed.
 func describeRights(who string, e Effect, subject string) (lines []string) {
 	describe := func(thing, before, after string, added, removed []string) {
 		var terms []string
@@ -201,7 +201,8 @@ func describeGrant(g *bus.GrantInfo) string {
 	return g.String()
 }
 
-// describeCredentials returns a line for each secret that ends with the step, and for each that the user knows and that does not.
+// describeCredentials returns a line for each secret that ends with the step, and for each secret that the user
+// knows and that stays valid.
 func describeCredentials(e Effect) (lines []string) {
 	list := func(prefix string, c bus.Credentials) {
 		for _, t := range c.Tokens {

@@ -31,20 +31,20 @@ type File struct {
 	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
 
 	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fullVersion on
-	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // likewise
+	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // from fullVersion on
 
 	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fullVersion on
 
 	Tests Tests `yaml:"tests,omitempty" json:"-"`
 
-	source *source // nil unless it is from ParseNamed
+	source *source // nil unless ParseNamed has read the file
 }
 
 const (
 	// fileVersion is the version that Export writes, unless the cluster needs fullVersion.
 	fileVersion = 2
-	// fullVersion is the first that describes application accounts, auditors, queues and reusable invites. Older files never
-	// touch them.
+	// fullVersion is the first version of the file that describes application accounts, auditors, queues and reusable invites.
+	// Applying a file of an older version leaves all of these unchanged.
 	fullVersion = 3
 )
 
@@ -70,7 +70,8 @@ type User struct {
 	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
 	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
 
-	// DefaultAccount is where the user's bare nkey leads. Empty means the rooms, or unchanged before fullVersion.
+	// DefaultAccount is where the user's bare nkey leads. If it is empty, the nkey leads to the rooms; in a file older than
+	// fullVersion, empty means no change.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
@@ -186,7 +187,7 @@ func Parse(r io.Reader) (File, error) {
 	return parse(r, new(yaml.Node))
 }
 
-// parse implements Parse, and leaves the document in whole.
+// parse implements Parse, and also stores the file's YAML tree in whole.
 func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	switch {
@@ -229,7 +230,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)
 	case f.Version < fullVersion && f.namesWorkloads():
 		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d", fullVersion)
-	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // it would match every cluster
+	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // an empty file would match every cluster
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
@@ -396,7 +397,7 @@ func exportUsers(f *File, s State) {
 	}
 }
 
-// exportRooms adds the active rooms to f, with those of their members that f has.
+// exportRooms adds the active rooms to f, with only the members who are users of f.
 func exportRooms(f *File, s State) {
 	for _, r := range s.Rooms {
 		if r.Status != bus.RoomActive {

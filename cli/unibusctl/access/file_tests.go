@@ -167,8 +167,8 @@ func (p *planner) runRoomTest(t Test) {
 	}
 }
 
-// runAccountTest decides as acl can-i does. A subscription that the server refuses still fails "cannot" if a wider one gets the
-// same messages, because that test is there to prove that they are private.
+// runAccountTest decides as acl can-i does. A "cannot subscribe" test is meant to prove that messages are private. So it fails
+// if a wider subscription would get these messages, even if the server refuses the subscription that the test names.
 func (p *planner) runAccountTest(t Test) {
 	if !p.knowsAccount(t.Account) || !p.knowsUser(t.User) {
 		p.addTestProblem(t, "names a user or an account that does not exist"+
@@ -200,7 +200,8 @@ func (p *planner) knowsUser(h bus.Handle) bool {
 	return isNamed || isInvited || p.users[h].Handle != ""
 }
 
-// knowsAccount gives an account the benefit of the doubt while the servers do not say which they have.
+// knowsAccount reports whether an account exists. If the servers have not said which accounts they have, it
+// assumes that it does.
 func (p *planner) knowsAccount(name bus.AppAccount) bool {
 	_, isDeclared := p.DeclaredAccounts[name]
 	return isDeclared || p.DeclaredAccounts == nil
@@ -214,9 +215,9 @@ func (p *planner) isLockedOut(h bus.Handle) bool {
 
 // plannedRights returns the rights that a user's grant for an account has once the file is applied.
 func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
-	if _, isUser := p.users[h]; !isUser { // they get their entry once they have joined
+	if _, isUser := p.users[h]; !isUser { // an invited user gets the grant after joining
 		entry, isListed := p.file.Accounts[name].Users[h]
-		want, hasEnded, _ := entry.terms(h, p.Now) // the entry's own plan reports its mistakes
+		want, hasEnded, _ := entry.terms(h, p.Now) // planGrant reports the entry's mistakes
 		return want.AccountRights, isListed && !hasEnded
 	}
 	for _, g := range p.currentHoldings(h).Grants {

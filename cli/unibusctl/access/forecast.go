@@ -8,8 +8,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file finds what the steps of a plan do to users. Each step edits a copy of what its users have, in the order in which the
-// steps will run, and bus.ConsequencesOf says what follows. The order counts: a token ends even if a later step restores its grant.
+// This file finds what the steps of a plan do to users. It applies the steps, in the order in which they will run,
+// to a copy of each user's access, and asks bus.ConsequencesOf what follows. The order matters: a token ends with
+// its grant, even if a later step restores that grant.
 
 // Effect is what one step does to one user.
 type Effect struct {
@@ -56,7 +57,8 @@ func seatOf(m bus.MemberInfo) seat {
 	return s
 }
 
-// permanentRole differs from that of an entry in a file, which has either through or afterwards.
+// permanentRole returns the role that stays once a temporary role has expired. Unlike membership.permanentRole, it also does
+// so for a seat with through set: an entry in a file has either through or afterwards, but a seat can have both.
 func (s seat) permanentRole() bus.RoomRole {
 	if s.until != nil {
 		return s.afterwards
@@ -64,7 +66,7 @@ func (s seat) permanentRole() bus.RoomRole {
 	return s.role
 }
 
-// edited returns h after edit, with the memberships that end because of it. It leaves h as it is.
+// edited returns a copy of h after edit, without the memberships that end because of the edit.
 func (h holdings) edited(edit func(*holdings)) holdings {
 	next := h
 	next.Grants = slices.Clone(h.Grants)
@@ -74,7 +76,7 @@ func (h holdings) edited(edit func(*holdings)) holdings {
 	for id, s := range next.seats {
 		_, hadTrusted := h.seats[s.through]
 		trusted, hasTrusted := next.seats[s.through]
-		if hadTrusted && (!hasTrusted || trusted.topics != nil) { // grant_to lets in only whole members
+		if hadTrusted && (!hasTrusted || trusted.topics != nil) { // grant_to admits only members without topic limits
 			next.setSeat(id, seat{membership{role: s.afterwards, topics: s.topics}, s.isByGroup})
 		}
 	}
@@ -82,7 +84,7 @@ func (h holdings) edited(edit func(*holdings)) holdings {
 	return next
 }
 
-// setSeat replaces a membership. One without a role ends.
+// setSeat replaces a membership. If s has no role, the membership ends.
 func (h *holdings) setSeat(id bus.RoomID, s seat) {
 	if s.role == "" {
 		delete(h.seats, id)
@@ -146,7 +148,7 @@ func (p *planner) indexHoldings() map[bus.Handle]*holdings {
 		}
 		return of(p.handlesByKey[k])
 	}
-	addUnreadRoom := func(h *holdings, id bus.RoomID) { // no step changes it, so the role does not matter
+	addUnreadRoom := func(h *holdings, id bus.RoomID) { // no step changes this room, so any role will do
 		if _, isKnown := h.seats[id]; !isKnown {
 			h.seats[id] = seat{membership: membership{role: bus.Reader}}
 		}
@@ -184,7 +186,7 @@ func (p *planner) indexHoldings() map[bus.Handle]*holdings {
 		}
 		creator := ofKey(hook.Secrets[0].SeenBy) // an older secret ends within the hour
 		creator.Seen.Hooks = append(creator.Seen.Hooks, hook)
-		if hook.Reads && !hook.Stopped { // it works only while they are in its room
+		if hook.Reads && !hook.Stopped { // a read token works only while its creator is in the room
 			addUnreadRoom(creator, hook.Room)
 		}
 	}
@@ -207,13 +209,13 @@ func (p *planner) predict(edit func(*holdings), users ...bus.Handle) {
 	p.lastStep().users = users
 }
 
-// predictFor is like predict for a step whose description names its user, and subject of them.
+// predictFor is like predict, for a step whose description names the user h. subject is what the step changes, such as "room ops".
 func (p *planner) predictFor(h bus.Handle, subject string, edit func(*holdings)) {
 	p.predict(edit, h)
 	p.lastStep().subject = subject
 }
 
-// currentHoldings returns what user h has after the steps that forecast has passed.
+// currentHoldings returns what user h has after the steps that forecast has processed so far.
 func (p *planner) currentHoldings(h bus.Handle) holdings {
 	if have, isChanged := p.changedHoldings[h]; isChanged {
 		return have
@@ -244,7 +246,7 @@ func (p *planner) forecast() {
 	}
 	for _, step := range p.steps {
 		for i, e := range step.Effects {
-			if e.LosesAccess && e.keepsLogin { // whoever moves to another room has none between two steps
+			if e.LosesAccess && e.keepsLogin { // a user who moves to another room lacks access only between two steps
 				final := bus.ConsequencesOf(p.holdingsOf(e.User).UserAccess, p.changedHoldings[e.User].UserAccess, p.Now)
 				step.Effects[i].LosesAccess = final.LosesAccess && p.hasAccess(p.changedHoldings[e.User].User)
 			}
@@ -280,7 +282,7 @@ func effectOf(before, after holdings, now time.Time) Effect {
 	return e
 }
 
-// terms returns all that s says, one thing to an entry.
+// terms lists the terms of the membership, such as its role and each topic pattern.
 func (s seat) terms() (terms []string) {
 	if s.role == "" {
 		return nil
@@ -310,8 +312,9 @@ func diffTerms(before, after []string) (added, removed []string) {
 	return without(after, before), without(before, after)
 }
 
-// newlyLeft returns e.Left if the step takes the login or the role of an admin, and else its hooks in the rooms that the step changes.
-// Consequences.Left describes a state, and would repeat itself with each step of the user.
+// newlyLeft returns the part of e.Left that is worth showing with this step. That is all of it if the step ends or shortens the user's
+// login or ends their admin role, and otherwise only the hooks in the rooms that the step changes. e.Left describes a state, so in
+// full it would be repeated with each step of the user.
 func newlyLeft(before, after holdings, e Effect) bus.Credentials {
 	endsAdmin := before.User.Role == bus.Admin && after.User.Role != bus.Admin
 	endsSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())

@@ -21,7 +21,7 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 	return handles
 }
 
-// followSSO gives h what their groups give under the settings want.
+// followSSO gives h the access that the user's groups give under the settings want.
 func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
 	account := h.User.Account
 	if h.User.RoleGroup != "" {
@@ -53,7 +53,7 @@ func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
 	p.followGroupAccounts(h, want)
 }
 
-// followGroupRooms gives h the roles of their groups. It leaves what was given by hand.
+// followGroupRooms gives h the roles that the user's groups give. It does not change memberships that were given by hand.
 func (p *planner) followGroupRooms(h *holdings, roles map[bus.RoomID]bus.RoomRole) {
 	for id, s := range h.seats {
 		if s.isByGroup && roles[id] == "" {
@@ -79,8 +79,9 @@ func (p *planner) followGroupRooms(h *holdings, roles map[bus.RoomID]bus.RoomRol
 	}
 }
 
-// mayJoinByGroup reports whether a group can add u, who is not in room id. If their groups give that room already, somebody has
-// removed them by hand, which overrules all groups. The API shows no other trace of that, so in doubt the plan names the room.
+// mayJoinByGroup reports whether a group can add u to room id, of which u is not a member. If u's groups give
+// that room already, somebody has removed u by hand, and that overrules all groups. The API shows no other
+// trace of such a removal, so in doubt the result is true.
 func (p *planner) mayJoinByGroup(u bus.UserInfo, id bus.RoomID) bool {
 	givesRoom := func(g bus.SSOGroup) bool {
 		return slices.Contains(u.Account.Groups, g.Group) && slices.ContainsFunc(g.Rooms, func(r bus.InvitedRoom) bool { return r.Room == id })
@@ -89,7 +90,8 @@ func (p *planner) mayJoinByGroup(u bus.UserInfo, id bus.RoomID) bool {
 	return u.DefaultAccount == "" && !wasRemoved
 }
 
-// followGroupAccounts gives h the grants of their groups. It leaves what was given or revoked by hand.
+// followGroupAccounts gives h the grants that the user's groups give. It does not change grants that were given
+// or revoked by hand.
 func (p *planner) followGroupAccounts(h *holdings, want bus.SSOSettings) {
 	have := map[bus.AppAccount]bus.GrantInfo{}
 	for _, g := range h.Grants {
@@ -101,11 +103,11 @@ func (p *planner) followGroupAccounts(h *holdings, want bus.SSOSettings) {
 		g, hasGrant := have[given.Account]
 		was, wasGiven := groupRights(p.SSO, h.User, given.Account)
 		switch {
-		case hasGrant && g.GrantedBy != bus.SSOActor, !hasGrant && wasGiven: // whoever lacks what a group gives has had it revoked
+		case hasGrant && g.GrantedBy != bus.SSOActor, !hasGrant && wasGiven: // given by hand, or revoked by hand
 			continue
 		case g.Limited && was.Includes(given.AccountRights):
 			g.AccountRights = given.Intersect(g.AccountRights)
-		default: // the API does not show how much of it a member's limits hold back, so the plan names all
+		default: // the API does not show which of the new rights the user's limits exclude, so assume none
 			g.AccountAccess = given
 		}
 		g.GrantedBy = bus.SSOActor
@@ -127,8 +129,8 @@ func groupRights(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccoun
 	return bus.AccountRights{}, false
 }
 
-// describeGroupChanges returns a line for each thing that a group loses, and for each pattern of its grants that comes or goes.
-// describeSSOGains has the rest.
+// describeGroupChanges returns a line for each thing that a group loses, and for each pattern of its grants that is added or
+// removed. describeSSOGains has the rest.
 func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []string) {
 	if have.Issuer != want.Issuer || have.Client != want.Client {
 		return nil
@@ -151,7 +153,7 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 	return lines
 }
 
-// groupHoldings returns what g gives, as if it were a user.
+// groupHoldings returns the access that g gives, as if the group were a user.
 func groupHoldings(g bus.SSOGroup) holdings {
 	return holdings{}.edited(func(h *holdings) {
 		h.User = bus.UserInfo{Status: bus.Active, Role: bus.Member}
@@ -167,8 +169,8 @@ func groupHoldings(g bus.SSOGroup) holdings {
 	})
 }
 
-// relatedRooms returns the rooms in which f can change a membership without naming it: those of groups, and those that let in the
-// members of a room of f.
+// relatedRooms returns the rooms in which f can change a membership without naming it: the rooms that groups give, and the rooms
+// that admit the members of a room in f.
 func (s State) relatedRooms(f File) []bus.RoomID {
 	byGroup := map[bus.RoomID]bool{}
 	if f.SSO != nil {

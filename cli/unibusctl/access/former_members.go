@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// formerTopics returns the limits that user h last had in room id, or nil. They apply again when h is added.
+// formerTopics returns the topic permissions that user h last had in room id, or nil. They apply again when h is added.
 func (p *planner) formerTopics(id bus.RoomID, h bus.Handle) *bus.TopicPermissions {
 	return p.lastMembership(id, h).Topics
 }
@@ -19,7 +19,8 @@ func (p *planner) lastMembership(id bus.RoomID, h bus.Handle) bus.MemberInfo {
 	return p.lastMembers[id][h]
 }
 
-// indexLastMembers returns, for each handle, the membership of room id that its newest key with one has.
+// indexLastMembers returns the present or former membership of each handle in room id. If several keys of a user have
+// had a membership, that of the newest key counts.
 func (p *planner) indexLastMembers(id bus.RoomID) map[bus.Handle]bus.MemberInfo {
 	last := map[bus.Handle]bus.MemberInfo{}
 	for _, m := range slices.Concat(p.FormerMembers[id], p.rooms[id].Members, p.RelatedMembers[id]) {

@@ -13,8 +13,9 @@ import (
 
 // This file has generate_key, for machines that log in only with login tokens.
 
-// generateKey returns a public key whose second half is a digest of the first. Nobody can find the private key of such a point,
-// and IsGeneratedKey recognizes it. So a later run knows that a user is the entry's own, and no namesake.
+// generateKey returns a public key whose second half is a digest of the first. Nobody can find the private
+// key of such a point, and IsGeneratedKey recognizes it. A later run can thus tell the user that the entry
+// has created from another user with the same handle.
 func generateKey() (key bus.UserKey) {
 	for {
 		_, _ = rand.Read(key[:keyHalf]) // never fails
@@ -51,7 +52,8 @@ func (f File) checkGeneratedKeys() error {
 	return nil
 }
 
-// withGeneratedKeys returns f with a key in each entry that has generate_key: that of the user, or a new one.
+// withGeneratedKeys returns f with a key in each entry that has generate_key: the existing user's
+// key, or else a new key.
 func (f File) withGeneratedKeys(s State) File {
 	present := map[bus.Handle]bus.UserKey{}
 	for _, u := range s.Users {

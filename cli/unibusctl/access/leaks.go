@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// warnOfLeaks notes each pattern of the file that delivers more than it names, and each preset that a deny breaks. It does so also
-// for a grant that the cluster has already, and such a note makes no check fail.
+// warnOfLeaks notes each pattern of the file that delivers more than it names, and each preset that a deny breaks. It also notes
+// the grants that the cluster has already. These notes never make a check fail.
 func (p *planner) warnOfLeaks() {
 	warn := func(g Grant, holder string) {
 		rights, err := g.rights()
-		if err != nil { // the entry's own plan reports it
+		if err != nil { // the step that plans this entry reports the error
 			return
 		}
 		for _, warning := range rights.Warnings() {

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file finds what the cluster has beyond the file.
+// This file finds what exists in the cluster but is not in the access file.
 
 // leftAlone returns the steps that Options.Prune would add. It plans again with that option, so the two cannot disagree.
 func (p *planner) leftAlone() (steps []string) {
@@ -30,7 +30,7 @@ func (p *planner) leftAlone() (steps []string) {
 	return steps
 }
 
-// unnamed returns the rooms, and the accounts with users, that not even Options.Prune touches, because the file does not name them.
+// unnamed returns the rooms, and the accounts that have users, which the file does not name. Even Options.Prune does not touch them.
 func (p *planner) unnamed() (things []string) {
 	for _, r := range p.Rooms {
 		if _, named := p.file.Rooms[r.Room]; !named && r.Status == bus.RoomActive {
@@ -46,8 +46,8 @@ func (p *planner) unnamed() (things []string) {
 	return things
 }
 
-// unnamedAccounts returns the users and groups who have each account that the file does not name. A file before fullVersion cannot
-// name any.
+// unnamedAccounts returns, for each account that the file does not name, the users and groups who have a grant for it. A file older
+// than fullVersion cannot name any account.
 func (p *planner) unnamedAccounts() map[bus.AppAccount][]string {
 	holders := map[bus.AppAccount][]string{}
 	if p.file.Version < fullVersion && !p.opts.Strict {
@@ -68,8 +68,8 @@ func (p *planner) unnamedAccounts() map[bus.AppAccount][]string {
 	return holders
 }
 
-// checkUnnamed warns of the accounts that Options.Prune leaves, because whoever deletes an account's entry expects its grants to end.
-// Options.Strict refuses all that is unnamed.
+// checkUnnamed warns of the accounts that Options.Prune does not touch, because somebody who deletes an account's entry expects its
+// grants to end. With Options.Strict, anything that the file does not name is refused.
 func (p *planner) checkUnnamed(unnamed []string) {
 	if p.opts.Strict && len(unnamed) > 0 {
 		p.refuse("the cluster has what the file does not name: "+formatNameList(unnamed),

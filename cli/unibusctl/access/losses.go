@@ -14,8 +14,9 @@ import (
 
 // findLosses sorts the users whom the plan leaves without access, now or within a day, into p.losingAccess and p.leftWithNothing.
 //
-// The limit counts those who can no longer log in, and those whose last grant ends under Options.Prune. The others can still log in
-// and ask for a room, and files of earlier releases take their last room without any flag. Only Options.Strict counts them too.
+// Only p.losingAccess counts towards the limit on losses. It has the users who can no longer log in, and the users whose last grant
+// ends under Options.Prune. Users in p.leftWithNothing can still log in and ask for a room, and earlier releases let a file take a
+// user's last room without any flag. With Options.Strict, these users go into p.losingAccess too.
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
 	for _, h := range slices.Sorted(maps.Keys(p.changedHoldings)) {
@@ -34,8 +35,8 @@ func (p *planner) findLosses() {
 	}
 }
 
-// lastingAt returns what h has at t, with the grants that have followed others by then. It has only the expiry that an admin has
-// set, because whoever must sign in again has lost nothing.
+// lastingAt returns the access that h has at t, when each grant that has expired by then is replaced by its successor. Of the user's
+// expiries it keeps only the one that an admin has set, because a user who must sign in again has lost nothing.
 func (h holdings) lastingAt(t time.Time) bus.UserAccess {
 	h.User.ExpiresAt = h.User.FixedExpiry()
 	h.Grants = slices.Clone(h.Grants)
@@ -71,8 +72,8 @@ func (p *planner) checkLossOfAccess(people int) {
 		n, people, strings.Join(p.losingAccess[:min(n, maxNamed)], ", "), n, also)
 }
 
-// usersInDoubt returns the users for whom the plan depends on rooms whose members were not read: those who seem to keep nothing, and
-// those who get a default account.
+// usersInDoubt returns the users for whom the plan depends on rooms whose members were not read: users who seem to lose all access,
+// and users who get a default account.
 func (p *planner) usersInDoubt() (users []bus.UserInfo) {
 	for _, h := range slices.Sorted(maps.Keys(p.changedHoldings)) {
 		after := p.changedHoldings[h]

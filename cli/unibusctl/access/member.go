@@ -23,7 +23,8 @@ type memberFields struct {
 	Topics    string   `yaml:"topics,omitempty" json:"topics,omitempty"` // all or none
 }
 
-// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+// UnmarshalYAML has the older of the YAML library's two signatures, because with the newer one the
+// library accepts unknown fields.
 func (m *Member) UnmarshalYAML(decode func(any) error) error {
 	var found nodeFinder
 	if err := decode(&found); err != nil {
@@ -44,7 +45,8 @@ func (m *Member) UnmarshalYAML(decode func(any) error) error {
 	return nil
 }
 
-// membership checks every value, so that none can add a word to the line.
+// membership converts the mapping. It checks every value, because the result is written as one line, in which a value
+// with a space would add words.
 func (f memberFields) membership() (m membership, err error) {
 	hasPatterns := f.Subscribe != nil || f.Publish != nil
 	switch {

@@ -14,8 +14,9 @@ import (
 
 // This file joins several access files into one. No file overrules another, so their order does not matter.
 
-// Merge returns the file that has the entries of all parts, which must be results of ParseNamed and are not usable afterwards. It
-// refuses what two parts define. Several may grant one account, each to other users and groups.
+// Merge returns the file that has the entries of all parts, which must be results of ParseNamed and are not
+// usable afterwards. It returns an error if two parts define the same thing. Several parts may grant the same
+// account, as long as they name different users and groups.
 func Merge(parts ...File) (File, error) {
 	all := parts[0]
 	var clashes []string
@@ -35,7 +36,7 @@ func findClashes(first, second File) (clashes []string) {
 	report := func(thing string, path ...any) {
 		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", place(second, path...), thing, place(first, path...)))
 	}
-	if was, is := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); was != is { // it decides what a missing line means
+	if was, is := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); was != is { // the version decides what an omission means
 		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same",
 			place(second, "version"), is, first.source.name, was))
 	}
@@ -132,7 +133,7 @@ func shiftLines(n *yaml.Node, offset int) {
 	}
 }
 
-// mergeNodes adds the entries of from to to, so that source.locate finds both.
+// mergeNodes adds the entries of the node from to the node to, so that source.locate finds the entries of both files.
 func mergeNodes(to, from *yaml.Node) {
 	switch {
 	case to.Kind == yaml.ScalarNode && from.Kind != yaml.ScalarNode: // a section without entries

@@ -83,7 +83,7 @@ func suggestField(field, goType string) string {
 	return ""
 }
 
-// suggestName returns ", did you mean ...?" if a key of known is close to a name that it lacks.
+// suggestName returns ", did you mean ...?" if name is not in known, but is close to one of its keys.
 func suggestName[K ~string, V any](name K, known map[K]V) string {
 	if _, isKnown := known[name]; isKnown {
 		return ""
@@ -97,7 +97,8 @@ func suggestName[K ~string, V any](name K, known map[K]V) string {
 
 func (p *planner) suggestRoom(id bus.RoomID) string { return suggestName(id, p.rooms) }
 
-// suggestUser stops suggesting after some problems, because it compares h with every user.
+// suggestUser is like suggestName, for a handle. It compares h with every user, so it stops suggesting
+// once there are many problems.
 func (p *planner) suggestUser(h bus.Handle) string {
 	if len(p.problems) >= maxExplainedProblems {
 		return ""

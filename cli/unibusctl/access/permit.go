@@ -25,7 +25,8 @@ func (p *planner) newPermit() permit {
 	return permit{p, p.currentHoldings(p.Caller).User}
 }
 
-// check records it if the caller may not make a step that takes a user from before to after. Both are zero if it changes no user.
+// check records a problem if the caller may not make step. before and after are the access of the step's user around it; both are
+// zero if the step changes no user.
 func (p permit) check(step *phasedStep, before, after holdings) {
 	var reason string
 	switch {
@@ -80,22 +81,23 @@ func recordOf(u bus.UserInfo) bus.User {
 	}
 }
 
-// markGift records that the last step gives its user something until then. nil means permanently.
+// markGift records that the last step gives its user access that lasts up to until, or permanently if until is nil.
 func (p *planner) markGift(room bus.RoomID, until *time.Time) {
 	p.lastStep().gives = &rules.Delegation{Room: room, Until: until}
 }
 
-// markOpenGift is like markGift for a step whose recipients are not known, so that their own expiry cannot end it.
+// markOpenGift is like markGift for a step whose recipients are not known yet. No recipient's own expiry can
+// then be counted on to end the access.
 func (p *planner) markOpenGift(gift rules.Delegation) {
 	p.lastStep().gives = &gift
 	p.lastStep().givesToAnybody = true
 }
 
-// callerExpiry returns the fixed end of the caller's access, or nil. The cluster gives it to the members, invites and hooks that
-// they create without one.
+// callerExpiry returns the fixed end of the caller's access, or nil. The cluster sets this expiry on the memberships, invites and
+// hooks that the caller creates without an expiry.
 func (p *planner) callerExpiry() *time.Time { return p.existingUsers[p.Caller].FixedExpiry() }
 
-// remarkCallerExpiry says that what the last step creates ends with the caller's access, if it does.
+// remarkCallerExpiry adds a remark if what the last step creates will end together with the caller's access.
 func (p *planner) remarkCallerExpiry() {
 	if end := p.callerExpiry(); end != nil {
 		p.addRemarks("this access ends with your own, at " + end.UTC().Format(time.RFC3339))

@@ -20,7 +20,7 @@ const (
 	inviteTTL = 7 * 24 * time.Hour
 	// imminentExpiry is the window within which an upcoming expiry is treated as a loss of access.
 	imminentExpiry = 24 * time.Hour
-	// maxExplainedProblems limits the problems for which the planner searches the line, or a name that may be meant.
+	// maxExplainedProblems limits the number of problems for which the planner looks up the line, or suggests a similar name.
 	maxExplainedProblems = 100
 )
 
@@ -51,10 +51,10 @@ type State struct {
 
 	// RelatedMembers has the members, former ones too, of rooms that the file changes without naming them: see relatedRooms.
 	RelatedMembers map[bus.RoomID][]bus.MemberInfo
-	// OtherRooms has the rooms of some users, as far as their members were not loaded into Rooms: see usersInDoubt.
+	// OtherRooms has, for some users, their rooms whose members were not loaded into Rooms: see usersInDoubt.
 	OtherRooms map[bus.Handle][]bus.RoomID
 
-	// SeenKeys has the users whose key an admin has made, if the file may end that admin's role: see readSeenKeys.
+	// SeenKeys has, for each admin whose role the file may end, the users whose key that admin has made: see readSeenKeys.
 	SeenKeys map[bus.Handle][]bus.UserInfo
 
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
@@ -117,14 +117,14 @@ type Step struct {
 	Secret         string // names the invite or hook that the step creates, if only the response contains its secret
 	Do             func(ctx context.Context, a admin.Admin) (StepResult, error)
 
-	// Description and Details are frozen in a pipe, and these are not part of it.
+	// Scripts read Description and Details from a pipe, so their text must not change. A pipe does not get the fields below.
 	Changes      bool     // the step changes something that exists and stays
 	Headline     string   // if set, a terminal shows it in place of Description
 	Irreversible bool     // no later file brings back what the step ends
 	Remarks      []string // further lines
 	Effects      []Effect // what it does to users
 
-	subject   string // what Description names of its user, such as "room ops"
+	subject   string // what the step changes for its user, such as "room ops"
 	isCleanup bool   // it removes only what has stopped working
 }
 
@@ -145,7 +145,8 @@ type Plan struct {
 	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
-	// Obstacle, if set, says why the Steps may be shown and checked but not applied, such as by this caller.
+	// Obstacle, if set, says why the Steps may be shown and checked but not applied, for example because the
+	// caller lacks a right.
 	Obstacle *bus.Error
 	// Warnings are about what the plan does, or leaves, although the file's author may not have meant it.
 	Warnings []string
@@ -203,7 +204,7 @@ type planner struct {
 	plannedSSO      bus.SSOSettings          // as they are after the plan
 	initialHoldings map[bus.Handle]*holdings // see holdingsOf
 	changedHoldings map[bus.Handle]holdings  // see currentHoldings
-	isNarrowed      map[bus.Handle]bool      // users from whom a step takes something
+	isNarrowed      map[bus.Handle]bool      // users from whom a step takes some access
 	leftWithNothing []string                 // see findLosses
 	forbiddenSteps  []string                 // with the reason for each
 	obstacle        *bus.Error
@@ -234,7 +235,7 @@ const (
 	phaseHooks
 	phaseInvites
 	phaseRevokeSelf // the caller needs their rights for all other steps
-	phaseResign     // and their role for those on themselves
+	phaseResign     // the caller needs the admin role for the steps of phaseRevokeSelf
 )
 
 // takesAccess reports whether the steps of the phase take access away.
@@ -428,7 +429,8 @@ func (p *planner) block(why *bus.Error) {
 	}
 }
 
-// checkLevel reports whether the cluster may be new enough for what. If not, it records a problem.
+// checkLevel records a problem, and returns false, if the cluster is known to be below the level need. what
+// names the feature that needs it.
 func (p *planner) checkLevel(need stream.Level, what string) bool {
 	if p.Level == 0 || p.Level >= need {
 		return true
@@ -525,7 +527,7 @@ func (p *planner) checkLockout(people, adminsBefore int) {
 	}
 }
 
-// permanentAdmins returns those who are admins without an expiry after the plan.
+// permanentAdmins returns the users who are admins without an expiry after the plan.
 func (p *planner) permanentAdmins() (admins []bus.Handle) {
 	for h := range p.users {
 		if p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h] {

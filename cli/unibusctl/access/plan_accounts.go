@@ -19,7 +19,8 @@ type grantKey struct {
 	user    bus.Handle
 }
 
-// planAccounts plans the grants and default accounts. It must follow the rooms, which exclude a default account.
+// planAccounts plans the grants and default accounts. It must run after the rooms are planned, because a user who is in a room
+// cannot have a default account.
 func (p *planner) planAccounts() {
 	if p.file.Version < fullVersion {
 		return
@@ -51,7 +52,8 @@ func (p *planner) planAccounts() {
 	}
 }
 
-// checkAccountGroups refuses a group that the section sso lacks. Adding it there would also let its people sign in.
+// checkAccountGroups refuses a group that the section sso lacks. The group is not added automatically,
+// because that would also let its people sign in.
 func (p *planner) checkAccountGroups(name bus.AppAccount, account Account) {
 	for _, group := range slices.Sorted(maps.Keys(account.Groups)) {
 		p.enter("accounts", name, "groups", group)
@@ -145,14 +147,16 @@ func (p *planner) pruneGrants() {
 	}
 }
 
-// isPrunable spares all grants of a user of single sign-on: no export has them, and a revoke would also overrule their groups.
+// isPrunable reports whether Options.Prune may revoke g. It spares all grants of a user of single sign-on: no export lists
+// them, and a revoke would also overrule the user's groups.
 func (p *planner) isPrunable(g bus.GrantInfo) bool {
 	u := p.users[g.Handle]
 	isManagedElsewhere := u.Kind().UsesSSO() || p.inviteGives(u, g) || isServiceHandle(g.Handle)
 	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
-// planDefaultAccount removes a default account that the file does not have, and checks one that it has. planGrant sets it.
+// planDefaultAccount plans to remove the user's default account if the file gives none, and otherwise checks the account that
+// the file gives. Setting a default account is left to planGrant.
 func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 	if _, err := bus.ParseAppAccount(string(want)); want != "" && err != nil {
 		p.addProblem("default_account of %s: %v", h, err)
@@ -171,7 +175,7 @@ func (p *planner) planDefaultAccount(h bus.Handle, want bus.AppAccount) {
 			})
 		p.lastStep().Changes = true // a terminal shows ~, and a pipe keeps its +
 		p.predictFor(h, subjectDefault, func(u *holdings) { u.setDefaultAccount("") })
-	case want != u.DefaultAccount && !isGranted: // no refusal: a default outlasts its grant, so an export can have this
+	case want != u.DefaultAccount && !isGranted: // not an error: a default account outlasts its grant, so exports can have this
 		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account%s", h, want,
 			suggestName(want, p.file.Accounts))
 	case want != u.DefaultAccount && !p.newDefaults[h]:

@@ -14,7 +14,8 @@ import (
 
 // This file plans the entry of one user for one application account.
 
-// terms returns the grant that the entry gives the user h at now, without its account and its user. hasEnded is set if there is none.
+// terms returns the grant that the entry gives the user h at now, without its account and its user. hasEnded is set if the entry has
+// expired, and so gives no grant.
 func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
 	var rightsErr, endErr, limitErr error
 	want.AccountRights, rightsErr = g.rightsFor(h)
@@ -37,7 +38,8 @@ func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded 
 	return want, false, nil
 }
 
-// ownAfterwards returns the user's own grant that follows g, or nil. What their groups give then is no part of their entry.
+// ownAfterwards returns the grant that follows g at its expiry, or nil. A following grant that comes from a group does not count,
+// because it is not part of the user's entry.
 func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
 	if g.Afterwards == nil || g.Afterwards.ByGroup {
 		return nil
@@ -45,10 +47,10 @@ func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
 	return g.Afterwards
 }
 
-// isSameGrant reports whether an entry that describes want needs no step for a user who has have.
+// isSameGrant reports whether the user's present grant, have, already matches the entry's grant, want, so that no step is needed.
 func isSameGrant(have, want bus.GrantInfo) bool {
 	hasSameRights := have.Equal(want.AccountRights)
-	if have.Limited { // the cluster may show the group's words for the same rights
+	if have.Limited { // the cluster may describe the same rights as the group's grant does
 		hasSameRights = have.Includes(want.AccountRights) && want.Includes(have.AccountRights)
 	}
 	isStated := have.GrantedBy != bus.SSOActor || have.Limited
@@ -109,7 +111,8 @@ func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 	}
 	p.checkGrantTerms(key, want)
 	stepPhase := phaseMembers
-	if isStated := hasOwn || want.Limited; isStated && diff.Narrows && !becomesDefault { // the default waits until they have left their rooms
+	// A step that sets the default account must wait until the user has left their rooms.
+	if isStated := hasOwn || want.Limited; isStated && diff.Narrows && !becomesDefault {
 		stepPhase = p.revokePhaseFor(h)
 	}
 	if becomesDefault {
@@ -121,7 +124,8 @@ func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 	p.markGrantGift(have, want, diff.Widens)
 }
 
-// withGroupAfterwards returns want with what the user's groups give after its expiry, as far as their present grant have shows it.
+// withGroupAfterwards adds to want the grant that the user's groups give once want has expired. It learns that
+// grant from the user's present grant, have.
 func withGroupAfterwards(want, have bus.GrantInfo) bus.GrantInfo {
 	switch {
 	case want.ExpiresAt == nil || want.Afterwards != nil:
@@ -143,14 +147,15 @@ func (p *planner) grantDiff(h bus.Handle, account bus.AppAccount, edit func(*hol
 	return bus.GrantDiff{}
 }
 
-// onlyLimitsGroup reports whether want, an entry of user h, only takes from what their groups give before and after the plan. The
-// account then still ends with the group. Any other entry gives them a grant of their own.
+// onlyLimitsGroup reports whether want, the entry of user h, only narrows the grant that the user's groups give
+// both before and after the plan. The user's access to the account then still ends when they leave the group. Any
+// other entry gives the user a grant of their own.
 func (p *planner) onlyLimitsGroup(h bus.Handle, have, want bus.GrantInfo) bool {
 	before, _ := groupRights(p.SSO, p.users[h], want.Account)
 	after, isGiven := groupRights(p.plannedSSO, p.users[h], want.Account)
 	isWithin := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
 	takesSomething := !want.Includes(after) || want.MaxConnections != 0
-	hasNoTerm := want.ExpiresAt == nil && have.ExpiresAt == nil // a request that names an expiry asks for a grant of their own
+	hasNoTerm := want.ExpiresAt == nil && have.ExpiresAt == nil // with an expiry, the user would get a grant of their own
 	return p.Level >= stream.Level10 && have.GrantedBy == bus.SSOActor && isWithin && takesSomething && hasNoTerm
 }
 
@@ -186,12 +191,13 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 		what += ", until " + want.ExpiresAt.Format(time.RFC3339)
 	}
 	change := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
-	// An ended grant may have a limit, which must not return. Below level 10 none has, and an older service refuses the field.
+	// Send the limit even if it is 0, or the limit of an ended grant would apply again. Below level 10 no grant has a limit, and an
+	// older service refuses the field.
 	if want.MaxConnections != 0 || have.MaxConnections != 0 || p.Level >= stream.Level10 {
 		change.MaxConnections = &want.MaxConnections
 	}
 	changes := []bus.GrantChange{change}
-	if next := want.Afterwards; next != nil { // the later grant comes first, and the present one is an exception to it
+	if next := want.Afterwards; next != nil { // set the later grant first, and then the present one as a temporary exception
 		what += ", then " + next.String()
 		change.Temporary = true
 		change.MaxConnections = &want.MaxConnections
@@ -218,7 +224,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 	}
 }
 
-// markGrantGift records until when the last step, which turns have into want, gives more.
+// markGrantGift records how long the additional access lasts that the last step gives by turning have into want.
 func (p *planner) markGrantGift(have, want bus.GrantInfo, widens bool) {
 	next := want.Afterwards
 	switch {

@@ -60,7 +60,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		p.planHookSecret(id, h, end, isSecretLost)
 		if entry.Expires == "" {
 			p.remarkCallerExpiry()
-		} else { // the cluster would shorten it in silence
+		} else { // the cluster would silently shorten an expiry that outlasts the caller
 			p.markOpenGift(rules.Delegation{Room: id, Until: end})
 		}
 	}

@@ -30,7 +30,7 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 	h := i.Handle
 	_, named := p.file.Users[h]
 	isDead := p.isInviteInvalidated(i)
-	if isDead && !named { // an export omits it, and it never works again
+	if isDead && !named { // exports omit such an invite, and it can never work again
 		return
 	}
 	stays := !p.inviteContradictsFile(i)

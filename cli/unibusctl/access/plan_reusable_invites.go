@@ -27,7 +27,7 @@ func (p *planner) planReusableInvites() {
 			return i.Status == bus.InviteOpen && i.Reusable.MaxUses == want.Reusable.MaxUses
 		},
 		func(i bus.InviteInfo, _ bus.NewInvite) bool { return i.Status == bus.InviteOpen },
-		func(i bus.InviteInfo, _ bus.NewInvite) bool { return hosts[i.ID] > 0 }, // only this invite can rebuild them
+		func(i bus.InviteInfo, _ bus.NewInvite) bool { return hosts[i.ID] > 0 }, // only this invite can rebuild its hosts
 	} {
 		for _, n := range slices.Sorted(maps.Keys(wanted)) {
 			at := slices.IndexFunc(unclaimed, func(i bus.InviteInfo) bool { return givesSame(i, wanted[n]) && fits(i, wanted[n]) })
@@ -117,7 +117,8 @@ func (p *planner) planReusableInvite(n int, want bus.NewInvite, have bus.InviteI
 	}
 }
 
-// noteStateOfInvite notes what only a new token can mend. apply does not make one, because hosts may be joining with the old one.
+// noteStateOfInvite adds a note if the invite has a problem that only a new token can solve. apply does not renew the token
+// itself, because hosts may be joining with the old one.
 func (p *planner) noteStateOfInvite(label string, want bus.NewInvite, have bus.InviteInfo) {
 	renew := bus.Command("unibusctl invite renew %s", have.ID)
 	switch {

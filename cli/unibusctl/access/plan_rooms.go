@@ -250,7 +250,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			confirm = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
 		}
 		if m.ByGroup && until == nil && role == have.permanentRole() {
-			confirm = limitCommand(r.Room, h, want.topics) // without the topics, it would make the membership permanent
+			confirm = limitCommand(r.Room, h, want.topics) // room add would make the group's membership permanent
 		} else if m.ByGroup && until == nil {
 			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", h, r.Room)
 		}
@@ -290,7 +290,8 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	}
 }
 
-// predictMember records what the last step, which makes grant, does to user h. former are the limits that stay unless it names others.
+// predictMember records what the last step, which applies grant, does to user h. former has the topic permissions of an ended
+// membership of h, which apply again unless grant names others.
 func (p *planner) predictMember(id bus.RoomID, h bus.Handle, grant bus.MemberGrant, former *bus.TopicPermissions) {
 	p.predictFor(h, "room "+string(id), func(u *holdings) {
 		old, isMember := u.seats[id]
@@ -311,7 +312,8 @@ func (p *planner) predictMember(id bus.RoomID, h bus.Handle, grant bus.MemberGra
 	})
 }
 
-// markMemberGift records for how long the last step, which makes grant, gives more than the membership m, which may be zero.
+// markMemberGift records how long the additional access lasts that the last step gives by applying grant. m
+// is the present membership, or zero.
 func (p *planner) markMemberGift(id bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, liftsLimits bool) {
 	lasting := membershipOf(m).permanentRole()
 	isPresent := m.Status == bus.Present
@@ -324,7 +326,7 @@ func (p *planner) markMemberGift(id bus.RoomID, m bus.MemberInfo, grant bus.Memb
 	}
 }
 
-// covers reports whether m has at least this role, at least until then. nil means for good.
+// covers reports whether m has at least this role, and keeps it at least up to until. A nil until means permanently.
 func (m membership) covers(role bus.RoomRole, until *time.Time) bool {
 	hasForLongEnough := m.role.Rank() >= role.Rank() && !endsBefore(m.until, until)
 	return hasForLongEnough || m.permanentRole().Rank() >= role.Rank()

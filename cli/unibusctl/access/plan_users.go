@@ -28,9 +28,9 @@ func (p *planner) planSuspend(h bus.Handle) {
 	p.planEndAccess(h, "suspend", bus.Suspended, admin.Admin.SuspendUser)
 }
 
-// checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key
-// for h, the user must have got the handle from an invite made for it. Otherwise anyone could join first under the name of an
-// expected user, with an open invite or by signing in. A host needs its key even if only a room names it, because each holder of its invite's token may get that name.
+// checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key for h, the user must
+// have got the handle from an invite made for it. Otherwise anyone could join first under the name of an expected user, with an open invite or by
+// signing in. A host needs its key even if only a room names it, because anybody with the token of its reusable invite could get that handle.
 func (p *planner) checkHandleOwner(h bus.Handle) bool {
 	want, named := p.file.Users[h]
 	have, exists := p.existingUsers[h]
@@ -172,8 +172,8 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 }
 
-// noteUnknownUser notes an entry that would end the access of h if h were a user. With a misspelt handle, the user who is
-// meant keeps their access. It is no error, because the file may be meant for a new cluster too.
+// noteUnknownUser notes an entry that would end the access of h if h were a user. With a misspelt handle, the user who is meant keeps their
+// access. It is only a note, because the file may be meant for a new cluster too.
 func (p *planner) noteUnknownUser(h bus.Handle, want User) {
 	_, isInvited := p.invited[h]
 	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
@@ -274,7 +274,8 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	return false
 }
 
-// suggestRename returns the end of the error about a new name whose key belongs to the user old, if the file has renamed them.
+// suggestRename returns a hint for the end of the error about a new handle whose key belongs to the user old. There is a hint only if the file
+// seems to have renamed that user.
 func (p *planner) suggestRename(old, name bus.Handle, key bus.UserKey) string {
 	_, isNamed := p.file.Users[old]
 	if u, exists := p.existingUsers[old]; isNamed || !exists || u.SignPub != key {

@@ -78,7 +78,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 		return p.opts.Workloads.SetIssuer(ctx, name, want, exists)
 	})
 	p.markOpenGift(rules.Delegation{})
-	p.markWidening(have.Logins > 0) // whoever has a new key can log in
+	p.markWidening(have.Logins > 0) // a new key of the issuer lets its holder log in
 	if !exists {
 		p.addDetails(issuerTerms(want)...)
 		return
@@ -149,7 +149,7 @@ func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLog
 	p.addStep(phaseHooks, h, what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetWorkloadLogin(ctx, who, name, want, isLive)
 	})
-	p.predictFor(h, subject, func(u *holdings) { u.removeWorkload(name) }) // nothing later can end the new one
+	p.predictFor(h, subject, func(u *holdings) { u.removeWorkload(name) }) // no later step can end the new login
 	p.markGift("", nil)
 	if isLive {
 		p.markWidening(admitsMore(want, have.WorkloadRule))
@@ -171,7 +171,7 @@ func admitsMore(rule, other bus.WorkloadRule) bool {
 	return rule.Issuer != other.Issuer || rule.Account != other.Account || dropsClaim || lastsLonger
 }
 
-// removeWorkload drops a workload login without an end, so that no later step is said to end it.
+// removeWorkload removes a workload login from h without reporting it as ended, so that no later step is said to end it.
 func (h *holdings) removeWorkload(name string) {
 	h.Workloads = slices.DeleteFunc(slices.Clone(h.Workloads), func(w bus.WorkloadInfo) bool { return w.Name == name })
 }
@@ -213,7 +213,7 @@ func (p *planner) canHaveWorkloadLogin(h bus.Handle, subject string, account bus
 		p.addProblem("%s needs machine: true, because a person has none", subject)
 	case hasGrant:
 		return true
-	case isGranted: // a file stays valid when a time in it passes
+	case isGranted: // only a note, so that a file stays valid when an expiry in it passes
 		p.addNote("%s does not work: the grant for account %s has ended", subject, account)
 	default:
 		p.addProblem("%s needs a grant: list %s among the users of account %s", subject, h, account)
@@ -221,8 +221,8 @@ func (p *planner) canHaveWorkloadLogin(h bus.Handle, subject string, account bus
 	return false
 }
 
-// pruneWorkloadLogins revokes those that the entry of their machine lacks. A machine that the file does not name keeps its own,
-// and is suspended or managed elsewhere.
+// pruneWorkloadLogins revokes the workload logins that their machine's entry lacks. A machine that the file does not name keeps
+// its logins, because it is either suspended or managed elsewhere.
 func (p *planner) pruneWorkloadLogins() {
 	for _, w := range p.Workloads {
 		entry, isNamed := p.file.Users[w.Handle]
@@ -239,7 +239,7 @@ func (p *planner) pruneWorkloadLogins() {
 	}
 }
 
-// pruneIssuers removes those that the file does not name, after the steps that take their logins away.
+// pruneIssuers removes the issuers that the file does not name, after the steps that take their logins away.
 func (p *planner) pruneIssuers() {
 	for _, i := range p.Issuers {
 		if _, isNamed := p.file.Issuers[i.Name]; isNamed {
@@ -276,7 +276,7 @@ func (p *planner) plannedUsersOf(issuer bus.IssuerName) (handles []string) {
 	return slices.Compact(handles)
 }
 
-// indexWorkloads adds the workload logins and issuers to the holdings of their machine, and of who has made them.
+// indexWorkloads adds the workload logins and issuers to the holdings of their machine, and of the admin who has created them.
 func (p *planner) indexWorkloads(ofKey func(nkey string) *holdings) {
 	for _, w := range p.Workloads {
 		holder, creator := ofKey(w.NKey), ofKey(w.CreatedBy)

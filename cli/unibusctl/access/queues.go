@@ -23,7 +23,7 @@ type Queue struct {
 	MaxDeliver string   `yaml:"max_deliver,omitempty" json:"max_deliver,omitempty"` // a number, or unlimited
 	AckWait    string   `yaml:"ack_wait,omitempty" json:"ack_wait,omitempty"`
 	MaxPending *int     `yaml:"max_pending,omitempty" json:"max_pending,omitempty"`
-	From       string   `yaml:"from,omitempty" json:"from,omitempty"` // start or now; only a new queue heeds it
+	From       string   `yaml:"from,omitempty" json:"from,omitempty"` // start or now; applies only when the queue is created
 }
 
 const unlimited = "unlimited"
@@ -82,7 +82,8 @@ func exportQueue(q bus.ConfiguredQueue) Queue {
 	return out
 }
 
-// exportQueues returns the entries of a room's queues, or nil. A custom queue belongs to the program that has configured it.
+// exportQueues returns the entries of a room's queues, or nil. It omits custom queues, which belong to the programs
+// that have configured them.
 func (s State) exportQueues(id bus.RoomID) (entries map[string]Queue) {
 	for _, q := range s.Queues[id] {
 		if q.Custom {
@@ -148,7 +149,8 @@ func (s *State) ReadQueues(ctx context.Context, from Queues) error {
 		})
 }
 
-// DescribeUnreadQueues says whose queues are unknown, or returns "". failure is nil if that is no fault of the cluster.
+// DescribeUnreadQueues returns a note that names the rooms whose queues could not be read, or "". failure is set
+// only if the cause is a fault of the cluster.
 func (s State) DescribeUnreadQueues() (note string, failure error) {
 	var names []string
 	var cause error
@@ -239,8 +241,8 @@ func (p *planner) planQueue(id bus.RoomID, name string, entry Queue, have bus.Co
 	}
 }
 
-// checkRenamedQueue keeps a new queue from running the finished jobs of one that the file has dropped, unless its entry says where it
-// begins. A queue has its position under its name, so it cannot be renamed.
+// checkRenamedQueue blocks a plan in which a new queue would run the finished jobs of a queue that the file has dropped, unless the
+// new entry says where to begin. A queue's position is stored under its name, so a queue cannot be renamed.
 func (p *planner) checkRenamedQueue(id bus.RoomID, name string, entry Queue, want bus.QueueSettings) {
 	sharesTopic := func(topic string) bool {
 		return slices.ContainsFunc(want.Topics, func(other string) bool { return wildcard.Overlaps(topic, other) })
@@ -277,7 +279,8 @@ func describeQueueChange(have bus.ConfiguredQueue, want bus.QueueSettings) strin
 	return strings.Join(parts, ", ")
 }
 
-// planDeleteQueue plans to delete a queue. Without Options.PruneQueues the node refuses it too, if a job has come since the plan.
+// planDeleteQueue plans to delete a queue. A queue with unfinished jobs needs Options.PruneQueues. The node checks that again, in
+// case a job has arrived since the plan.
 func (p *planner) planDeleteQueue(id bus.RoomID, q bus.ConfiguredQueue) {
 	label := fmt.Sprintf("queue %s of room %s", q.Name, id)
 	p.addStep(phaseRevoke, p.nextStreamKey(), "delete "+label, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {

@@ -117,7 +117,7 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	current, err := reporter.Cluster(ctx)
 	s.FreeBytes = freeRoomBytes(current)
 	s.Level = stream.Level(current.Level)
-	if !needsStorage { // the level only lets the plan refuse early, and must not keep it from taking access away
+	if !needsStorage { // the level only serves early checks, so a failed read must not block a revoke
 		return nil
 	}
 	return err
@@ -232,7 +232,8 @@ func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o
 		})
 }
 
-// readSeenKeys sets s.SeenKeys. They only add lines to a plan, so a node that does not know them must not keep it from taking access away.
+// readSeenKeys sets s.SeenKeys. It ignores errors: these keys only add lines to the output, and a node that cannot report them must not
+// keep a plan from taking access away.
 func (s *State) readSeenKeys(ctx context.Context, cluster Cluster, f File, o Options) {
 	s.SeenKeys = map[bus.Handle][]bus.UserInfo{}
 	for _, u := range s.Users {

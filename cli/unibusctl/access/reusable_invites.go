@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Invite is one reusable invite's entry in an access file. It has no name: it stands for the invite that gives the same. Its token,
-// and how long that is valid, are no part of the configuration.
+// Invite is one reusable invite's entry in an access file. An entry has no name: it matches the invite that gives the same access.
+// The invite's current token and that token's expiry are not part of the configuration.
 type Invite struct {
 	Handles      string `yaml:"handles" json:"handles"`
 	Uses         int    `yaml:"uses" json:"uses"`
@@ -102,8 +102,8 @@ func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	return accounts, nil
 }
 
-// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first. They lack
-// archived rooms, which no file may name.
+// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first. It removes
+// archived rooms from each invite, because no file may name such a room.
 func (s State) reusableInvites() (all []bus.InviteInfo) {
 	isArchived := func(given bus.InvitedRoom) bool {
 		return slices.ContainsFunc(s.Rooms, func(r bus.RoomDetail) bool { return r.Room == given.Room && r.Status != bus.RoomActive })

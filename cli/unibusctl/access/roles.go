@@ -17,8 +17,8 @@ func (f File) namesAuditors() bool {
 	return f.SSO != nil && len(f.SSO.Auditors) > 0
 }
 
-// roleOf returns the role that an entry asks for, for somebody who has the role have. A file that cannot name auditors leaves
-// them alone unless it states a role, because an older release exports an auditor without one.
+// roleOf returns the role that entry gives a user whose present role is have. In a file older than fullVersion, an entry
+// without a role leaves an auditor unchanged, because older releases export auditors without a role.
 func (f File) roleOf(entry User, have bus.Role) bus.Role {
 	if entry.Role == "" && have == bus.Auditor && f.Version < fullVersion {
 		return have

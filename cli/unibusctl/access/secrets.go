@@ -63,8 +63,9 @@ func (a *applier) reportInvite(i *bus.InviteCreated) error {
 	return a.printLine("  %s runs: %s", i.Handle, made.Join)
 }
 
-// reportReusableInvite discards the token unless it is asked for. It admits a whole fleet, the output of apply often is the log of a
-// CI job, and some CI systems run their jobs in a terminal. An admin gets another token at any time.
+// reportReusableInvite reports a reusable invite, and discards its token unless the caller has asked for it. The token admits a
+// whole fleet, the output of apply often ends up in the log of a CI job, and some CI systems even run their jobs in a terminal. An
+// admin can get a new token at any time.
 func (a *applier) reportReusableInvite(i *bus.InviteCreated) error {
 	public := appliedInvite{ID: i.ID, Handles: i.Reusable.Handles}
 	made := public

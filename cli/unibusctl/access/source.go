@@ -26,7 +26,7 @@ type source struct {
 	later []laterSource // the files that Merge has added to root
 }
 
-// laterSource is a file whose lines have the numbers after offset, up to end.
+// laterSource is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
 type laterSource struct {
 	name        string
 	offset, end int
@@ -87,7 +87,7 @@ func (s *source) atLine(line int) string {
 	return fmt.Sprintf("%s:%d: ", s.name, line)
 }
 
-// findChild returns an entry of a mapping or an item of a list, which is its own name.
+// findChild returns the key and the value of a mapping's entry. For an item of a list, it returns the item as both.
 func findChild(n *yaml.Node, key string) (name, value *yaml.Node) {
 	if n.Kind == yaml.MappingNode {
 		for pair := range slices.Chunk(n.Content, 2) {

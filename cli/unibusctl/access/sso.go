@@ -25,7 +25,8 @@ type SSO struct {
 	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // how long access lasts after a token refresh; empty means SignIn
 	Groups map[string]map[bus.RoomID]bus.RoomRole `yaml:"groups,omitempty" json:"groups,omitempty"`
 
-	// Auditors lists those of Groups that give the role auditor. Files before fullVersion never change them.
+	// Auditors lists the groups in Groups that give the role auditor. A file older than fullVersion cannot have this list, and
+	// leaves the cluster's auditor groups unchanged.
 	Auditors []string `yaml:"auditors,omitempty" json:"auditors,omitempty"`
 
 	Claim        string `yaml:"claim,omitempty" json:"claim,omitempty"`
@@ -273,7 +274,7 @@ func (p *planner) planSSO() {
 	p.lastStep().Changes = have.Issuer != "" && want.Issuer != ""
 	p.predict(func(u *holdings) { p.followSSO(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
-	if want.Issuer != "" { // the provider gives access without an end
+	if want.Issuer != "" { // access through the provider has no end date
 		p.markOpenGift(rules.Delegation{})
 	}
 }

@@ -54,7 +54,8 @@ func parsePatterns(words []string) ([]string, error) {
 	return patterns, nil
 }
 
-// likelyMistake describes the mistake that makes word one of a clause's count patterns, or returns "".
+// likelyMistake describes the mistake by which word has probably become a pattern, or returns "". count is
+// the number of patterns in its clause.
 func likelyMistake(word string, count int) string {
 	switch strings.ToLower(word) {
 	case "subscribe", "publish":

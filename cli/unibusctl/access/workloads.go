@@ -18,7 +18,8 @@ type Issuer struct {
 	URL string `yaml:"url" json:"url"`
 	CA  Text   `yaml:"ca,omitempty" json:"ca,omitempty"` // PEM
 
-	// Keys is the text of a JSON Web Key Set, or the name of its file, which ParseNamed replaces with the text. Empty: the nodes fetch them.
+	// Keys is the text of a JSON Web Key Set, or the name of its file, which ParseNamed replaces with the text. If it is
+	// empty, the nodes fetch the keys.
 	Keys Text `yaml:"keys,omitempty" json:"keys,omitempty"`
 }
 
@@ -72,7 +73,8 @@ func (f File) readKeyFiles(dir string) error {
 	return nil
 }
 
-// readKeyFile returns only a valid key set. An empty text would mean that the nodes fetch the keys.
+// readKeyFile returns the text of a file, or an error unless it is a valid key set. An empty file must not pass, because empty
+// keys mean that the nodes fetch them.
 func readKeyFile(path string) (string, error) {
 	const maxSize = 1 << 20
 	file, err := os.Open(path)

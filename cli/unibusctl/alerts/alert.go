@@ -64,8 +64,8 @@ type source struct {
 	createdAt time.Time
 }
 
-// isReplacedBy reports whether other is a later hook with the same name. That gives nobody a new power: a name is free only
-// after its hook was revoked, and whoever may create a hook could also have renewed the old one's secret.
+// isReplacedBy reports whether other is a later hook with the same name. Letting the later hook take over is safe: a name is
+// free only after its hook was revoked, and whoever may create a hook could also have renewed the old one's secret.
 func (s source) isReplacedBy(other source) bool {
 	return s.hook != "" && s.hook == other.hook && s.createdAt.Before(other.createdAt)
 }
@@ -156,7 +156,8 @@ func (a *Alert) isRestartedBy(report hook.Alert) bool {
 // isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of
 // two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
-	// If a client gives no start, Alertmanager takes the end: a future one while the alert fires, and then the present.
+	// If a client gives no start time, Alertmanager uses the end time as the start. That time is in the future while the alert
+	// fires, and is the present when it is resolved.
 	if a.Since.After(a.At) && report.Since.Equal(report.Until) {
 		return false
 	}

@@ -89,10 +89,11 @@ func (r *incomingReport) findOpen(id string) (all []*Alert) {
 	return append(all, r.inherited[id]...)
 }
 
-// applyFiring applies alert number n of the report: it is a reminder, or a new alert that replaces the open ones with its ID.
+// applyFiring applies alert number n of the report: it is either a reminder, or a new alert that replaces
+// the open alerts with its ID.
 //
-// It is never a reminder of an inherited alert. Otherwise whoever had the leaked secret could plant an alert with a low
-// severity, and the true one would ring for nobody.
+// A report never counts as a reminder of an alert from a replaced hook. Otherwise somebody with that hook's leaked secret
+// could plant an alert with a low severity, and the real alert would page nobody.
 func (r *incomingReport) applyFiring(n int) {
 	one := r.Alerts[n]
 	if a := r.own[one.ID]; a != nil && !a.isRestartedBy(one) {

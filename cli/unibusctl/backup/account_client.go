@@ -28,7 +28,7 @@ import (
 const (
 	// requestTimeout is longer than the 4 s for which nats-server waits for the streams or consumers of a list.
 	requestTimeout = 6 * time.Second
-	// leaderTimeout is how long something may be without an answer before it counts as unreachable. After a node has frozen, an
+	// leaderTimeout is how long a stream or consumer may fail to answer before it counts as unreachable. After a node has frozen, an
 	// election takes up to 10 s.
 	leaderTimeout = 30 * time.Second
 	retryInterval = 250 * time.Millisecond
@@ -38,10 +38,10 @@ const (
 type AccountLogin struct {
 	// Declared returns the accounts of each server that answers, by node.
 	Declared func(context.Context) (map[string]sys.AppAccounts, error)
-	// Shares returns those that any server has. A drill has none.
+	// Shares returns the shares that any server has. It is nil in a drill.
 	Shares func(context.Context) ([]bus.AppShare, error)
 	Dial   func(context.Context, bus.AppAccount) (*nats.Conn, error)
-	// Replicas returns what each server that answers holds of an account, by node. A drill has none.
+	// Replicas returns what each server that answers holds of an account, by node. It is nil in a drill.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
 	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
 	Losses func() map[string]string
@@ -120,18 +120,18 @@ type streamState struct {
 	Consumers  int               `json:"consumer_count"`
 	Subjects   map[string]uint64 `json:"subjects,omitempty"`
 	NumDeleted uint64            `json:"num_deleted,omitempty"`
-	Deleted    []uint64          `json:"deleted,omitempty"` // if they were requested
+	Deleted    []uint64          `json:"deleted,omitempty"` // set only if the request asked for them
 }
 
 type streamInfo struct {
 	Config  streamSettings `json:"config"`
 	State   streamState    `json:"state"`
 	Created time.Time      `json:"created"`
-	Total   int            `json:"total"` // of subjects, if they were requested
+	Total   int            `json:"total"` // the number of subjects, if the request asked for them
 	Cluster struct {
 		Leader   string         `json:"leader"`
 		Replicas []followerInfo `json:"replicas"`
-		Desired  *struct{}      `json:"desired"` // set while it is scaled or moved, or gets another retention
+		Desired  *struct{}      `json:"desired"` // set while the stream is being scaled or moved, or its retention changes
 	} `json:"cluster"`
 }
 
@@ -198,7 +198,7 @@ type accountUsage struct {
 	Limits   accountLimits `json:"limits"`
 }
 
-// accountLimits are limits, of which a negative one allows everything, or what streams need of them.
+// accountLimits holds either the limits of an account, where a negative value means no limit, or the limits that some streams need.
 type accountLimits struct {
 	Disk      int64 `json:"max_storage"`
 	Streams   int64 `json:"max_streams"`
@@ -244,7 +244,7 @@ func (c *accountClient) send(ctx context.Context, subject string, body []byte, i
 	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var m *nats.Msg
-	// The server's invitation to upload a stream can arrive before its subscription to the chunks.
+	// The server's response that names the subject for the chunks of an upload can arrive before its subscription to that subject.
 	err = stream.RetryWithoutResponders(waiting, func() (err error) {
 		m, err = nc.RequestWithContext(waiting, subject, body)
 		return err
@@ -294,7 +294,7 @@ func (c *accountClient) call(ctx context.Context, name string, request fields, i
 	return c.send(ctx, "$JS.API."+name, body, into, requestTimeout)
 }
 
-// query is call for a request that changes nothing, and so can be repeated until there is a leader.
+// query is like call, but repeats the request until there is a leader. The request must therefore change nothing.
 func (c *accountClient) query(ctx context.Context, name string, request fields, into any) error {
 	return retry(ctx, leaderTimeout, func() error { return c.call(ctx, name, request, into) })
 }
@@ -315,8 +315,8 @@ func retry(ctx context.Context, timeout time.Duration, attempt func() error) err
 	}
 }
 
-// retryEagerly is retry for requests about something that is just getting a leader. Nobody answers one that comes too early, so the
-// first attempts get little time.
+// retryEagerly is like retry, for requests about a stream or consumer that is just electing its leader. A request that comes too
+// early gets no response at all, so the first attempts have short timeouts.
 func retryEagerly(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
 	patience := retryInterval / 2
 	return retry(ctx, timeout, func() error {
@@ -335,14 +335,14 @@ func retryEagerly(ctx context.Context, timeout time.Duration, attempt func(conte
 type listing struct {
 	Streams   []streamInfo   `json:"streams"`
 	Consumers []consumerInfo `json:"consumers"`
-	// Missing names those whose state is unknown. If all their nodes are known to be down, they are also in the list, with only
-	// their configuration.
+	// Missing names the streams or consumers whose state is unknown. If all nodes of a missing item are known to be down, the item is
+	// also in the list, with only its configuration.
 	Missing []string `json:"missing"`
 	Total   int      `json:"total"`
 	Limit   int      `json:"limit"`
 }
 
-// isAwaitingLeader reports whether something is missing that may yet get a leader.
+// isAwaitingLeader reports whether the list lacks a stream or consumer that may still get a leader.
 func (l listing) isAwaitingLeader() bool { return len(l.Streams)+len(l.Consumers) < l.Total }
 
 func (c *accountClient) listOnce(ctx context.Context, name string) (all listing, err error) {
@@ -362,8 +362,8 @@ func (c *accountClient) listOnce(ctx context.Context, name string) (all listing,
 	}
 }
 
-// after returns l, with the items of an earlier list that it misses. Only what both miss stays missing: programs create, scale and
-// delete things all the time, so no single list may be whole.
+// after fills the gaps in l with the items of an earlier list. Only an item that both lists miss stays missing. Programs create,
+// scale and delete streams and consumers all the time, so it can happen that no single list is complete.
 func (l listing) after(earlier listing) listing {
 	for _, s := range earlier.Streams {
 		if slices.Contains(l.Missing, s.Config.Name) && !slices.Contains(earlier.Missing, s.Config.Name) {
@@ -380,8 +380,8 @@ func (l listing) after(earlier listing) listing {
 	return l
 }
 
-// list requests a list until it has all that existed at the start and still does, or deadline has passed. It returns an error only
-// if there was no list at all, or the listed stream is gone.
+// list requests a list until it has every item that existed at the start and still exists, or until deadline has passed. It returns
+// an error only if there was no list at all, or the listed stream is gone.
 func (c *accountClient) list(ctx context.Context, name string, deadline time.Time) (listing, error) {
 	var all *listing
 	err := retry(ctx, time.Until(deadline), func() error {
@@ -405,7 +405,8 @@ func (c *accountClient) list(ctx context.Context, name string, deadline time.Tim
 	return *all, ctx.Err()
 }
 
-// isListed reports whether the cluster has a stream. A single server also denies having one while it starts or gets a replica.
+// isListed reports whether the cluster has a stream. It uses the list of streams, because a single server also answers "not found"
+// while it starts or is getting a replica.
 func (c *accountClient) isListed(ctx context.Context, name string) (bool, error) {
 	list, err := c.listOnce(ctx, "STREAM.LIST")
 	hasInfo := slices.ContainsFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == name })

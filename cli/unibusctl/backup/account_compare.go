@@ -15,8 +15,8 @@ var (
 	errStopReading  = errors.New("no more messages are needed")
 )
 
-// compare returns how many of the backup's messages a stream lacks. It returns an error if the stream has another message among them,
-// or cannot be read.
+// compare returns how many of the backup's messages a stream lacks. It returns an error if the stream has a different message within
+// the backup's range, or cannot be read.
 func (r *accountRestorer) compare(ctx context.Context, c *accountClient, report *StreamReport) (missing uint64, err error) {
 	if report.As == "" && c.hasExactly(ctx, report.saved) {
 		return 0, nil

@@ -10,14 +10,15 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file decides where the consumers of a restored stream go on.
+// This file decides where the consumers of a restored stream resume.
 //
-// nats-server does not say which messages are unacknowledged, so a consumer goes back to its ack floor. But that is 0 until its first
-// message is acknowledged, wherever it has begun. Its start is then found again from its settings and the backup's messages. In doubt it
-// gets a message too many, and never one too few.
+// nats-server does not say which messages are unacknowledged, so a consumer goes back to its ack floor. But the ack floor is 0 until the
+// first message is acknowledged, wherever the consumer has started. In that case the start is worked out from the consumer's settings
+// and the backup's messages. In doubt the consumer gets too many messages, never too few.
 
 const (
-	// maxPendingRestored bounds the messages that a consumer's state lists one by one. The servers pass it on in one piece.
+	// maxPendingRestored bounds the messages that a consumer's state lists one by one. The servers send that state to
+	// each other in one message.
 	maxPendingRestored = 20_000
 	// redeliveryDelay is longer than a consumer's new leader waits before it looks for messages that are overdue.
 	redeliveryDelay = 3 * time.Second
@@ -38,11 +39,11 @@ type restoredState struct {
 }
 
 type pendingMessage struct {
-	Sequence  uint64 // the consumer's
+	Sequence  uint64 // the consumer's own sequence
 	Timestamp int64  // of its delivery
 }
 
-// placeConsumers returns the consumers to restore, and notes those that must wait until the stream is finished.
+// placeConsumers returns the consumers to restore, and records which of them must stay paused until the stream is finished.
 func (w *streamWriter) placeConsumers(now time.Time) ([]restoredConsumer, error) {
 	all, err := searchStarts(w.consumers(), w.saved, func(each func(entry) error) error { return w.restorer.backup.readMessages(w.saved, each) })
 	if err != nil {
@@ -72,7 +73,7 @@ func (w *streamWriter) placeConsumers(now time.Time) ([]restoredConsumer, error)
 	return placed, nil
 }
 
-// searchStarts returns a finished search for each consumer. It calls read for the stream's messages only if one of them needs those.
+// searchStarts returns a finished search for each consumer. It calls read for the stream's messages only if a search needs them.
 func searchStarts(consumers []streamConsumer, of *savedStream, read func(each func(entry) error) error) ([]*startSearch, error) {
 	var all, searching []*startSearch
 	for _, c := range consumers {
@@ -122,11 +123,11 @@ type startSearch struct {
 	stream   *savedStream
 
 	previous      uint64            // the last message so far
-	delivered     sequenceSet       // the messages that it selects, up to its last delivery
-	beforeStart   uint64            // the last message before its start time
-	before        entry             // the last message before its creation, without its contents
-	earlier       sequenceSet       // those before its creation that it selects
-	lastBySubject map[string]uint64 // of those; nil if it does not matter, or they are too many
+	delivered     sequenceSet       // messages that match the consumer's filter, up to its last delivery
+	beforeStart   uint64            // the last message before the consumer's start time
+	before        entry             // the last message before the consumer was created, without its contents
+	earlier       sequenceSet       // messages that match the filter, from before the consumer was created
+	lastBySubject map[string]uint64 // the last of earlier for each subject; nil if not needed, or if there are too many subjects
 }
 
 func newStartSearch(c streamConsumer, of *savedStream) *startSearch {
@@ -137,12 +138,14 @@ func newStartSearch(c streamConsumer, of *savedStream) *startSearch {
 	return s
 }
 
-// skipsReplacedValues reports whether the consumer passes over some messages after its first, and the backup can tell which.
+// skipsReplacedValues reports whether the consumer starts with the last message of each subject and so skips older ones, and whether the
+// backup has the creation time from which these can be worked out.
 func (s *startSearch) skipsReplacedValues() bool {
 	return s.settings.DeliverPolicy == "last_per_subject" && s.stream.settings.MaxPerSubject != 1 && !s.Created.IsZero()
 }
 
-// hasLostStart reports whether the saved position is 0, which may be only because its first message is unacknowledged.
+// hasLostStart reports whether the consumer's start is unknown: its saved position is 0, possibly only because its
+// first message is unacknowledged.
 func (s *startSearch) hasLostStart() bool {
 	isKnownToBeUnread := !s.Created.IsZero() && s.Unacknowledged == 0
 	return s.State.Delivered.Stream == 0 && !isKnownToBeUnread
@@ -155,7 +158,8 @@ func (s *startSearch) needsMessages() bool {
 
 func (s *startSearch) add(e entry) {
 	stored := time.Unix(0, e.nanos)
-	// After a change of the leader the times need not ascend, so the first later message decides.
+	// After a change of the leader, the times of messages need not ascend. So the search stops at the first message
+	// that is not before the start time.
 	if stored.Before(s.settings.StartTime) && s.beforeStart == s.previous {
 		s.beforeStart = e.seq
 	}
@@ -184,8 +188,9 @@ func (s *startSearch) add(e entry) {
 	}
 }
 
-// isCreationPlaced reports whether the times of the messages tell which of them the stream had when the consumer was made. A mirror has
-// the times of its origin, and an earlier restore has made the consumer anew, after messages that are older than their stream.
+// isCreationPlaced reports whether the times of the messages show which of them the stream had when the consumer was created. They do
+// not in a mirror, whose messages have the times of its origin. Nor do they if an earlier restore has recreated the consumer, which
+// shows in messages that are older than their stream.
 func (s *startSearch) isCreationPlaced() bool {
 	followsRestore := s.before.seq > 0 && time.Unix(0, s.before.nanos).Before(s.stream.Created)
 	return !s.Created.IsZero() && s.stream.settings.Mirror == nil && !followsRestore
@@ -198,7 +203,7 @@ func (s *startSearch) state() (state restoredState, doubt string) {
 	if s.hasLostStart() {
 		position, doubt = s.findStart()
 	}
-	position = max(position, excess(s.settings.StartSeq, 1)) // also if the stream has not got there
+	position = max(position, excess(s.settings.StartSeq, 1)) // even if the stream has not reached that sequence
 	if s.State.Delivered.Consumer == 0 && s.settings.DeliverPolicy != "all" {
 		state.AckFloor.Stream = position // so that the next backup knows the start
 	}
@@ -219,7 +224,8 @@ func (s *startSearch) findStart() (position uint64, doubt string) {
 	policy := s.settings.DeliverPolicy
 	// nats-server begins with the next message if the start time is yet to come.
 	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
-	// Its first message is at most as far back as it has had deliveries, and at least as far as it has unacknowledged ones.
+	// The numbers of deliveries and of unacknowledged messages bound the start. Counted back from the last delivery, the consumer's
+	// first message is at most all its deliveries away, and at least all its unacknowledged messages.
 	earliest := excess(s.delivered.nthLast(excess(s.Reached.Consumer, uint64(s.Redelivered))), 1)
 	latest := excess(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
 	switch {
@@ -244,8 +250,9 @@ func (s *startSearch) findStart() (position uint64, doubt string) {
 	return position, ""
 }
 
-// skipReplacedValues is for a consumer that begins with the last message of each subject. nats-server keeps their list only in memory,
-// and restores none. So those that are left are restored as delivered and overdue.
+// skipReplacedValues adjusts the state of a consumer that starts with the last message of each subject. nats-server keeps the list of
+// these messages only in memory, and cannot restore it. So the messages that the consumer has yet to get are restored as delivered and
+// overdue, which makes the server redeliver exactly them.
 func (s *startSearch) skipReplacedValues(state restoredState) (restoredState, string) {
 	left := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)), func(seq uint64) bool { return seq <= state.Delivered.Stream })
 	state.Delivered.Stream = left[0] - 1

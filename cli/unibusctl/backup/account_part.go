@@ -24,7 +24,7 @@ const (
 	keyMessages = "messages" // see readBatch
 	keyStream   = "stream"   // a savedStream
 	keyOmitted  = "omitted"  // an Omission
-	keyShares   = "shares"   // those that the account imports
+	keyShares   = "shares"   // the shares that the account imports
 )
 
 // IsAccountPart reports whether a part holds the streams of an application account.
@@ -35,10 +35,10 @@ type AccountContents struct {
 	Account bus.AppAccount   `json:"account"`
 	Streams []StreamContents `json:"streams"`
 	Omitted []Omission       `json:"omitted"`
-	Shares  []bus.AppShare   `json:"shares,omitempty"` // those that it imports
+	Shares  []bus.AppShare   `json:"shares,omitempty"` // the shares that the account imports
 
 	saved       []*savedStream
-	differences []replica.Difference // the leaders that lacked messages, which came from another replica
+	differences []replica.Difference // leaders that lacked messages, so that another replica was copied
 }
 
 func newAccountContents(account bus.AppAccount) *AccountContents {
@@ -59,12 +59,13 @@ type StreamContents struct {
 	Consumers     int    `json:"consumers"`
 }
 
-// Omission is something of an account that a backup lacks: a consumer, a stream or some of its messages, or with neither name all streams.
+// Omission is a part of an account that a backup lacks: a consumer, a stream, or some messages of a stream. If it names neither a stream
+// nor a consumer, all streams are lacking.
 type Omission struct {
 	Stream   string `json:"stream,omitempty"`
 	Consumer string `json:"consumer,omitempty"`
 	Why      string `json:"why"`
-	Failed   bool   `json:"failed"`            // it could not be read; otherwise no backup has such a thing
+	Failed   bool   `json:"failed"`            // true: it could not be read; false: backups never include it
 	Partial  bool   `json:"partial,omitempty"` // the backup has the stream, but not all of its messages
 }
 
@@ -88,11 +89,11 @@ type savedStream struct {
 	SHA256         string           `json:"sha256"` // of the messages, as entries
 	Config         json.RawMessage  `json:"config"`
 	ConsumerStates []streamConsumer `json:"consumer_states"`
-	Created        time.Time        `json:"created,omitzero"` // by a program or a restore
+	Created        time.Time        `json:"created,omitzero"` // when a program or a restore created the stream
 
 	attempt  uint64
 	settings streamSettings
-	records  span // of its messages
+	records  span // where its messages are in the backup
 	sizes    messageSizes
 	checksum checksum
 }
@@ -103,9 +104,9 @@ type streamConsumer struct {
 	Config json.RawMessage `json:"config"`
 	State  consumerState   `json:"state"`
 
-	// The rest tells where the consumer has begun: see account_consumers.go. Backups of level 9 may lack it.
+	// The remaining fields tell where the consumer has started: see account_consumers.go. Backups of level 9 may lack them.
 	Created        time.Time    `json:"created,omitzero"`
-	Reached        sequencePair `json:"reached,omitzero"` // its last delivery, while State goes back to the acknowledged ones
+	Reached        sequencePair `json:"reached,omitzero"` // the last delivery; State is rewound to the ack floor
 	Unacknowledged int          `json:"unacknowledged,omitempty"`
 	Redelivered    int          `json:"redelivered,omitempty"`
 }
@@ -125,8 +126,8 @@ type accountValidator struct {
 	accounts []*AccountContents
 
 	attempt uint64
-	read    *tally // the messages of that attempt; nil after its description
-	records span   // where they are
+	read    *tally // the messages of the current attempt; nil once its keyStream record is read
+	records span   // where these messages are in the backup
 }
 
 func (v *accountValidator) beginPart(part string) error {
@@ -193,7 +194,7 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	s.records = v.records
 	s.sizes = read.sizes
 	s.checksum = read.checksum
-	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // they differ if it was scaled just then
+	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // the two differ if the stream was being scaled
 	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
 	switch {
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):

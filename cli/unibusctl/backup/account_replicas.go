@@ -18,14 +18,15 @@ import (
 
 // This file finds out whether the copy of a stream lacks messages that a replica still holds.
 //
-// Only the leader sends snapshots, and it leaves out what it cannot read. A flipped bit leaves its count as it was, and a lost block
-// lowers it. But a stream in use also loses messages all the time, and its replicas do so at different moments. So only a surplus
-// counts that a replica still has after settleTimeout, and it is proven from counts that the replica reports after the copy.
+// Only the leader sends snapshots, and it leaves out what it cannot read. A flipped bit leaves the leader's count
+// of messages as it was, and a lost block lowers that count. But a stream in use also loses messages all the time,
+// and its replicas do so at different moments. So a replica's additional messages count only if it still has them
+// after settleTimeout, as shown by the counts that it reports after the copy.
 
 const (
 	// settleTimeout is how long a replica may take to remove what its leader has removed.
 	settleTimeout = 15 * time.Second
-	// shortSettleTimeout replaces it once a gap is known, because a bad disk may have damaged hundreds of streams.
+	// shortSettleTimeout replaces settleTimeout once a gap is known, because a bad disk may have damaged hundreds of streams.
 	shortSettleTimeout = 3 * time.Second
 	// maxUnclearObservations bounds the attempts to catch the replicas of a busy stream at the same message.
 	maxUnclearObservations = 12
@@ -47,7 +48,7 @@ type replicaSearch struct {
 	name  string
 
 	abandoned   []string // nodes whose replicas were not whole
-	outvoted    []string // those of them that all others contradicted
+	outvoted    []string // the abandoned nodes that all other replicas contradicted
 	failedOn    string   // the leader that could not finish the last snapshot
 	differences []replica.Difference
 }
@@ -67,8 +68,9 @@ func (r *replicaSearch) refreshReplicas(ctx context.Context) {
 	r.saver.replicas, _ = r.saver.client.login.Replicas(ctx, r.saver.client.account)
 }
 
-// isPlainlyWhole reports whether the leader has sent all that it counted, and no follower has had anything else. An earlier report
-// will do, because a replica gains no message before its last. So idle streams need no request of their own.
+// isPlainlyWhole reports whether the leader has sent all that it counted, and each follower has reported the same
+// counts. A report from before the copy is good enough, because a replica never gains a message below its last
+// sequence. So idle streams need no request of their own.
 func (r *replicaSearch) isPlainlyWhole(c *streamCopy) bool {
 	isCompared := len(c.before.Cluster.Replicas) == 0
 	for _, follower := range c.before.Cluster.Replicas {
@@ -131,7 +133,7 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now obse
 		return now, err
 	}
 	state := now.leader.State
-	// The counts cannot tell which messages the new ones have replaced.
+	// New messages may have replaced older ones, and the counts cannot tell which. So ask for the list of deleted messages.
 	if check.isLeaderSuspect && state.LastSeq > check.end && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
 		var detailed streamInfo
 		if client.call(ctx, "STREAM.INFO."+r.name, fields{"deleted_details": true}, &detailed) == nil && detailed.Cluster.Leader != "" {
@@ -170,15 +172,15 @@ func consumedUpTo(s streamSettings, consumers []consumerInfo) uint64 {
 	return floor
 }
 
-// copyCheck collects what observations say about one copy. Each suspicion ends with the first observation that speaks against it.
+// copyCheck collects what observations say about one copy. A suspicion is dropped as soon as one observation contradicts it.
 type copyCheck struct {
 	sequences *sequenceSet
 	end       uint64   // the leader's last sequence when the copy began
 	outvoted  []string // nodes that are known to be damaged
 
 	observations    int
-	isLeaderSuspect bool              // it counts messages that it has not sent
-	unread          uint64            // how many
+	isLeaderSuspect bool              // the leader counts messages that it has not sent
+	unread          uint64            // the number of these unsent messages
 	stances         map[string]stance // of the followers, by node
 }
 
@@ -189,7 +191,8 @@ func newCopyCheck(c *streamCopy, outvoted []string) *copyCheck {
 	}
 }
 
-// surplus returns a number of messages after consumed that a replica certainly holds, and the copy lacks although they are not newer.
+// surplus returns a lower bound for the messages that a replica holds and the copy lacks. It counts only sequences after consumed,
+// and up to the end of the copy.
 func (c *copyCheck) surplus(held sys.ReplicaState, consumed uint64) uint64 {
 	from := max(held.FirstSeq, consumed+1)
 	if held.Messages == 0 || from > c.end {
@@ -199,7 +202,7 @@ func (c *copyCheck) surplus(held sys.ReplicaState, consumed uint64) uint64 {
 	return excess(excess(held.Messages, mayBeOutside), c.sequences.countIn(from, c.end))
 }
 
-// unreadOn is surplus for the leader. It is exact if that has listed its deleted messages.
+// unreadOn is like surplus, for the leader. The result is exact if the leader has listed its deleted messages.
 func (c *copyCheck) unreadOn(leader streamState) uint64 {
 	if len(leader.Deleted) == 0 {
 		return c.surplus(leader.counts(), 0)
@@ -217,11 +220,11 @@ func (s streamState) counts() sys.ReplicaState {
 type stance int
 
 const (
-	isSilent  stance = iota // or it has not got to the end of the copy
-	agrees                  // it may hold less
+	isSilent  stance = iota // it has not answered, or has not reached the end of the copy
+	agrees                  // it holds nothing that the copy lacks
 	differs                 // it holds other messages than the leader, but perhaps because of its own damage
 	isAhead                 // it has messages after the leader's last, which counts as holdsMore while it lasts
-	holdsMore               // than the copy or the leader
+	holdsMore               // it holds more than the copy or the leader
 )
 
 func (c *copyCheck) stanceOf(node string, now observation) stance {
@@ -233,7 +236,7 @@ func (c *copyCheck) stanceOf(node string, now observation) stance {
 	}
 	leader, isLeaderKnown := now.replicas[now.leader.Cluster.Leader]
 	settings := now.leader.Config
-	// Then replicas with the same first and last message have the same between them.
+	// If replicas remove in step, two with the same first and last message also have the same messages in between.
 	removesInStep := isLeaderKnown && !settings.removesConsumed() && !settings.AllowTTL
 	isLeaderStuck := isLeaderKnown && leader.State.LastSeq == c.end && held.LastSeq > c.end
 	isOldestLacking := held.Messages > 0 && held.FirstSeq > now.consumed && held.FirstSeq <= c.end &&
@@ -273,7 +276,8 @@ func (c *copyCheck) update(now observation) {
 	}
 }
 
-// followersBy returns the followers by their stance. One that is not current has no say, because it may have missed a purge.
+// followersBy returns the followers by their stance. A follower that disagrees but is not current counts as
+// silent, because it may have missed a purge.
 func (c *copyCheck) followersBy(now observation) map[stance][]string {
 	by := map[stance][]string{}
 	for _, follower := range now.leader.Cluster.Replicas {
@@ -292,7 +296,7 @@ func (c *copyCheck) followersBy(now observation) map[stance][]string {
 	return by
 }
 
-// isSettled reports whether nothing speaks against the copy, and no follower is worth waiting for.
+// isSettled reports whether no suspicion about the copy is left, and there is no follower to wait for.
 func (c *copyCheck) isSettled(now observation) bool {
 	by := c.followersBy(now)
 	if c.isLeaderSuspect || len(by[holdsMore]) > 0 {
@@ -333,7 +337,8 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 	return found
 }
 
-// noteFailure moves the leader away from a replica whose server has twice failed to load a message. Once may be a purge.
+// noteFailure moves the leader away from a replica whose server has twice failed to load a message. A single
+// failure may be due to a purge.
 func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failure error) {
 	leader := info.Cluster.Leader
 	isUnreadable := strings.Contains(failure.Error(), "couldn't load next message") && !strings.Contains(failure.Error(), "closed")
@@ -345,7 +350,7 @@ func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failur
 	r.failedOn = leader
 	i := slices.IndexFunc(info.Cluster.Replicas, func(f followerInfo) bool { return f.Current && !slices.Contains(r.abandoned, f.Node) })
 	if isRepeated && i >= 0 {
-		// If it stays the leader, the next attempts fail and say why.
+		// If the leader does not move, the next attempts fail and say why.
 		_ = r.moveLeader(ctx, leader, gap{what: leader + " cannot read its replica", better: info.Cluster.Replicas[i].Node})
 	}
 }
@@ -354,7 +359,7 @@ func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failur
 func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap) error {
 	client := r.saver.client
 	err := client.call(ctx, "STREAM.LEADER.STEPDOWN."+r.name, fields{"placement": fields{"preferred": found.better}}, nil)
-	if errors.Is(err, errNoResponse) { // a server answers nothing that is forbidden
+	if errors.Is(err, errNoResponse) { // a server does not respond to a forbidden request
 		err = errors.New("no server responds, or the auth services are too old to allow it")
 	}
 	if err == nil {

@@ -27,8 +27,8 @@ const ActionFail = "fail"
 type AccountOptions struct {
 	Login AccountLogin
 	Skip  []bus.AppAccount
-	// ReplaceEmpty deletes a stream that has never had a message, if the backup has more of it. A restore that is interrupted
-	// leaves such a stream, and a program makes one when it finds its own missing.
+	// ReplaceEmpty deletes a stream that has never had a message, so that the backup's stream can take its place. A restore that is
+	// interrupted leaves such a stream, and a program creates one when it finds its stream missing.
 	ReplaceEmpty bool
 	// As is the name under which [Restorable.RestoreAccount] writes its one stream, as a copy that is only for reading.
 	As string
@@ -44,7 +44,7 @@ type StreamReport struct {
 	Reason   string `json:"why,omitempty"`
 	Verified bool   `json:"verified"` // every message was read back
 
-	As    string   `json:"as,omitempty"`    // its name in the cluster, if that is another
+	As    string   `json:"as,omitempty"`    // its name in the cluster, if that differs from Stream
 	Notes []string `json:"notes,omitempty"` // how it differs from the backup
 
 	saved        *savedStream
@@ -62,7 +62,8 @@ func (r *StreamReport) contents() StreamContents {
 	return s
 }
 
-// consumers returns those that are restored. A copy has none, because they would hand out its messages a second time.
+// consumers returns the consumers to restore. A copy under another name gets none, because they would deliver its
+// messages a second time.
 func (r *StreamReport) consumers() []streamConsumer {
 	if r.As != "" {
 		return nil
@@ -188,8 +189,9 @@ func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
 	return needs
 }
 
-// adviseHeadroom returns a clause with the disk at which the streams to be written can also discard their old messages, or "" if
-// they need no more than the account has. It is only advice: a backup must fit into the account that it was made of.
+// adviseHeadroom returns a clause that names the disk limit which the streams to be written need in order to discard their old
+// messages when full. It returns "" if the account has that much. This is only advice, because a backup must always fit into the
+// account that it was made from.
 func adviseHeadroom(streams []*StreamReport, now accountUsage) string {
 	// What is stored already may or may not be within a reservation, so this errs on the large side.
 	space := bus.AppReservation{Reserved: now.Reserved, Unreserved: now.Stored}
@@ -210,7 +212,7 @@ func adviseHeadroom(streams []*StreamReport, now accountUsage) string {
 	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages", (space.Needed()+1<<20-1)>>20)
 }
 
-// beyond returns those values of l that exceed limits, as they are written in the inventory.
+// beyond returns the values of l that exceed limits, as they are written in the inventory.
 func (l accountLimits) beyond(limits accountLimits) (words []string) {
 	if limits.Disk >= 0 && l.Disk > limits.Disk {
 		words = append(words, fmt.Sprintf("disk=%dMB", (l.Disk+1<<20-1)>>20))
@@ -264,7 +266,8 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 		WithHint("raise its limits "+declareHint, account)
 }
 
-// checkMaxPayload returns a bus.Conflict error if the servers would refuse a message, because their limit was higher when it came.
+// checkMaxPayload returns a bus.Conflict error if the servers would refuse a message of the backup, because max_payload was higher
+// when the message was stored.
 func checkMaxPayload(ctx context.Context, c *accountClient, streams []*StreamReport) error {
 	nc, err := c.conn(ctx)
 	if err != nil {
@@ -308,8 +311,9 @@ func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, repo
 	return ctx.Err()
 }
 
-// isEmpty reports whether a listed stream has never had a message. That includes one that is only a name, as a failed restore
-// leaves it. A server also denies having a stream while it starts or lacks a leader, so that answer must last for patience.
+// isEmpty reports whether a listed stream has never had a message. That includes a stream that is listed but that no server has, which
+// a failed restore leaves behind. A server also answers "not found" while it starts or lacks a leader, so that answer counts only once
+// it has lasted for the time patience.
 func (c *accountClient) isEmpty(ctx context.Context, name string, patience time.Duration) (isEmpty bool, err error) {
 	trustedFrom := time.Now().Add(patience)
 	err = retry(ctx, leaderTimeout+patience, func() error {
@@ -346,8 +350,9 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	return nil
 }
 
-// planExistingStream finds out whether a stream is the backup's. It is if it has all its messages, or if an interrupted restore has
-// written it and it has only lost what its limits or consumers remove.
+// planExistingStream finds out whether a stream that exists in the cluster is the same as in the backup. It counts
+// as the same if it has all messages of the backup, or if an interrupted restore has written it and it lacks only
+// messages that its limits or consumers remove.
 func (r *accountRestorer) planExistingStream(ctx context.Context, c *accountClient, report *StreamReport, here streamInfo) error {
 	isMarked := here.Config.Metadata[unfinishedKey] == report.saved.SHA256
 	isOwn := isMarked
@@ -423,7 +428,7 @@ func (r *Restorable) RestoreAccount(
 		if err := streams.write(ctx); err != nil {
 			return bus.Change{}, err
 		}
-		failure = out.StreamsError() // the audit gets it, so that a repeated restore knows that this one is unfinished
+		failure = out.StreamsError() // recorded in the audit log, where a repeated restore learns that this one is unfinished
 		return bus.Change{Verified: failure == nil}, failure
 	})
 	if failure != nil {
@@ -433,7 +438,8 @@ func (r *Restorable) RestoreAccount(
 	return out, err
 }
 
-// findUnfinishedRestore returns when the first restore with this detail began that no successful one has followed, or the zero time.
+// findUnfinishedRestore searches the audit log for restores with this detail since the last successful one. It returns when the first
+// of them began, or the zero time if there is none.
 func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live, detail string) (began time.Time, err error) {
 	for q := (bus.AuditQuery{Action: "cluster.restore", Since: r.CreatedAt, Limit: auditPageSize}); ; {
 		page, next, err := live.Audit(ctx, q)
@@ -441,7 +447,7 @@ func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live
 			return began, err
 		}
 		for _, e := range page {
-			// A restore of the whole account counts too, and the audit cuts a long name.
+			// A prefix matches, because a restore of the whole account counts too, and because the audit log truncates a long name.
 			isSame := strings.Contains(e.Detail, r.Digest) && strings.HasPrefix(detail, e.Detail)
 			switch {
 			case isSame && e.Kind == bus.AuditOutcome && e.Code == "":

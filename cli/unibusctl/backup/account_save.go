@@ -81,7 +81,7 @@ type accountSaver struct {
 	hasFoundGap bool
 
 	attempt  uint64
-	writeErr error // the backup cannot be written, which unlike an error of the cluster ends it
+	writeErr error // writing the backup has failed; unlike an error of the cluster, that ends the backup
 }
 
 func (s *accountSaver) write(key string, value []byte) error {
@@ -143,7 +143,7 @@ func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
 		missing[name] = true
 	}
 	var streams []streamInfo
-	listed := map[string]bool{} // a new stream moves another onto the next page
+	listed := map[string]bool{} // a stream created during the listing can make another appear on two pages
 	for _, info := range list.Streams {
 		name := info.Config.Name
 		switch {
@@ -163,9 +163,9 @@ func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
 	return streams, nil
 }
 
-// copyRank orders the streams so that no message gets lost between one and its mirror or a stream that sources it. The copy of
-// such a stream must not be ahead of its origin's, or it would skip new messages after a restore. But an origin that removes what
-// it has delivered comes first, or a message could be in neither copy.
+// copyRank orders the streams so that no message gets lost between an origin and a stream that mirrors or sources it. The copy of the
+// mirror or sourcing stream must not be ahead of its origin's, or it would skip new messages after a restore. But an origin that
+// removes what it has delivered comes first, or a message could be in neither copy.
 func copyRank(s streamSettings) int {
 	switch {
 	case s.removesConsumed():
@@ -270,19 +270,19 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 	}
 }
 
-// copyWhole copies a stream from its leader, and from another replica if that has more. Only the last attempt counts. lacks says why
-// even that one may not have all messages.
+// copyWhole copies a stream from its leader, and again from another replica if that replica has more messages. Only the last attempt
+// counts. lacks says why even the last attempt may not have all messages.
 func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, lacks string, err error) {
 	search := replicaSearch{saver: s, name: name}
 	listedCreated := consumers.streamCreated
 	for attempt := 1; ; attempt++ {
-		// Nobody answers a request for a snapshot of a stream that is gone or has no leader. This one tells them apart.
+		// A request for a snapshot gets no response if the stream is gone or has no leader. waitForLeader tells the two cases apart.
 		info, err := s.client.waitForLeader(ctx, name)
 		if err != nil {
 			return nil, "", err
 		}
 		isLast := attempt == maxCopyAttempts
-		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program makes it anew all the time
+		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program keeps recreating the stream
 			return nil, "", errStreamDeleted
 		}
 		if !info.Created.Equal(consumers.streamCreated) || jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) {
@@ -334,7 +334,7 @@ func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*st
 	if err == nil {
 		err = c.flush()
 	}
-	if wanted := before.Config; err == nil && before.Cluster.Desired != nil { // a snapshot has the settings from before such a change
+	if wanted := before.Config; err == nil && before.Cluster.Desired != nil { // during scaling or a move, a snapshot still has the old settings
 		start.Config, err = withFields(start.Config, fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
 	}
 	if err != nil {
@@ -361,7 +361,7 @@ type streamCopy struct {
 
 	before     streamInfo
 	start      streamState  // of the leader, when its snapshot began
-	ofSnapshot uint64       // the number of messages that came with it
+	ofSnapshot uint64       // the number of messages in the snapshot
 	sequences  sequenceSet  // of all messages
 	saved      *savedStream // the result
 
@@ -413,7 +413,8 @@ func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
 			return err
 		}
 	}
-	// A key that was written once more is still ahead, and reading on in order might never catch up with it.
+	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So fetch the last
+	// message of each missing subject.
 	var latest []entry
 	for _, subject := range subjects {
 		if c.subjects[maphash.String(c.seed, subject)] {

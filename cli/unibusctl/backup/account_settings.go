@@ -16,13 +16,13 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// This file makes nats-server take a stream back. It checks the messages and consumers of a restore against the stream's present
-// settings, although it has let a program change those after they were stored.
+// This file adjusts a stream so that nats-server accepts its restore. The server checks the messages and consumers of a restore
+// against the stream's present settings, although a program may have changed the settings after the messages were stored.
 
 const (
 	// unfinishedKey is in the metadata of a stream while it has interim settings. Its value is the digest of the messages.
 	unfinishedKey = "unibus.restoring"
-	// unusedSubjectPrefix begins the subject of a stream that is to take no messages. nats-server demands one.
+	// unusedSubjectPrefix begins the subject of a stream that is to take no messages. nats-server demands a subject.
 	unusedSubjectPrefix = "$UNIBUS.unused."
 )
 
@@ -63,8 +63,8 @@ func (w *streamWriter) chooseSettings() {
 	}
 }
 
-// settingsOfCopy returns the changes that keep a copy from taking, sending or removing any message. The limit for each subject stays,
-// because it makes a bucket one.
+// settingsOfCopy returns the changes that keep a copy from taking, sending or removing any message. The limit of messages per subject
+// stays, because clients recognize a key-value bucket by it.
 func settingsOfCopy(name string) fields {
 	return fields{
 		"name": name, "subjects": []string{unusedSubjectPrefix + name}, "subject_transform": nil,
@@ -110,7 +110,8 @@ func interimSettings(s *savedStream, mustFinish bool) fields {
 	return changes
 }
 
-// giveUpSetting drops a setting that the servers have refused because of something outside the stream, and reports whether it has.
+// giveUpSetting drops a setting that the servers have refused because of something outside the stream, and reports
+// whether it has dropped one.
 func (w *streamWriter) giveUpSetting(refusal error) bool {
 	var name string
 	var without any
@@ -144,12 +145,12 @@ func (r *StreamReport) renameSubject(e entry) entry {
 	return e
 }
 
-// A restore drops a message whose ttlHeader is over, even in a stream that ignores that header. pastTTLHeader has the same length, so
-// that the stream keeps its size.
+// In a restore, nats-server drops a message whose ttlHeader has expired, even if the stream ignores that header. To keep the message,
+// the header is renamed to pastTTLHeader, which has the same length, so that the stream keeps its size.
 const (
 	ttlHeader     = "\r\nNats-TTL:"
 	pastTTLHeader = "\r\nPast-TTL:"
-	// ttlMargin covers the time of a restore, and the server's other clock.
+	// ttlMargin allows for the duration of a restore, and for a server whose clock differs.
 	ttlMargin = 5 * time.Hour
 )
 
@@ -179,7 +180,7 @@ func (e entry) expiresBefore(at time.Time) bool {
 // messageFitter changes the headers for which the servers would drop or refuse a message, whatever the stream's settings.
 type messageFitter struct {
 	maxPayload   int
-	keepsExpired bool // the stream has no TTL for messages; a mirror still has the headers of its origin
+	keepsExpired bool // the stream ignores TTL headers, which a mirror still gets from its origin
 	now          time.Time
 
 	expired, oversized int

@@ -67,8 +67,8 @@ func feedsRewindingCopy(ctx context.Context, login AccountLogin, s bus.AppShare)
 	return false
 }
 
-// orderAccounts returns the accounts in their order, except where a precedence demands another. In a circle of precedences one
-// must give way.
+// orderAccounts returns the accounts in their order, except where a precedence demands another. If the
+// precedences form a cycle, one of them is ignored.
 func orderAccounts(accounts []bus.AppAccount, precedences []precedence) (ordered []bus.AppAccount) {
 	isEntered := map[bus.AppAccount]bool{}
 	var enter func(account bus.AppAccount)
@@ -112,8 +112,8 @@ func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*Acc
 	return slices.DeleteFunc(saved, func(s bus.AppShare) bool { return slices.Contains(running, s) }), err
 }
 
-// findOrigin returns the stream that a sourceHeader in the writer's account names. For one behind a shared consumer, nats-server
-// adds hashes of the API prefix and the consumer to the name (stream.go, composeIName).
+// findOrigin returns the stream that a sourceHeader in the writer's account names. For an origin behind a shared consumer,
+// nats-server adds hashes of the API prefix and the consumer to the name (stream.go, composeIName).
 func (w *streamWriter) findOrigin(name string) (account bus.AppAccount, streamName string) {
 	for _, a := range w.restorer.backup.accounts {
 		for _, s := range sharesTo(w.Account, a.Shares) {

@@ -16,11 +16,12 @@ import (
 const (
 	// chunkTimeout limits the wait for the next piece of a snapshot.
 	chunkTimeout = 15 * time.Second
-	// snapshotWindow is how much of a snapshot may be on its way. The connection's pings wait behind it.
+	// snapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
+	// wait behind these bytes.
 	snapshotWindow = 1 << 20
 
-	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot continue one. So while the backup's output
-	// takes nothing, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
+	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot resume it. So while the backup's output is
+	// blocked, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
 	smallChunkBytes   = 16 << 10
 	keepAliveInterval = time.Second
 	maxHeldChunks     = 4096
@@ -34,10 +35,10 @@ type snapshotStart struct {
 	State  streamState     `json:"state"`
 }
 
-// snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is
-// not among them, and neither is one that the leader cannot read. each may take its time.
+// snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is not
+// among them, and neither is one that the leader cannot read. each may take its time.
 //
-// It leaves out the consumers, because one that does not answer would make the server abort the snapshot.
+// It leaves out the consumers, because a consumer that does not answer would make the server abort the snapshot.
 func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes int, each func(entry) error) (snapshotStart, error) {
 	options := fields{"no_consumers": true, "window_size": snapshotWindow}
 	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error { return readArchive(r, each) })
@@ -67,7 +68,7 @@ func (c *accountClient) receiveSnapshot(
 	if err := read(chunks); err != nil {
 		return start, err
 	}
-	_, _ = io.Copy(io.Discard, chunks) // the server would log a failure if nobody took its last words
+	_, _ = io.Copy(io.Discard, chunks) // the server would log a failure if its last chunks were not read
 	return start, nil
 }
 
@@ -82,7 +83,8 @@ type chunkReader struct {
 	isEnded bool
 }
 
-// accept holds a chunk for Read. Its acknowledgement makes the server send another, and so waits a while if Read is behind.
+// accept holds a chunk for Read. Acknowledging the chunk makes the server send another, so accept delays the
+// acknowledgement if Read is behind.
 func (r *chunkReader) accept(m *nats.Msg) {
 	select {
 	case r.held <- m:

@@ -44,7 +44,8 @@ type upload struct {
 // beginUpload asks the servers to restore a stream, which they refuse if it exists. Once they have begun, it returns the upload even
 // with an error.
 func beginUpload(ctx context.Context, c *accountClient, s StreamContents, config json.RawMessage, consumers []restoredConsumer) (*upload, error) {
-	// The state has no size. The server would count one as a reservation, and refuse streams that did fit together.
+	// The state omits the stream's size. The server would count the size as a reservation, and refuse streams that
+	// did fit into the account together.
 	state := streamState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq, Consumers: len(consumers)}
 	request, err := json.Marshal(fields{"config": config, "state": state})
 	if err != nil {
@@ -173,7 +174,7 @@ func (c *accountClient) waitUntilRestored(ctx context.Context, s StreamContents,
 	return retryEagerly(ctx, transferTimeout(s), func(ctx context.Context) error {
 		var info streamInfo
 		if err := c.call(ctx, "STREAM.INFO."+s.Stream, nil, &info); err != nil {
-			return errors.New(err.Error()) // no refusal is final yet
+			return errors.New(err.Error()) // drop the error's type, so that a refusal is retried too
 		}
 		if info.Cluster.Leader == "" || info.State.LastSeq < s.LastSeq {
 			return errNoLeader

@@ -35,8 +35,8 @@ func (r *accountRestorer) write(ctx context.Context) error {
 			continue
 		}
 		finishing.Wait()
-		// The next stream is sent while this one is read back. But whether the servers accept
-		// a stream's settings can depend on which other streams they have.
+		// The next stream is sent while this one is read back. A stream with interim settings is finished first, because whether
+		// the servers accept its own settings can depend on which other streams they have.
 		finishing.Go(func() { w.record(ctx, w.finish(ctx)) })
 		if len(w.interim) > 0 {
 			finishing.Wait()
@@ -47,8 +47,8 @@ func (r *accountRestorer) write(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// waitForFollowers waits until each server says that its own replicas have the restored messages. A leader calls its followers
-// current before they have begun to copy, which can take seconds.
+// waitForFollowers waits until each server says that its own replicas have the restored messages. The leader's report is not
+// enough: it calls its followers current even before they have begun to copy, which can take seconds.
 func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 	if r.options.Login.Replicas == nil {
 		return
@@ -65,7 +65,7 @@ func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 		if len(waiting) == 0 {
 			continue
 		}
-		_ = retry(ctx, time.Until(deadline), func() error { // what is left in waiting has failed
+		_ = retry(ctx, time.Until(deadline), func() error { // the streams that remain in waiting have failed
 			byNode, _ := r.options.Login.Replicas(ctx, account)
 			if waiting = slices.DeleteFunc(waiting, func(report *StreamReport) bool { return report.isOnAllReplicas(byNode) }); len(waiting) > 0 {
 				return errNoResponse
@@ -96,8 +96,8 @@ type streamWriter struct {
 	client   *accountClient
 
 	lasting fields   // the settings that differ from the backup's
-	interim fields   // those that differ from these until it has its messages and consumers
-	paused  []string // consumers that wait until then
+	interim fields   // settings that apply only until the stream has its messages and consumers
+	paused  []string // consumers that are paused until the interim settings end
 	upload  *upload  // nil until the servers have begun
 }
 
@@ -149,7 +149,7 @@ func (w *streamWriter) begin(ctx context.Context, consumers []restoredConsumer) 
 	}
 }
 
-// config returns the stream's configuration with the lasting changes, and then these.
+// config returns the stream's configuration with w.lasting applied, and then changes.
 func (w *streamWriter) config(changes fields) (json.RawMessage, error) {
 	all := maps.Clone(w.lasting)
 	maps.Copy(all, changes)
@@ -201,8 +201,8 @@ func (w *streamWriter) resume(ctx context.Context) error {
 	return w.endInterim(ctx)
 }
 
-// endInterim lets the paused consumers go on, and gives the stream its own settings. Those come last, because they remove the mark
-// by which a repeated restore knows that this is still to do.
+// endInterim lets the paused consumers go on, and gives the stream its own settings. The settings come last, because they remove
+// the mark unfinishedKey, by which a repeated restore knows that the stream is unfinished.
 func (w *streamWriter) endInterim(ctx context.Context) error {
 	if len(w.interim) == 0 {
 		return nil
@@ -220,7 +220,7 @@ func (w *streamWriter) endInterim(ctx context.Context) error {
 			err = nil
 		}
 	}
-	if errors.Is(err, errNoResponse) { // a server answers nothing that is forbidden
+	if errors.Is(err, errNoResponse) { // a server does not respond to a forbidden request
 		err = errors.New("no server responds, or the auth services are too old to allow it")
 	}
 	if err != nil {
@@ -229,7 +229,8 @@ func (w *streamWriter) endInterim(ctx context.Context) error {
 	return nil
 }
 
-// deleteIfEmpty asks again, because much time may have passed since the plan.
+// deleteIfEmpty deletes the stream if it has never had a message. It checks that again, because much time may
+// have passed since the plan.
 func (w *streamWriter) deleteIfEmpty(ctx context.Context) error {
 	isEmpty, err := w.client.isEmpty(ctx, w.name(), leaderTimeout/2)
 	if err != nil || !isEmpty {
@@ -257,7 +258,7 @@ func (w *streamWriter) record(ctx context.Context, err error) {
 	}
 	isTaken := jsapi.HasErrCode(err, jsapi.CodeStreamExists)
 	if w.upload != nil && !isTaken {
-		// The servers leave a failed restore behind as an empty stream, which programs would take for theirs.
+		// The servers leave a failed restore behind as an empty stream, which programs would mistake for their own stream.
 		_ = w.deleteIfEmpty(ctx)
 	}
 	w.restorer.mu.Lock()

@@ -97,7 +97,7 @@ func readEntry(r entrySource) (e entry, err error) {
 	return e, nil
 }
 
-// readBody returns the next bytes of r, and does not copy those that are in memory.
+// readBody returns the next bytes of r, without copying them if r is in memory.
 func readBody(r entrySource, size int) ([]byte, error) {
 	if held, ok := r.(*bytes.Buffer); ok && held.Len() >= size {
 		return held.Next(size), nil
@@ -197,7 +197,7 @@ func (t *tally) add(e entry) error {
 	if e.size() > t.sizes.published {
 		t.sizes.published = max(t.sizes.published, withoutSource(e).size())
 	}
-	t.scratch = withoutSourceIdentity(e, anyOrigin).appendHead(t.scratch[:0]) // a restore may remove it
+	t.scratch = withoutSourceIdentity(e, anyOrigin).appendHead(t.scratch[:0]) // a restore may remove the origin's identity
 	t.hash.Write(t.scratch)
 	t.hash.Write(e.data)
 	t.checksum.add(e)
@@ -207,7 +207,7 @@ func (t *tally) add(e entry) error {
 func (t *tally) digest() string { return hex.EncodeToString(t.hash.Sum(nil)) }
 
 // checksum tells whether two runs of messages within one process are the same, in a fraction of the time of SHA-256. Its seed is
-// random, so nobody can choose messages that fit.
+// random, so nobody can craft messages that collide.
 type checksum struct {
 	seed maphash.Seed
 	sum  uint64
@@ -219,6 +219,6 @@ func (c *checksum) add(e entry) {
 		nanos                     int64
 		name                      string
 	}
-	header := withoutSourceIdentity(e, anyOrigin).header // a restore may remove it
+	header := withoutSourceIdentity(e, anyOrigin).header // a restore may remove the origin's identity
 	c.sum = maphash.Comparable(c.seed, link{c.sum, e.seq, maphash.Bytes(c.seed, header), maphash.Bytes(c.seed, e.data), e.nanos, e.name})
 }

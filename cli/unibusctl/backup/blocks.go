@@ -17,8 +17,8 @@ const blockSize = 1 << 20
 
 // checkedBlocks reads a file, and fails if a block has changed since readBlocks saw it.
 //
-// It knows a block by its GMAC, which is ten times as fast as SHA-256. That is as safe here, because the key is random, and neither it
-// nor any tag leaves this process.
+// It recognizes a block by its GMAC, which is ten times as fast as SHA-256. GMAC is just as safe here, because the key is random, and
+// neither the key nor any tag leaves this process.
 type checkedBlocks struct {
 	f    *os.File
 	size int64
@@ -30,7 +30,7 @@ type checkedBlocks struct {
 	number int64
 }
 
-// readBlocks writes the first size bytes of f to w, and returns a reader of exactly those.
+// readBlocks writes the first size bytes of f to w, and returns a reader of exactly these bytes.
 func readBlocks(f *os.File, size int64, w io.Writer) (*checkedBlocks, error) {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // never fails
@@ -55,7 +55,7 @@ func readBlocks(f *os.File, size int64, w io.Writer) (*checkedBlocks, error) {
 	return b, nil
 }
 
-// read reads a block into the space of b.block, and leaves that empty.
+// read reads a block into the memory of b.block, and leaves b.block empty.
 func (b *checkedBlocks) read(number int64) (block, tag []byte, err error) {
 	b.block = b.block[:0]
 	block = b.block[:min(blockSize, b.size-number*blockSize)]

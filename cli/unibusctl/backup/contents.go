@@ -240,8 +240,8 @@ func contentSources(
 	return append(messages, copies...), seen.rooms, done, nil
 }
 
-// saveMessages emits the messages of a room that nobody has deleted, and returns their range. That is zero if the room has been
-// purged meanwhile.
+// saveMessages emits the messages of a room that nobody has deleted, and returns their range. The range is
+// zero if the room has been purged meanwhile.
 func (r *Rooms) saveMessages(
 	ctx context.Context, view *lease.View, room bus.Room, emit func(stream.Record) error,
 ) (kept stream.Extent, differences []replica.Difference, err error) {

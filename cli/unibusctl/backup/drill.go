@@ -77,7 +77,8 @@ func (r *Restorable) drillInto(
 	return r.Restore(ctx, live, rooms, o, logf)
 }
 
-// accountLogin returns the way into the drill's application accounts. It has no auth service, so each has a user of its name.
+// accountLogin returns the way into the drill's application accounts. A drill has no auth service, so each
+// account has a user with the account's name.
 func (c *drillCluster) accountLogin() AccountLogin {
 	return AccountLogin{
 		Declared: func(context.Context) (map[string]sys.AppAccounts, error) {

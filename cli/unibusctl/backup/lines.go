@@ -27,7 +27,7 @@ type decodedLine struct {
 	span
 }
 
-// Lines are passed between goroutines in groups, because that takes longer than to decode a short one.
+// Lines are passed between goroutines in groups, because passing a single line takes longer than decoding a short line.
 const (
 	lineGroupBytes = 256 << 10
 	lineGroupsHeld = 2
@@ -93,7 +93,8 @@ func sendLines(r io.Reader, groups chan<- []decodedLine, stopped <-chan struct{}
 	return in.Err()
 }
 
-// decodeLine has the result of json.Unmarshal. That would take most of a restore's time to look at each character of the data.
+// decodeLine gives the same result as json.Unmarshal, but faster. json.Unmarshal looks at each character of the field data, which
+// would take most of a restore's time.
 func decodeLine(line []byte) (l backupLine, err error) {
 	if rest, data, ok := cutData(line); ok && json.Unmarshal(rest, &l) == nil && string(l.Data) == dataMark {
 		l.Data = data
@@ -104,7 +105,8 @@ func decodeLine(line []byte) (l backupLine, err error) {
 	return l, err
 }
 
-// dataMark stands for the data while the rest of a line is decoded. If it arrives, the cut was at the field that counts.
+// dataMark replaces the data while the rest of a line is decoded. If the decoded line has dataMark as its data,
+// cutData has cut out the right field.
 const (
 	dataMark        = "\x00\x10\x83"
 	encodedDataMark = "ABCD"

@@ -35,9 +35,9 @@ var (
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 
-// Prune deletes the oldest backups in dir until keep remain. Beyond those it keeps the newest complete one, which may have the only
-// copy of a stream. It never deletes the backup named newest, and must be called only after that backup has been written and read
-// back. It also deletes temporary files of killed runs once they are an hour old.
+// Prune deletes the oldest backups in dir until keep remain. In addition it keeps the newest complete backup, which may have the
+// only copy of a stream. It never deletes the backup named newest, and must be called only after that backup has been written and
+// read back. It also deletes temporary files of killed runs once they are an hour old.
 func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -76,7 +76,8 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	return removed, nil
 }
 
-// isNamedIfIncomplete reports whether the name of a backup tells if it is complete. Earlier releases gave all the same kind of name.
+// isNamedIfIncomplete reports whether the name of a backup tells if it is complete. Earlier releases named
+// complete and incomplete backups alike.
 func isNamedIfIncomplete(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {

@@ -93,7 +93,7 @@ type Report struct {
 	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
 	Omitted []AccountOmission `json:"omitted,omitempty"`
 
-	MissingShares []bus.AppShare `json:"missing_shares,omitempty"` // the backup's cluster had them, and this one has not
+	MissingShares []bus.AppShare `json:"missing_shares,omitempty"` // shares that the backup's cluster had, and that this cluster lacks
 }
 
 // Written returns the number of written records.

@@ -98,7 +98,7 @@ func (r *Restorable) RestoreRoom(
 }
 
 // SkippedRoomError returns a bus.Conflict error if the messages of a room were skipped. It is for a restore that was asked for that room
-// by name. Skipped files do not count, because those are mostly ones that somebody has deleted on purpose.
+// by name. Skipped files do not count, because most of them were deleted on purpose.
 func (r Report) SkippedRoomError() error {
 	for _, c := range r.Contents {
 		if c.Kind == "messages" && c.Action == ActionSkip {

@@ -9,7 +9,7 @@ import (
 // fits into memory.
 type sequenceSet struct {
 	count       uint64
-	earlier     []byte // for each run before the last: its distance from the one before, and its length
+	earlier     []byte // for each run before the last: its distance from the previous run, and its length
 	earlierEnd  uint64
 	first, last uint64 // of the last run
 }

@@ -16,7 +16,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file and transfer_write.go lend the means of backups to a transfer, which moves streams from one cluster straight into another.
+// This file and transfer_write.go export the code that reads and writes streams for use by a transfer, which moves streams from one
+// cluster straight into another.
 
 // Client makes requests to JetStream in one account of any NATS cluster. It is safe for concurrent use.
 type Client struct{ inner accountClient }
@@ -121,7 +122,8 @@ type SnapshotReader struct {
 	// IsOld must be set for a server before 2.15. It may refuse newer options, and does not wait for a slow reader.
 	IsOld         bool
 	WithConsumers bool
-	// Entry gets the messages of a newer server, and with sequence 0 its files, whose name is the subject.
+	// Entry gets the messages of a newer server's snapshot. It also gets the snapshot's files, as messages with sequence 0 and the
+	// file name as the subject.
 	Entry func(Message) error
 	// Tar gets the snapshot of an older server: the files of the stream's directory.
 	Tar func(io.Reader) error
@@ -145,8 +147,8 @@ func (c *Client) Snapshot(ctx context.Context, stream string, reader SnapshotRea
 	return err
 }
 
-// Checksum tells whether two runs of messages within one process are the same, apart from the identity of their origins.
-// Copy an empty one to get another that can be compared with it.
+// Checksum tells whether two runs of messages within one process are the same, apart from the identity of their origins. Two
+// checksums are comparable only if both are copies of the same empty Checksum.
 type Checksum struct{ inner checksum }
 
 // NewChecksum returns the checksum of no messages.

@@ -114,7 +114,8 @@ func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("its message %d has %d bytes: the servers need max_payload: %dMB", e.Seq, e.Bytes, (e.Bytes+1<<20-1)>>20)
 }
 
-// Add sends a message, and returns it as it is stored: some headers would make the servers drop it, or read its origin again.
+// Add sends a message, and returns it as it is stored. It changes the headers that would make the servers drop the
+// message, or read its origin again.
 func (u *Upload) Add(ctx context.Context, m Message) (Message, error) {
 	e := u.fitter.fit(withoutSourceIdentity(m.entry(), anyOrigin))
 	if e.size() > u.fitter.maxPayload {
@@ -146,7 +147,8 @@ func (u *Upload) Close() {
 	}
 }
 
-// IsEmpty reports whether a listed stream has never had a message, or has for some time been only the name that a failed restore leaves.
+// IsEmpty reports whether a listed stream has never had a message, or has for some time been listed although no server
+// has it, as after a failed restore.
 func (c *Client) IsEmpty(ctx context.Context, stream string) (bool, error) {
 	return c.inner.isEmpty(ctx, stream, leaderTimeout/2)
 }

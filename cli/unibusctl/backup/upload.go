@@ -22,7 +22,8 @@ type Command struct {
 	Line    string
 	Environ []string
 	Timeout time.Duration
-	// Supervisor runs the command. Without one, each upload has its own, which process 1 must not.
+	// Supervisor runs the command. If it is nil, each upload makes its own. Process 1 of a container must set it, because
+	// it must start all children through one Supervisor.
 	Supervisor *supervisor.Supervisor
 }
 

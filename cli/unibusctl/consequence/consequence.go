@@ -40,8 +40,8 @@ func Describe(c bus.Consequences) []Note {
 	)
 }
 
-// describeGrants names what comes and goes where the rights of a grant change. The flags of a command do not show that, because
-// they amend what is there.
+// describeGrants lists the rights that each changed grant gains and loses. The flags of a command do not show these, because
+// they only amend the existing grant.
 func describeGrants(diffs []bus.GrantDiff) (notes []Note) {
 	for _, d := range diffs {
 		if d.Before == nil || d.After == nil || d.Before.Equal(d.After.AccountRights) {

@@ -273,7 +273,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 	case h.FollowersCurrent < stream.Replicas-1:
 		c.addCheck(term.Warning, "cluster", check, next, "%s", summary)
 	case h.UsedFraction() >= stream.UsageWarningThreshold:
-		// A quarter more, but so little that the smallest account keeps space for a revoke.
+		// Suggest a quarter more, but so little that even the smallest account keeps space for a revoke.
 		const maxGrowthMiB = 96
 		limitMiB := h.LimitBytes >> 20
 		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))

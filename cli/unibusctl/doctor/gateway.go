@@ -14,7 +14,7 @@ const gatewayTimeout = 5 * time.Second
 // checkGateways checks that each node's JetStream gateway has its key, and that the node's nats-server has the subject
 // mappings that route requests to the gateway.
 func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
-	if live.View.Level() < stream.Level8 { // cluster rollout finish checks them
+	if live.View.Level() < stream.Level8 { // below level 8, cluster rollout finish checks the gateways
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)

@@ -159,7 +159,7 @@ func (f *Forwarder) PrintFailureOutput(label string, err error) {
 		return
 	}
 	f.printTail(label+" stdout: ", failure.stdout, maxFailureLines)
-	if _, omitted := failure.stderr.Tail(1); omitted > 0 { // otherwise the error has all of it
+	if _, omitted := failure.stderr.Tail(1); omitted > 0 { // otherwise the error already has all of stderr
 		f.printTail(label+" stderr: ", failure.stderr, maxFailureLines)
 	}
 }

@@ -281,7 +281,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	}
 	for _, d := range current.Settings().Compare(r.Settings()) {
 		switch {
-		case d.Setting == bus.SettingGrantTo: // no document has it
+		case d.Setting == bus.SettingGrantTo: // exported documents do not have this setting
 		case d.IsWider && d.Setting == bus.SettingRestrictQueues:
 			return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
 		case d.IsWider:

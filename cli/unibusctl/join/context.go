@@ -20,7 +20,7 @@ type NATSContext struct {
 	Description string `json:"description"`
 	URL         string `json:"url"`
 	NKey        string `json:"nkey"`
-	Token       string `json:"token,omitempty"` // beside NKey, the name of an application account
+	Token       string `json:"token,omitempty"` // together with NKey: the name of the application account to log in to
 	CA          string `json:"ca"`
 	InboxPrefix string `json:"inbox_prefix"`
 	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway
@@ -32,8 +32,9 @@ func (n *NATSContext) SetUser(key bus.UserKey) {
 	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
-// SetUserUnlessInAccount is like SetUser, but leaves the prefixes of NATS for a user whose key leads to an application account.
-// That has no gateway, and its grants allow replies on _INBOX, or in the private inbox that the one among grants names.
+// SetUserUnlessInAccount is like SetUser, but keeps the default prefixes of NATS if the user's key leads to an application
+// account. Such an account has no gateway, and replies arrive on _INBOX, or in the private inbox that the user's grant for the
+// account names. grants are searched for that grant.
 func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
 	if u.DefaultAccount == "" {
 		n.SetUser(u.SignPub)

@@ -128,8 +128,9 @@ func (s *Session) FindProfile(name, file string) error {
 	return nil
 }
 
-// hasNeverConnected reports whether join has made p for this cluster, and seems not to have got in, as with an invite that had
-// ended. A profile learns the nodes with its first request as a user.
+// hasNeverConnected reports whether join has made profile p for this cluster but seems never to have been
+// admitted, for example because the invite had ended. The sign is that p lacks the nodes, which a profile
+// learns with its first request as a user.
 func (s *Session) hasNeverConnected(p client.Profile) bool {
 	return p.Invite != "" && len(p.Nodes) == 0 && sharesURL(p.APIURLs, nodes.SplitURLs(s.URLs))
 }
@@ -327,7 +328,8 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 		return r, err
 	}
 	r.Change, err = api.Enroll(ctx, s.Token, s.Handle)
-	if s.refused != nil && err != nil && bus.CodeOf(err) != bus.Unavailable { // the nodes may know the key by the earlier invite
+	// The earlier invite may have registered the key after all, so restore that profile.
+	if s.refused != nil && err != nil && bus.CodeOf(err) != bus.Unavailable {
 		if saveErr := s.refused.Save(); saveErr != nil {
 			return r, errors.Join(err, saveErr)
 		}

@@ -61,8 +61,8 @@ func (r *SSOReport) diagnose(settings bus.SSOSettings, seen, withUserinfo inspec
 	}
 }
 
-// checkTokenAge adds a finding if the provider dates its tokens so far back that users lose much of the setting lasts, which
-// counts from that date. now is when the token has arrived.
+// checkTokenAge adds a finding if the provider backdates its tokens so far that users lose much of the time in the setting
+// lasts, which counts from the token's date. now is when the token has arrived.
 func (r *SSOReport) checkTokenAge(settings bus.SSOSettings, now time.Time) {
 	number, _ := r.Claims["iat"].(json.Number)
 	seconds, err := number.Float64()

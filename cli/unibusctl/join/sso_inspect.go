@@ -24,7 +24,7 @@ type inspection struct {
 func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	// The node does not need these, and a request is limited.
+	// The node does not need these fields, and the size of a request is limited.
 	settings.Groups = []bus.SSOGroup{}
 	settings.Previous = nil
 	request := map[string]any{"sso": settings, "id_token": t.ID}

@@ -101,8 +101,8 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 	return limits, ok
 }
 
-// declaredConnections returns the limit that an account's max_connections stands for: the one in the server's metadata, if
-// max_connections is its backstop. Otherwise it is max_connections itself, as in the configurations of level 9.
+// declaredConnections returns the limit on connections that an account has declared. That is the limit in the server's metadata if
+// maxConnections is its nodes.ConnectionBackstop. Otherwise it is maxConnections itself, as in the configurations of level 9.
 func (l *linter) declaredConnections(name bus.AppAccount, maxConnections int) int {
 	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
 	if maxConnections == nodes.ConnectionBackstop(listed.Connections) {
@@ -189,8 +189,8 @@ func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 	}
 }
 
-// checkRemovedAccounts checks that the configuration has every account that has streams. It can see those only on the node, so
-// elsewhere it warns of each account that the running configuration has in addition.
+// checkRemovedAccounts checks that the configuration has every account that has streams. The streams are visible only on the node
+// itself. Elsewhere it warns of each account that the running configuration has and the new one lacks.
 func (l *linter) checkRemovedAccounts() {
 	kept := slices.Collect(maps.Keys(l.appAccounts()))
 	at := l.settingPos("accounts")

@@ -75,8 +75,8 @@ func (v *confValue) lookup(path string) *confValue {
 	return nil
 }
 
-// every returns the values of all keys that nats-server takes for one of names, which are in lower case and separated by "|". Of
-// some settings, such as exports, the server adds up all spellings.
+// every returns the values of all keys that nats-server takes for one of names, which are in lower case and separated by "|".
+// For some settings, such as exports, the server merges the values under all spellings of the key.
 func (v *confValue) every(names string) (values []*confValue) {
 	if v == nil {
 		return nil

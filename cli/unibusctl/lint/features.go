@@ -24,8 +24,8 @@ func CheckFeatures(dir string) term.Findings {
 	return l.findings
 }
 
-// checkFeatures checks the format of ack subjects. A configuration without the block is that of an earlier release, and works
-// as long as the server's default does.
+// checkFeatures checks the format of ack subjects. A configuration without the block of feature flags comes from an earlier
+// release, and works as long as the server's default format stays the same.
 func (l *linter) checkFeatures() {
 	block := l.setting(featuresBlock)
 	switch flag := block.lookup(sys.AckFormatFlag); {

@@ -331,7 +331,7 @@ const maxStorageFraction = 0.7
 
 // checkStorageLimits checks that the accounts' combined storage limits fit within a node's JetStream storage. The server
 // counts all three replicas against an account's limit, so each node stores only a third of it. An application account can put
-// all of it on one node, in streams with one replica.
+// its whole limit on one node, in streams with one replica.
 func (l *linter) checkStorageLimits() {
 	const path = "jetstream.max_file_store|max_file"
 	store, ok := l.setting(path).number()
@@ -349,7 +349,7 @@ func (l *linter) checkStorageLimits() {
 		limit := js.lookup(diskLimitNames)
 		n, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
-			if ok && n > 0 { // checkAppLimits reports the others
+			if ok && n > 0 { // checkAppLimits reports an invalid limit
 				sum += n
 				last = limit.pos
 			}

@@ -19,8 +19,8 @@ func (l *linter) listedShares() []bus.AppShare {
 	return sys.AppSharesIn(map[string]string{sys.AppSharesKey: l.setting(sharesListPath).string()})
 }
 
-// checkSharesList returns the shares that the configuration may have, which are none if their list is not one that unibus has
-// rendered. Admins and the audit log see only that list.
+// checkSharesList checks the list of shares in the server's metadata, and returns the shares that the configuration may have. It
+// returns none unless unibus has rendered that list, because admins and the audit log see only the list.
 func (l *linter) checkSharesList() []bus.AppShare {
 	shares := l.listedShares()
 	at := l.settingPos(sharesListPath)
@@ -62,8 +62,8 @@ func (l *linter) checkShareOrder() {
 	}
 }
 
-// isShareText reports whether a value under this key can be the subject of a share. Programs choose those, so one may look like a
-// placeholder. checkSharing checks them.
+// isShareText reports whether a value under this key can be the subject of a share. Programs choose these subjects, so a valid
+// subject may look like a placeholder. checkSharing checks them instead.
 func isShareText(key string) bool {
 	return slices.Contains([]string{sys.AppSharesKey, "stream", "service", "subject", "to"}, key)
 }

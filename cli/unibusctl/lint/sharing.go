@@ -47,8 +47,9 @@ func (s share) sameAs(other share) bool {
 	return s.account == other.account && s.kind == other.kind && s.text == other.text
 }
 
-// checkSharing reports each export, import and mapping that `config render` would not write for this node, its accounts and
-// their shares. It demands only those of the shares, because earlier releases have rendered fewer.
+// checkSharing reports each export, import and mapping that `config render` would not write for this
+// node, its accounts and their shares. A missing export or import is reported only if a share needs it,
+// because earlier releases have rendered fewer of unibus's own.
 func (l *linter) checkSharing() {
 	node, isNameRight := l.nodeName()
 	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, slices.Sorted(maps.Keys(l.appAccounts())), l.checkSharesList()))

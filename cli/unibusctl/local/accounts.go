@@ -25,8 +25,9 @@ import (
 // reloadTimeout limits the wait until the servers have loaded a change of the accounts.
 const reloadTimeout = 20 * time.Second
 
-// AddAccount declares an application account. limits maps keys of an inventory's row, such as disk, to their values. For an
-// account that exists, it changes only these limits. It closes no connection, unless the account has more than it may now.
+// AddAccount declares an application account. limits maps keys of an inventory's row, such as disk, to their
+// values. For an account that exists, it changes only these limits. It closes no connection, unless the account
+// has more connections than its new limit allows.
 func (c *Cluster) AddAccount(ctx context.Context, name bus.AppAccount, limits map[string]string) (account nodes.Account, isNew bool, err error) {
 	err = c.changeDeclarations(ctx, func(d *declarations) error {
 		var exists bool
@@ -64,7 +65,7 @@ func (c *Cluster) RemoveAccount(ctx context.Context, name bus.AppAccount) error 
 		if err := c.checkAccountsKept(ctx, kept); err != nil {
 			return err
 		}
-		if !c.Yes { // whoever is asked should know it before they answer
+		if !c.Yes { // show the leftovers before the question is asked
 			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.opsReach(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
 		}
 		d.accounts = withoutAccount(d.accounts, name)
@@ -96,7 +97,7 @@ func (c *Cluster) changeDeclarations(ctx context.Context, change func(*declarati
 		if err := change(&d); err != nil {
 			return err
 		}
-		if len(c.state.Processes) == 0 { // the next start loads them
+		if len(c.state.Processes) == 0 { // no server runs, and the next start loads the changes
 			return c.writeDeclarations(ctx, d)
 		}
 		before, err := c.digests()
@@ -145,8 +146,8 @@ func (c *Cluster) writeDeclarations(ctx context.Context, d declarations) error {
 var accountSettingPattern = regexp.MustCompile(
 	`(^|\s)(export\s+)?(ACCOUNT_[0-9]+|` + nodes.AccountsDiskKey + `|` + nodes.AccountsMemoryKey + `)=("[^"]*"|'[^']*'|\S*)`)
 
-// withAccounts returns the text of an inventory with other accounts, and with enough space for them. It never lowers that space,
-// which would take a restart.
+// withAccounts returns the text of an inventory with its accounts replaced, and with enough space set aside for them. It never
+// lowers that space, because lowering it would need a restart.
 func withAccounts(text []byte, current *nodes.Inventory, accounts []nodes.Account) []byte {
 	next := bytes.NewBuffer(withoutSettings(text, accountSettingPattern))
 	diskGB, memoryMB := nodes.AccountsSpace(accounts)
@@ -284,8 +285,8 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 // reloadLogLines is how far back a server's log is searched for the outcome of a reload.
 const reloadLogLines = 50
 
-// reloadFailure returns the line of a server's log that says why its latest reload has failed, or else the last line. Refused
-// logins soon follow the line that matters.
+// reloadFailure returns the line of a server's log that says why its latest reload has failed, or else the last line. The last line
+// alone would not do, because refused logins soon follow the line that matters.
 func reloadFailure(log string) string {
 	lines := strings.Split(log, "\n")
 	for _, line := range slices.Backward(lines) {
@@ -310,8 +311,8 @@ func checkAccountsMove(current, target *nodes.Inventory) error {
 	return checkSharesMove(current, target)
 }
 
-// checkNoSingleReplicas returns an error if a node that is still here has the only replica of a stream. Its successor starts
-// empty, and can copy only what the other nodes have.
+// checkNoSingleReplicas returns an error if a node that is still on this machine has the only replica of a stream. The node that
+// replaces it starts empty, and can copy only what the other nodes have.
 func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 	if len(g.inventory.Accounts) == 0 {
 		return nil

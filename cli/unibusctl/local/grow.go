@@ -401,7 +401,8 @@ func (c *Cluster) reloadRoutes() error {
 	return c.keepCurrent(before)
 }
 
-// keepCurrent notes that the services which were current, by the digests before, have loaded all that has changed since.
+// keepCurrent updates the recorded digest of each process that was up to date, because it has loaded all changes since then.
+// before holds the digests from before these changes.
 func (c *Cluster) keepCurrent(before map[string]string) error {
 	after, err := c.digests()
 	if err != nil {

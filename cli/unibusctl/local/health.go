@@ -91,8 +91,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-// waitHealthy waits until every service is healthy. It gives up at once if a process ends, unless that is a server which
-// its own node has stopped. It holds the lock only while it looks at the processes.
+// waitHealthy waits until every service is healthy. It gives up at once if a process ends, unless the process is a server that its
+// own node has stopped. It holds the lock only while it looks at the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not healthy after %s", timeout))
@@ -124,7 +124,8 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	return exited
 }
 
-// startReleased starts, if this process is the supervisor, the services that another command has stopped and left to it.
+// startReleased starts the services that another command has stopped and left for the supervisor to start. It does nothing unless
+// this process is the supervisor.
 func (c *Cluster) startReleased() error {
 	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.isAlive() {
 		return nil

@@ -56,9 +56,9 @@ var (
 	}, "|"))
 )
 
-// RewriteHint replaces the commands in a text that are meant for a deployed node, which has units and its own machine, by
-// those that do the same here. The services write such texts, and do not know how they were started. node is the node that
-// the text is about; any other value means that it is not known.
+// RewriteHint replaces the commands in a text that are meant for a deployed node, which has systemd units and its own
+// machine, with commands that do the same in a local cluster. The services write such texts, and do not know how they were
+// started. node is the node that the text is about; any other value means that it is not known.
 func (c *Cluster) RewriteHint(node, text string) string {
 	if m := namedNodePattern.FindStringSubmatch(text); m != nil {
 		node = m[1]
@@ -68,7 +68,7 @@ func (c *Cluster) RewriteHint(node, text string) string {
 	}
 	isSequence := strings.Contains(text, "systemctl stop ")
 	return commandPattern.ReplaceAllStringFunc(placePattern.ReplaceAllString(text, "$1"), func(command string) string {
-		if isSequence && strings.HasPrefix(command, "systemctl start ") { // down has ended a supervisor too
+		if isSequence && strings.HasPrefix(command, "systemctl start ") { // the stop becomes local down, which also ends the supervisor
 			return string(c.withDir("unibusctl local up"))
 		}
 		return c.rewriteCommand(node, command)
@@ -118,7 +118,8 @@ func (c *Cluster) rewriteCommand(node, command string) string {
 	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(someNode)})
 }
 
-// logCommand returns the command that shows the logs which a call of journalctl asks for: those of node, or of all nodes.
+// logCommand returns the command that shows the logs which a call of journalctl asks for: the logs of
+// node, or of all nodes.
 func (c *Cluster) logCommand(node, journalctl string) string {
 	var files []string
 	for _, unit := range unitPattern.FindAllStringSubmatch(journalctl, -1) {

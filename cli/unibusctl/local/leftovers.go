@@ -21,8 +21,8 @@ func (c *Cluster) renderedAccounts() []bus.AppAccount {
 	return nodeconf.DeclaredAccounts(text)
 }
 
-// noteChangedAccounts remembers the accounts that the configuration has gained or lost since it had those in before. Their
-// leftovers can be read only while the cluster runs, which may be after a later command.
+// noteChangedAccounts remembers the accounts that the configuration has gained or lost compared with before. Their leftovers can
+// be read only while the cluster runs, so a later command may have to report them.
 func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
 	after := c.renderedAccounts()
 	changed := slices.DeleteFunc(slices.Concat(before, after), func(name bus.AppAccount) bool {

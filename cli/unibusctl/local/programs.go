@@ -92,7 +92,7 @@ func findProgram(candidates []string) (path string, err error) {
 type command struct {
 	path string
 	args []string
-	env  map[string]string // with PATH and HOME it is the whole environment, so the caller's UNIBUS_ variables have no effect
+	env  map[string]string // the whole environment apart from PATH and HOME, so the caller's UNIBUS_ variables have no effect
 	home string
 	log  string // stdout and stderr are appended to this file
 }

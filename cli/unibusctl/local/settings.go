@@ -119,7 +119,8 @@ func (c *Cluster) warnAboutSettings() error {
 	return nil
 }
 
-// checkSettings lets the programs of these processes check their new settings, so that a typo stops nothing that still serves.
+// checkSettings lets the programs of these processes check their new settings, so that a typo is found
+// before any running service is stopped.
 func (c *Cluster) checkSettings(keys []string) error {
 	for _, n := range c.localNodes() {
 		for _, s := range []service{authcallout, membership} {
@@ -134,8 +135,8 @@ func (c *Cluster) checkSettings(keys []string) error {
 	return nil
 }
 
-// checkSettingsOfStopped names the line with which a service that is about to start would end at once. Any other fault of one
-// node must not keep the others from starting.
+// checkSettingsOfStopped returns an error if a line of the settings would make a stopped service exit as soon as it starts. It
+// ignores all other faults, because a fault of one node must not keep the other nodes from starting.
 func (c *Cluster) checkSettingsOfStopped() error {
 	for _, s := range []service{authcallout, membership} {
 		i := slices.IndexFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, s) })
@@ -161,7 +162,7 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 		return 0, err
 	}
 	cmd.args = append(cmd.args, "-check")
-	cmd.log = c.path(node, "log", "check.log") // the service still writes to its own
+	cmd.log = c.path(node, "log", "check.log") // the running service still writes to its own log
 	check := func(lines []assignment) error {
 		trial := cmd
 		trial.env = maps.Clone(cmd.env)
@@ -169,7 +170,7 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 		return trial.run()
 	}
 	err = check(all)
-	for n := len(all) - 1; n >= 0 && err != nil; n-- { // the program knows no lines, so leave them out until it accepts the rest
+	for n := len(all) - 1; n >= 0 && err != nil; n-- { // the program reports no line number, so drop lines from the end until it accepts the rest
 		without := check(all[:n])
 		if without == nil {
 			return all[n].line, err

@@ -51,8 +51,8 @@ func (c *Cluster) AddShare(ctx context.Context, s bus.AppShare) (isNew bool, err
 	return isNew, nil
 }
 
-// RemoveShare removes a share, and returns when no server has it. If s has no other name for the importer, it stands for the share
-// with any name.
+// RemoveShare removes a share, and returns when no server has it. If s.As is empty, s matches the share under
+// any name in the importer.
 func (c *Cluster) RemoveShare(ctx context.Context, s bus.AppShare) error {
 	isMeant := func(other bus.AppShare) bool {
 		if s.As == "" {
@@ -152,7 +152,7 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	return nil
 }
 
-// checkShareLevel returns an error if the inventory adds a share to a cluster whose level has none.
+// checkShareLevel returns an error if the inventory adds a share to a cluster whose level does not support shares.
 func (c *Cluster) checkShareLevel(ctx context.Context) error {
 	hasNeverRun := !term.Exists(c.path(stateFile))
 	if hasNeverRun || len(c.addedShares()) == 0 || c.storedLevel() >= stream.Level10 {

@@ -98,7 +98,7 @@ func (c *Cluster) ClearDamage(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "clear", stream) })
 }
 
-// OverrideWait lets a node recover a stream without the node for which it waits.
+// OverrideWait tells a node to stop waiting for a missing node, and to recover a stream without it.
 func (c *Cluster) OverrideWait(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "recover", stream) })
 }

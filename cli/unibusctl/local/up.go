@@ -107,7 +107,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 }
 
 // completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
-// restart its server, and does not become healthy before.
+// restart its server, and cannot become healthy until it has done so.
 func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {

@@ -15,8 +15,8 @@ import (
 // maxExportedLine fits the largest message as history --json prints it: as base64, and as text with every character escaped.
 const maxExportedLine = maxJSONLine + 2*MaxMessageSize
 
-// exportedLine is what matters for publishing of a bus.ReceivedMessage. Its other fields, also those of later releases, describe
-// the message's first publication.
+// exportedLine has the fields of a bus.ReceivedMessage that are needed to publish it again. The other fields, including any of
+// later releases, describe only the message's first publication.
 type exportedLine struct {
 	Seq     uint64              `json:"seq"`
 	NKey    string              `json:"nkey"`
@@ -68,7 +68,8 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	case l.Text.present && l.Text.value != string(text):
 		return o, errors.New("text and data differ; remove the one that you have not changed")
 	}
-	// With its id the room could take the copy for a repetition, and nobody waits for replies to it.
+	// With the original's ID, the room could drop the new message as a duplicate. And nobody waits for
+	// replies to the new message.
 	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
 		header.Del(name)
 	}
@@ -79,7 +80,7 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	if header.Get(bus.DeadLetterOmittedHeader) == "payload" {
 		return o, errors.New("it is a dead letter without the payload of its job")
 	}
-	if client.TopicMatches(bus.DeadLetterTopics("*"), o.Topic) { // otherwise a filter has chosen one
+	if client.TopicMatches(bus.DeadLetterTopics("*"), o.Topic) { // otherwise a filter has already changed the topic
 		o.Topic = header.Get(bus.DeadLetterTopicHeader)
 	}
 	for name := range header {

@@ -12,8 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// A request reaches everybody who subscribes to its topic, and no header could keep other clients or earlier releases from running
-// it. So a request that goes to a few machines at a time has a topic for each, which the servers enforce.
+// A request reaches everybody who subscribes to its topic, and no header could keep other clients or earlier
+// releases from running it. So a request that goes to a few machines at a time uses a separate topic for each
+// machine, and the servers enforce who may read it.
 
 // maxBatch limits the requests that are open at once.
 const maxBatch = 500
@@ -28,7 +29,7 @@ type BatchOptions struct {
 type target struct {
 	bus.MemberInfo
 	topic  string
-	topics *bus.TopicPermissions // expanded
+	topics *bus.TopicPermissions // with {handle} filled in
 }
 
 // RequestEach sends each machine a request of its own, under o.Topic with the machine's handle for bus.HandlePlaceholder. It
@@ -61,7 +62,7 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 	}
 	for _, m := range members {
 		if m.SignPub == s.API.Key() {
-			if m.Topics != nil { // the list lacks the topics of the others
+			if m.Topics != nil { // a limited member does not see the topics of other members
 				return nil, bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", o.Room)
 			}
 			continue
@@ -83,7 +84,7 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 	return targets, nil
 }
 
-// findReaderOfOthers returns a machine that may read the request for another one, or "".
+// findReaderOfOthers returns a machine that may read the request for another machine, or "".
 func findReaderOfOthers(targets []target) bus.Handle {
 	for _, reader := range targets {
 		if slices.ContainsFunc(targets, func(to target) bool { return to.NKey != reader.NKey && reader.topics.MaySubscribe(to.topic) }) {
@@ -93,8 +94,8 @@ func findReaderOfOthers(targets []target) bus.Handle {
 	return ""
 }
 
-// requestInBatches starts the next request whenever one has ended. After an error, or a failure that is to stop it, it only
-// waits for the open ones.
+// requestInBatches starts the next request whenever a request has ended. After an error, or a machine's failure that is to
+// stop the batch, it starts no more requests and only waits for the open ones.
 func (s *Session) requestInBatches(
 	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []target,
 ) (total requestSummary, err error) {

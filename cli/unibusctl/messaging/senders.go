@@ -24,8 +24,8 @@ type memberCache struct {
 	rechecks lookupLimiter // of former members, who may have returned
 	misses   lookupLimiter // of senders about whom the nodes have said nothing
 
-	// expectsFewSenders looks up the first senders one by one. Otherwise one request to a fleet would make each host load
-	// the list of all hosts.
+	// expectsFewSenders makes the cache look up the first senders one by one. Otherwise one request to a fleet would make each
+	// host load the list of all hosts.
 	expectsFewSenders bool
 	warned            map[bus.UserKey]bool // members that warnKeyReplaced has already reported
 }
@@ -37,7 +37,7 @@ const (
 	maxLookups            = 8
 
 	// senderNameTimeout is how long a command waits for the handle of a sender while no node responds. That outlasts a failover.
-	// It is not for ever, because a plain room's messages arrive without the API, and an alert among them must get through.
+	// The wait is limited, because a plain room's messages arrive without the API, and an alert among them must get through.
 	senderNameTimeout = 30 * time.Second
 )
 
@@ -71,9 +71,9 @@ func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.Membe
 	switch who, known := m.byKey[k]; {
 	case who.Status == bus.Present:
 	case known && m.rechecks.allow(k, m.Now(), memberRefreshInterval):
-		_ = m.load(ctx, client.MemberQuery{User: k.NKey()}) // they stay a former member
+		_ = m.load(ctx, client.MemberQuery{User: k.NKey()}) // after an error, the sender stays a former member
 	case !known && m.misses.isOpen(k, m.Now(), memberRefreshInterval):
-		_ = m.loadUnknown(ctx, k) // the caller shows the key
+		_ = m.loadUnknown(ctx, k) // after an error, the caller shows the key
 	}
 	if who := m.byKey[k]; who.Status == bus.Present {
 		return who
@@ -128,7 +128,8 @@ func (m *memberCache) findName(ctx context.Context, k bus.UserKey) (string, erro
 	return m.byKey[k].DisplayName(), nil
 }
 
-// senderName returns UNIBUS_SENDER, on which a command may act. So it waits for find, and warns if it must return the key.
+// senderName returns the value of UNIBUS_SENDER. A command may base decisions on that name, so senderName waits for find, and
+// warns if it must return the key instead.
 func (s *Session) senderName(ctx context.Context, k bus.UserKey, find func(context.Context, bus.UserKey) (string, error)) string {
 	ctx, cancel := context.WithTimeout(ctx, senderNameTimeout)
 	defer cancel()

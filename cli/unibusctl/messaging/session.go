@@ -237,7 +237,7 @@ func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.Ou
 type LineOptions struct {
 	Topic  string // of a line that names none
 	AsJSON bool
-	// ReplacesExportedTopic gives Topic to the lines of history --json too, all of which name one.
+	// ReplacesExportedTopic makes Topic apply also to the lines of history --json, although each of them names a topic.
 	ReplacesExportedTopic bool
 }
 
@@ -338,7 +338,8 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	}
 }
 
-// parseJSON parses a message to send. One that was exported may come from any room.
+// parseJSON parses a line into a message to send. A line from history --json or sub --json is accepted
+// whichever room it names.
 func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 	o := client.OutgoingMessage{Topic: p.Topic}
 	room, err := parseOutgoing(line, &o)

@@ -209,7 +209,7 @@ func (f Filter) checkTopic() error {
 	if f.Topic == "" || wildcard.IsTopicFilter(withoutStars) {
 		return nil
 	}
-	_, err := bus.ParseTopic(f.Topic) // it is no topic either, and this error says what one is
+	_, err := bus.ParseTopic(f.Topic) // the filter is not a valid topic either, and this error explains the syntax
 	return err
 }
 

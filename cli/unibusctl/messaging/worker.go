@@ -31,11 +31,11 @@ const (
 const (
 	// maxRetryDelay limits the doubling of WorkerOptions.RetryDelay.
 	maxRetryDelay = 10 * time.Minute
-	// signalDelay is how long a worker whose command has died of SIGTERM waits for its own. systemd signals all processes of a
-	// service, in no order.
+	// signalDelay is how long a worker waits for a SIGTERM of its own after its command has died of SIGTERM. systemd signals all
+	// processes of a service, in no fixed order.
 	signalDelay = time.Second
-	// unstartedDelay is the delay of a job that is handed back because no process can be started. It outlasts the worker's open
-	// request, which would get the job again.
+	// unstartedDelay is the delay of a job that is handed back because no process can be started. It is longer than the worker's
+	// pending request for jobs, which would otherwise get the job again.
 	unstartedDelay = 5 * time.Second
 )
 
@@ -54,8 +54,8 @@ type WorkerOptions struct {
 	ExitZero bool
 }
 
-// Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to
-// finish; unless they do, their jobs are handed back. A job in its last delivery cannot be, so its command may finish.
+// Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to finish; if
+// they do not, their jobs are handed back. A job in its last delivery cannot be handed back, so its command may run to its end.
 func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
 	var isUnclean atomic.Bool
 	err := s.retryUntilStarted(ctx, func() (started bool, err error) {
@@ -99,7 +99,7 @@ func (w *worker) run(ctx context.Context) error {
 	if w.IsStderrBrief() {
 		w.Infof("Working on queue %s of room %s. Ctrl-C stops.", w.Queue, w.Room)
 	}
-	go w.notePause(ctx) // beside the work, which a slow answer must not delay
+	go w.notePause(ctx) // in the background, so that a slow response does not delay the work
 	defer context.AfterFunc(ctx, func() {
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
@@ -119,8 +119,9 @@ func (w *worker) notePause(ctx context.Context) {
 	}
 }
 
-// checkCommandAtStart warns of a command that cannot be run; it may be installed before the first job comes. But the worker
-// ends at once if jobs have been delivered before, or a service manager that restarts it would use up their deliveries.
+// checkCommandAtStart warns of a command that cannot be run; it may be installed before the first job comes. But if the queue has
+// jobs that were delivered before, it returns an error that ends the worker at once. Otherwise a service manager that restarts the
+// worker would use up their deliveries.
 func (w *worker) checkCommandAtStart(ctx context.Context) error {
 	fault := w.health.diagnose(ctx)
 	if fault == nil {
@@ -217,7 +218,8 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	}
 }
 
-// environment returns the variables that only a job has. Those of a dead letter are empty otherwise, whatever the worker's own are.
+// environment returns the variables that only a job has. The UNIBUS_DEAD_ variables are set to empty unless the job is a dead
+// letter, so that the command never inherits them from the worker.
 func (w *worker) environment(job *client.Job) []string {
 	var dead nats.Header
 	if job.Sender == bus.SystemKey() && client.TopicMatches(bus.DeadLetterTopics("*"), job.Topic) {

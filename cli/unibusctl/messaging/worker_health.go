@@ -14,14 +14,14 @@ import (
 const (
 	// maxMissingTools is how many different jobs in a row may miss a tool before the worker suspects its machine.
 	maxMissingTools = 5
-	// maxSuspicionPause limits the pause after each further one. It is short, because the jobs may be at fault after all, and good
-	// ones wait behind them.
+	// maxSuspicionPause limits the pause after each further job that misses a tool. It is short, because the jobs may be at fault
+	// after all, and good ones wait behind them.
 	maxSuspicionPause = 10 * time.Second
 )
 
 var errMissingTools = fmt.Errorf("this worker takes jobs slowly, because %d in a row could not run a program", maxMissingTools)
 
-// workerHealth keeps a worker that would fail every job from taking them. It is safe for concurrent use.
+// workerHealth keeps a worker from taking jobs while it would fail every job. It is safe for concurrent use.
 type workerHealth struct {
 	command *forward.Forwarder
 	now     func() time.Time

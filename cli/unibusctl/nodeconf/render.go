@@ -135,7 +135,7 @@ type nodeConfig struct {
 	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
 	BusServices   string              // keys of the services in account BUS, separated by commas
 	BackupKeys    string              // the backup logins that may take snapshots, separated by commas
-	RestoreKeys   string              // those that may also restore
+	RestoreKeys   string              // the backup logins that may also restore
 	Static        []string            // names of the users in the server's configuration
 	Mappings      []Mapping           // subject mappings of account BUS
 	RoutePassword string
@@ -147,7 +147,7 @@ type nodeConfig struct {
 	Caps             storageLimits
 
 	Accounts     []nodes.Account // application accounts
-	AccountsList string          // the same for the server's metadata
+	AccountsList string          // Accounts, formatted for the server's metadata
 	Shares       []bus.AppShare
 	Server       serverLimits
 
@@ -180,8 +180,9 @@ type serverLimits struct {
 // ownMemoryMB is the memory for streams that the accounts CTRL and BUS may use together.
 const ownMemoryMB = 128
 
-// newServerLimits adds the application accounts to a node's storage. They too get at most 70% of their part: the servers
-// exchange an account's usage with a delay, and so can let it store more than its limit.
+// newServerLimits adds the space for application accounts to a node's storage. Like the other accounts, they
+// may fill at most 70% of the space set aside for them: the servers exchange an account's usage with a
+// delay, and so can let it store more than its limit.
 func newServerLimits(inv *nodes.Inventory) serverLimits {
 	return serverLimits{
 		DiskGB:   inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up

@@ -45,8 +45,9 @@ func crossingsOf(s bus.AppShare) []importedCrossing {
 	}
 }
 
-// consumerCrossings leaves out every call that creates or changes a consumer: with one, the importer could read the whole stream,
-// change the exporter's other consumers, and have messages delivered to any subject of that account.
+// consumerCrossings returns the crossings of a shared consumer. It leaves out every call that creates or changes a consumer: with
+// such a call, the importer could read the whole stream, change the exporter's other consumers, and have messages delivered to
+// any subject of that account.
 func consumerCrossings(s bus.AppShare) []importedCrossing {
 	name := s.Stream + "." + s.Consumer
 	call := func(verb string, manyResponses bool) importedCrossing {
@@ -56,8 +57,9 @@ func consumerCrossings(s bus.AppShare) []importedCrossing {
 	return []importedCrossing{
 		call("INFO", false),
 		call("MSG.NEXT", true),
-		call("RESET", false), // with this a mirror says where it goes on
-		// A final > would also match the longer format of acks, in which other things stand at the place of these names.
+		call("RESET", false), // a mirror uses this call to set where it resumes
+		// A final > would also match the longer format of acks, in which other tokens stand where the names of
+		// stream and consumer are here.
 		{crossing: crossing{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"}},
 		{crossing: crossing{kind: "service", subject: "$JS.FC." + name + ".*"}},
 		{crossing: crossing{kind: "stream", subject: s.DeliverSubject()}},

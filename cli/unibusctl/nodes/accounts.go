@@ -38,14 +38,15 @@ const (
 	MaxAccounts = 100
 )
 
-// DefaultAccountLimits returns the limits of an account whose row names none. Its disk and memory can never rise: an inventory
-// that has set aside just enough for its accounts would become invalid. Streams times consumers must fit the smallest node,
-// also if each consumer has three replicas: see BenchmarkFullAccount.
+// DefaultAccountLimits returns the limits of an account whose row names none. The defaults for disk and memory must never be
+// raised: an inventory that has set aside just enough for its accounts would become invalid. Streams times consumers must fit the
+// smallest node, also if each consumer has three replicas: see BenchmarkFullAccount.
 func DefaultAccountLimits() bus.AppAccountLimits {
 	return bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}
 }
 
-// NewAccountLimits returns the limits for a row that is newly written, together with the space for it.
+// NewAccountLimits returns the limits for a row that a command writes. They can be higher than the defaults, because the command
+// also sets aside the space for them.
 func NewAccountLimits() bus.AppAccountLimits {
 	limits := DefaultAccountLimits()
 	limits.Memory = 128 << 20

@@ -51,7 +51,8 @@ func (s replicaSet) wantedReplicas() int {
 	return wanted
 }
 
-// hasLeader believes only the leader itself: a follower remembers one that is gone.
+// hasLeader reports whether a replica says that it is the leader. What followers say does not count, because a
+// follower still names a leader that is gone.
 func (s replicaSet) hasLeader() bool {
 	return slices.ContainsFunc(s.nodes(), func(node string) bool { return s[node].Leader == node })
 }
@@ -61,7 +62,7 @@ func (s replicaSet) agrees() bool {
 	counts := map[[3]uint64]bool{}
 	for _, r := range s {
 		first := r.State.FirstSeq
-		if r.State.Messages == 0 { // servers differ in what they call the first of no messages
+		if r.State.Messages == 0 { // servers report different first sequences for an empty stream
 			first = 0
 		}
 		counts[[3]uint64{r.State.Messages, first, r.State.LastSeq}] = true
@@ -97,7 +98,7 @@ func (c appComparer) compareCounts(ctx context.Context, login accountLogin, acco
 }
 
 // sampleCounts asks the servers about the streams until the replicas of each have agreed once, or for countPeriod. It returns the
-// samples by the names of the streams, oldest first, and drops those in which a server was late.
+// samples by the names of the streams, oldest first, and drops the samples in which a server was late.
 func (c appComparer) sampleCounts(ctx context.Context, account bus.AppAccount, streams []*appStream) map[string][]replicaSet {
 	samples := map[string][]replicaSet{}
 	isOpen := func(s *appStream) bool { return !slices.ContainsFunc(samples[s.name], replicaSet.agrees) }
@@ -115,13 +116,15 @@ func (c appComparer) sampleCounts(ctx context.Context, account bus.AppAccount, s
 	return samples
 }
 
-// countDoubts has what else than damage can make the counts of replicas differ for a long time. The zero value doubts everything.
+// countDoubts holds the causes, other than damage, that can make the counts of replicas differ for a long time. With the zero value,
+// no difference is certain.
 type countDoubts struct {
 	current []string // the nodes that the leader has called current, before and after the samples
 	hasTTL  bool     // any message may expire, and each replica removes it by a timer of its own
 	// hasInterest is set for interest retention. A server that was killed may keep messages for minutes that no consumer wants.
 	hasInterest bool
-	// expiredUntil is the time up to which stored messages may be older than the stream keeps them. It is zero without such a limit.
+	// expiredUntil is the time before which messages may have exceeded the stream's maximum age. It is zero if the
+	// stream has no maximum age.
 	expiredUntil time.Time
 }
 
@@ -203,10 +206,10 @@ func countDifferences(name string, samples []replicaSet, doubts countDoubts) []r
 	return []replica.Difference{d}
 }
 
-// lacksMessagesOf reports whether the replica on node a has lacked messages of that on b in all samples.
+// lacksMessagesOf reports whether the replica on node a has lacked messages of the replica on node b in all samples.
 //
 // Healthy replicas of a busy stream hardly ever have the same counts. But each stores and removes the same messages in the same
-// order, so what one has stored or removed at the first sample, the other has at the last.
+// order, so whatever one replica has stored or removed by the first sample, the other has also stored or removed by the last.
 func lacksMessagesOf(a, b string, samples []replicaSet, doubts countDoubts) (lacks, isCertain bool) {
 	oldest, newest := samples[0], samples[len(samples)-1]
 	areCurrent := slices.Contains(doubts.current, a) && slices.Contains(doubts.current, b)

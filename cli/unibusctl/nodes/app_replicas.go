@@ -35,7 +35,7 @@ type AppComparison struct {
 	Compared    Depth                `json:"compared"`
 	Why         string               `json:"why,omitempty"` // set unless all replicas were compared message by message, with a clear result
 	Leaderless  bool                 `json:"leaderless,omitempty"`
-	Nodes       []string             `json:"nodes"` // those whose replicas were compared; if none were, those that have one
+	Nodes       []string             `json:"nodes"` // the nodes whose replicas were compared; if none were, the nodes that have a replica
 	Differences []replica.Difference `json:"differences"`
 	Lost        string               `json:"lost,omitempty"` // what the node with the only replica has found: see KnownLosses
 }
@@ -242,8 +242,8 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 }
 
 const (
-	// spareConsumers is how many more consumers a stream must allow before it is read. A read needs one for each replica, and a
-	// few that are being deleted, and no program shall be refused a consumer because of it.
+	// spareConsumers is how many more consumers a stream must allow before it is read. A read needs a consumer for each replica,
+	// and a few earlier ones may still be being deleted. No program must be refused a consumer because of a read.
 	spareConsumers = 10
 	// minInactiveThreshold is the time that a reader needs to subscribe to its new consumer, on a busy machine.
 	minInactiveThreshold = 2 * time.Second

@@ -11,8 +11,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// WithAppReplicas adds the result of CompareAppReplicas to verdict, which EvaluateReplicas has given for this many other streams.
-// What was not compared changes no exit code, but is named instead of a word about all data.
+// WithAppReplicas adds the result of CompareAppReplicas to verdict, which EvaluateReplicas has given for the other streams;
+// streams is their number. A stream that could not be compared does not change the exit code, but the line then names it instead
+// of saying that all data are the same.
 func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
 	var worst term.CheckResult
 	for _, c := range apps {
@@ -41,7 +42,7 @@ func Unjudged(apps []AppComparison) []AppComparison {
 	return slices.DeleteFunc(append([]AppComparison{}, apps...), func(c AppComparison) bool { return c.Why == "" })
 }
 
-// DescribeUnjudged names the first of those streams, or returns "" if there are none.
+// DescribeUnjudged names the first streams of Unjudged, or returns "" if there are none.
 func DescribeUnjudged(apps []AppComparison) string {
 	var counted, others, parts []string
 	for _, c := range Unjudged(apps) {

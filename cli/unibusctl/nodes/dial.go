@@ -220,7 +220,7 @@ func DeriveNATSURLs(apiURLs string) string {
 		if err != nil {
 			continue
 		}
-		const maxOffset = 999 // the next port is the default of the admin listener
+		const maxOffset = 999 // a higher offset would reach the default port of the admin listener
 		defaults := DefaultPorts()
 		port := defaults.NATS
 		if p, err := strconv.Atoi(u.Port()); err == nil && p >= defaults.API && p <= defaults.API+maxOffset {

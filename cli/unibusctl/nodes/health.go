@@ -306,8 +306,8 @@ func EvaluateServing(nodes []Health) term.CheckResult {
 	return term.CheckResult{Code: int(term.Warning), Line: "WARNING: " + strings.Join(troubled, "; ")}
 }
 
-// LoginsFail reports whether all ready nodes agree that no auth service works. One of them may not yet have seen one that has
-// just started.
+// LoginsFail reports whether all ready nodes agree that no auth service works. A single node's word is not enough, because it
+// may not yet have seen an auth service that has just started.
 func LoginsFail(nodes []Health) bool {
 	knowsAuthService := func(n Health) bool { return n.Ready && !n.NoAuthService }
 	return CountReady(nodes) > 0 && !slices.ContainsFunc(nodes, knowsAuthService)

@@ -336,7 +336,7 @@ func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err 
 	return false, err
 }
 
-// OverrideWait lets the node recover the stream without the node for which it waits.
+// OverrideWait tells the node to stop waiting for a missing node, and to recover the stream without it.
 func (h *Host) OverrideWait(ctx context.Context, stream string) error {
 	if h.IsLocal() {
 		return h.runLocal(ctx, "recover", stream)

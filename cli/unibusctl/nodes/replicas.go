@@ -205,7 +205,7 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	case err != nil:
 		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	case len(lags) > 0:
-		named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // "" is last
+		named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // prefer a difference that names its node
 		return term.CheckResult{
 			Code: int(term.Warning),
 			Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",

@@ -28,7 +28,7 @@ func (p *inventoryParser) finishShares() error {
 	return nil
 }
 
-// SharesNotIn returns those of shares that others lacks.
+// SharesNotIn returns the elements of shares that are not in others.
 func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return slices.Contains(others, s) })
 }
@@ -37,7 +37,7 @@ func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 // reports whether every running server has an account.
 //
 // A server discards the subscriptions that the others announce for an account that it does not have yet, and a share announces
-// those of the importer at once. Messages published on that server would be lost without an error, until it restarts.
+// the importer's subscriptions at once. Messages published on that server would be lost without an error, until it restarts.
 func CheckShareOrder(added []bus.AppShare, isEverywhere func(bus.AppAccount) bool) error {
 	for _, s := range added {
 		for _, side := range []bus.AppAccount{s.From, s.To} {

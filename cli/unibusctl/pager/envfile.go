@@ -13,7 +13,8 @@ var assignmentPattern = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][A-Za-z0
 type Assignment struct {
 	Name, Value string
 	Line        int
-	// BeforeComment is the value as a shell reads it, if that takes the end of the line for a comment. systemd does not.
+	// BeforeComment is the value as a shell reads it, if a shell would take the end of the line for a
+	// comment. systemd keeps that text in the value.
 	BeforeComment *string
 }
 
@@ -117,7 +118,7 @@ func cutQuoted(s string) (part, rest string, isClosed bool) {
 // at its end.
 func cutUnquoted(s string) (part, rest string) {
 	var out []byte
-	end := 0 // of out, without trailing blanks
+	end := 0 // the length of out without trailing blanks
 	i := 0
 	for ; i < len(s) && s[i] != '\n'; i++ {
 		isEscape := s[i] == '\\' && i+1 < len(s)

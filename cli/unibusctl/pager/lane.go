@@ -66,7 +66,7 @@ type outgoingPage struct {
 // pageResult says whom a page has reached.
 type pageResult struct {
 	reached   []bus.Handle
-	byCommand []bus.Handle          // those of them for whom the command has run
+	byCommand []bus.Handle          // the people reached for whom the command has run
 	replaced  map[bus.Handle]string // the IDs of the notifications that the page supersedes
 }
 

@@ -26,7 +26,7 @@ const (
 	pingInterval, pingTimeout          = time.Minute, 10 * time.Second
 	// expiryWarning is how far in advance users are warned that their access will expire.
 	expiryWarning = 24 * time.Hour
-	// maxPrintedDelay ends the summing of the steps' durations, because --exec-from may be any number.
+	// maxPrintedDelay is where adding up the durations of the escalation steps stops, because --exec-from may be any number.
 	maxPrintedDelay = 1000 * time.Hour
 )
 

@@ -22,7 +22,7 @@ const (
 	maxSeverityBytes    = 20
 	maxHeadlineBytes    = maxLineBytes * 3 / 5 // leaves the rest of a line for the places
 	maxLeadPlaces       = 3                    // hosts or pods that are named for the first group
-	maxGroups           = 24                   // each takes 11 bytes of the button
+	maxGroups           = 24                   // each group takes 11 bytes in the notification's button
 )
 
 // content is what a notification shows.

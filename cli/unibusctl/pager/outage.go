@@ -113,7 +113,7 @@ func (p *pager) sendLastNotice(ctx context.Context, cause error) {
 	if !isFinal || len(who) == 0 {
 		return
 	}
-	if !p.hasWorked.Load() && !sleep(ctx, requestTimeout) { // the active worker goes first
+	if !p.hasWorked.Load() && !sleep(ctx, requestTimeout) { // a standby waits, so that the active worker sends the notice first
 		return
 	}
 	told, _ := p.sendNotice(ctx, who, kindStopped, ntfy.Notification{

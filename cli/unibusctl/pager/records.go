@@ -82,7 +82,7 @@ func (s *scheduler) applyRecord(m client.Message, r pageRecord) {
 		e.since = since
 	}
 	isEarlierRelease := id == ""
-	if isEarlierRelease { // it has one ID for a room, and its repeats do not slow down
+	if isEarlierRelease { // an earlier release uses one ID for a whole room, and does not slow its repeats
 		id = string(s.opts.Room)
 		e.step = min(e.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
 	}

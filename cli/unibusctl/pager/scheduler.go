@@ -175,7 +175,7 @@ func demandOf(due []*tracked) (d demand) {
 		}
 	}
 	d.isUrgent = d.hasNew && worstNew > worstPaged
-	if !isAnyShown { // after a button has acknowledged all that a page showed, the rest is new to everybody
+	if !isAnyShown { // every alert that the last page showed is acknowledged, so the rest is new to everybody
 		d.hasNew = true
 		d.isUrgent = true
 	}

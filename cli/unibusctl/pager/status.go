@@ -55,8 +55,9 @@ func (s *status) set(c check, problem error) {
 	}
 }
 
-// isWorthLogging reports whether problem is news after was. The text of a network error can differ at each attempt, so a change
-// is logged once a minute at most. Only people change the recipients. The caller must hold mu.
+// isWorthLogging reports whether problem differs enough from the previous problem, was, to be logged. The text of a network
+// error can differ at each attempt, so a change is logged once a minute at most. A change in the recipients is always logged,
+// because only people cause it. The caller must hold mu.
 func (s *status) isWorthLogging(c check, was, problem error) bool {
 	if was == nil {
 		return true

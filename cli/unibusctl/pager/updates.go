@@ -118,7 +118,7 @@ func (s *scheduler) update(ctx context.Context, now time.Time) time.Duration {
 	s.nextUpdateAt = now
 	for i, u := range all {
 		d := delivery{Notification: s.notification(u.to, u.phone.id, u.content, now), via: u.phone.via, open: open}
-		if d.via.ntfy && !u.hasDeleted { // a deleted text leaves the phone whatever the quota says
+		if d.via.ntfy && !u.hasDeleted { // a deleted text must leave the phone, even beyond the quota
 			d.via.ntfy = s.isWithinQuota(u.lane.kind, now)
 		}
 		if !d.via.isEmpty() {

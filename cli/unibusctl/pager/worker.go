@@ -47,7 +47,7 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	if _, err := p.refresh(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
-	if room.IsState() { // a refusal would silence a pager that does some good there
+	if room.IsState() { // only a warning: refusing would silence a pager that partly works there
 		p.WarnAlways("room %s is a state room, where a later message replaces an alert or its acknowledgement: use a durable room", room.ID())
 	}
 	w := &worker{
@@ -133,7 +133,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
 		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
-		if len(w.scheduler.open) > 0 || arePhonesCurrent { // a standby must replay what phones do not know yet
+		if len(w.scheduler.open) > 0 || arePhonesCurrent { // otherwise keep the cursor, so that a standby replays what the phones do not show yet
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}

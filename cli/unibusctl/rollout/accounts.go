@@ -109,7 +109,7 @@ func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 }
 
 // lateAccounts returns the accounts that a reload has given to a node after programs had begun to use them on other nodes. A
-// server discards the subscriptions of an account that it does not have, and asks for them again only on a new route.
+// server discards the subscriptions of an account that it does not have, and gets them again only when a route reconnects.
 func lateAccounts(node string, before, after bus.AppAccountList) (names []string) {
 	for _, a := range after.Accounts {
 		wasMissing := slices.ContainsFunc(before.Accounts, func(b bus.AppAccountInfo) bool {
@@ -188,7 +188,7 @@ func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, fa
 	for _, a := range list.Accounts {
 		for _, s := range a.Streams {
 			if slices.ContainsFunc(stored, func(own bus.AppStream) bool { return own.FullName() == s.FullName() }) {
-				held = append(held, s) // this one names the other nodes, also if the node's server has not loaded it
+				held = append(held, s) // unlike the files, s names the other nodes, even if this node has not loaded the stream
 			}
 			for _, other := range s.Nodes {
 				isFaulty := func(f sys.StoreFault) bool { return f.Stream == s.FullName() || f.Stream == string(a.Name) }
@@ -231,7 +231,7 @@ func (g *healthGate) checkLastCopies(ctx context.Context, h *nodes.Host) error {
 }
 
 // splitLastCopies separates the streams that no other node holds from those whose other replicas do not work. A stream may occur
-// twice in last: as the node's files show it, without nodes, and as the servers do.
+// twice in last: once from the node's files, without a list of nodes, and once from the servers' reports.
 func splitLastCopies(node string, last []bus.AppStream) (only, replicated []bus.AppStream) {
 	isElsewhere := map[string]bool{}
 	for _, s := range last {

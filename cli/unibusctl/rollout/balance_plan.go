@@ -25,11 +25,11 @@ func planLeaders(streams []*ledStream, nodes []string) {
 	}
 	spread(streams, nodes, func(s *ledStream, to string) bool {
 		leads := countTargets(byAccount[s.account])
-		return leads[s.target] > leads[to] // otherwise its own account would become uneven again
+		return leads[s.target] > leads[to] // any other move would make the stream's own account uneven again
 	})
 }
 
-// spread moves streams as long as one can go to a node that leads at least two fewer.
+// spread moves streams as long as a stream can go to a node that leads at least two streams fewer than its present node.
 func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to string) bool) {
 	leads := countTargets(streams)
 	for {

@@ -95,7 +95,8 @@ type appProgress struct {
 	fewest int // the lowest number of late replicas so far
 }
 
-// stalledFor notes the replicas that are late now. Progress is that one of them copies messages, or that there are fewer than ever.
+// stalledFor notes the replicas that are late now. It returns how long there has been no progress. Progress means that a late
+// replica copies messages, or that fewer replicas are late than ever before.
 func (p *appProgress) stalledFor(late []lateReplica, now time.Time) time.Duration {
 	if p.since.IsZero() || len(late) < p.fewest {
 		p.since = now
@@ -111,15 +112,16 @@ func (p *appProgress) stalledFor(late []lateReplica, now time.Time) time.Duratio
 
 // accountsWait is the gate's wait for the replicas of application accounts. Without it, the next restart could take the quorum
 // from a stream that has not caught up yet. But programs create, scale and break their streams as they like, and must not be able
-// to stop a rollout, which may also bring the cure. So the wait ends when the replicas make no progress, and at its deadline even
-// if they do.
+// to stop a rollout, which may even be what repairs them. So the wait ends when the replicas make no progress, and at its
+// deadline even if they do.
 type accountsWait struct {
 	appProgress
 	deadline time.Time
 	isStrict bool // the gate fails instead of opening, because the next step destroys a store
 }
 
-// newAccountsWait returns the wait of a gate that has this timeout. It leaves a quarter for the checks that follow it.
+// newAccountsWait returns the wait of a gate that has this timeout. It leaves a quarter of the timeout for the
+// checks that follow it.
 func newAccountsWait(now time.Time, timeout time.Duration, isStrict bool) *accountsWait {
 	return &accountsWait{deadline: now.Add(timeout - timeout/4), isStrict: isStrict}
 }

@@ -17,7 +17,7 @@ const maxNamedLeftovers = 5
 // AccountChanges names the application accounts that the servers gain and lose.
 type AccountChanges struct {
 	Added, Removed []bus.AppAccount
-	Stored         []bus.AppStream // the streams on the disks; those of an added account are from an earlier one
+	Stored         []bus.AppStream // the streams on the disks; an added account has some only from an earlier one of its name
 }
 
 // note adds the differences between two lists of accounts.
@@ -34,8 +34,8 @@ func (changes *AccountChanges) note(before, after []bus.AppAccount) {
 	}
 }
 
-// WarnOfLeftovers says what each added account inherits from an earlier one with its name, and what each removed one leaves. The
-// servers' configuration has only the name, and all else stays when that goes.
+// WarnOfLeftovers says what each added account inherits from an earlier one with its name, and what each removed one leaves.
+// Removing an account from the servers' configuration removes nothing else, and all that refers to its name stays.
 func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveFunc, reach nodes.Reach, changes AccountChanges) {
 	if len(changes.Added)+len(changes.Removed) == 0 {
 		return

@@ -85,7 +85,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		return false, err
 	}
 	if wipes {
-		g.DiscardsLastCopies = true // the node has none now, and a program that scales a stream must not make the refill fail
+		g.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
 		left, err := g.findDamage(ctx, node, busSeed)
 		if err == nil && left.differs() {
 			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
@@ -162,7 +162,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	apps := g.endpoints.CompareAppReplicas(ctx)
 	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
 	result.Differences = append(result.Differences, own...)
-	// A stream with one replica is either none of this node's, or a last copy, about which the operator hears anyway.
+	// Leave out streams with one replica. Such a stream is either not on this node, or is a last copy, of which the operator is told anyway.
 	result.Unjudged = slices.DeleteFunc(nodes.Unjudged(apps), func(c nodes.AppComparison) bool { return c.Replicas == 1 })
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
@@ -278,8 +278,8 @@ func (g *healthGate) hasAdvanced(ctx context.Context, node string, faults []sys.
 	return advanced
 }
 
-// catchUpStatus reports a node's replication progress. lacks describes what its server has yet to replicate, or is "" if
-// nothing. copies reports whether it says that it is copying messages. It returns an error if the server does not respond, because a
+// catchUpStatus reports a node's replication progress. lacks describes what its server has yet to replicate, or is "" if nothing.
+// copies reports whether the server says that it is copying messages. It returns an error if the server does not respond, because a
 // stopped server may have all data.
 func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
 	faults, answered := stores[node]

@@ -13,11 +13,12 @@ import (
 )
 
 // appLosses returns how a node's replica of a stream of an application account differs from the others. It returns an error if
-// replacing that replica could copy a loss, or destroy messages that no other has. mayDiscard allows the latter.
+// replacing that replica could copy a loss, or destroy messages that no other replica has. mayDiscard allows the latter.
 func appLosses(node string, c nodes.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
 	for _, d := range c.Differences {
 		lacksInPair := c.Replicas == 2 && d.Holder != "" && d.Holder != node
-		// With a replica missing from the comparison, the holder may just as well be the one that agrees with it.
+		// If a replica is missing from the comparison, it may have the same messages as the holder, which is
+		// then not the only one.
 		hasOneHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
 		isSurplus := hasOneHolder && d.Holder == node
 		switch {
@@ -52,7 +53,7 @@ func collectAppLosses(node string, compared []nodes.AppComparison, mayDiscard bo
 			return nil, err
 		}
 		own = append(own, c.Damage()...)
-		// No replica of a stream without a leader works, so checkLastCopies decides about that one.
+		// A stream without a leader has no replica that works, so it is left to checkLastCopies.
 		isUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedOthers(node, c)
 		if isUnchecked && !mayDiscard {
 			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss", c.Stream).
@@ -100,7 +101,7 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	}
 	c := compared[0]
 	if i := slices.IndexFunc(compared, func(c nodes.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
-		c = compared[i] // a server that is silent may know better
+		c = compared[i] // some streams could not be listed, and the silent server may hold this one
 	}
 	result.holders = c.Nodes
 	if err := checkComparedWithOthers(node, s, c, isStuck); err != nil {
@@ -117,8 +118,8 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	return result, err
 }
 
-// checkComparedWithOthers returns an error unless the replicas of two other nodes were compared, and the node's own too. That one
-// may be absent if its server says that it is stuck.
+// checkComparedWithOthers returns an error unless the replicas of two other nodes were compared, and the node's own too. The
+// node's own replica may be absent if its server says that it is stuck.
 func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison, isStuck bool) error {
 	switch {
 	case c.Replicas > 0 && c.Replicas < stream.Replicas:
@@ -136,7 +137,7 @@ func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison
 	return nil
 }
 
-// waitForAppReplica waits until a replica is current, or has made no progress for a while. It reports the latter.
+// waitForAppReplica waits until a replica is current, or has made no progress for a while. isStuck is set in the second case.
 func (g *healthGate) waitForAppReplica(ctx context.Context, id replicaID) (isStuck bool, err error) {
 	var seen appProgress
 	for isLogged := false; ; isLogged = true {

@@ -90,8 +90,9 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor
 	return nil
 }
 
-// reloadWithAccounts reloads one server, and checks what that has done to its application accounts. This command cannot read
-// the node's files, so it notices a removed account only afterwards, and keeps it from the other nodes.
+// reloadWithAccounts reloads one server, and checks what that has done to its application accounts. This
+// command cannot read the node's files, so it notices a removed account only afterwards, and then stops
+// before the other nodes lose the account too.
 func reloadWithAccounts(
 	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, all []string,
 ) (reloadResult, error) {

@@ -34,7 +34,7 @@ func sharesAnywhere(list bus.AppAccountList) (shares []bus.AppShare) {
 	return shares
 }
 
-// sharesOn returns the shares that the server of a node has. One that has not answered is taken to have all.
+// sharesOn returns the shares that the server of a node has. A server that has not answered is taken to have all shares.
 func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
 	for _, s := range sharesOf(list) {
 		if !slices.Contains(s.MissingOn, node) {
@@ -175,8 +175,8 @@ func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, 
 	reportShares(c, all, before, after)
 }
 
-// WarnOfOpenPulls is for a share that has ended. nats-server keeps the way back of a request that has crossed already, and a pull
-// request can ask for any number of messages.
+// WarnOfOpenPulls warns that messages may still flow after a share has ended. nats-server still routes the responses to a request
+// that has already crossed to the other account, and a pull request can ask for any number of messages.
 func WarnOfOpenPulls(c *term.Console, s bus.AppShare) {
 	if s.Kind == bus.ShareConsumer {
 		c.Infof("An open pull request of account %s still gets messages. To end it, in account %s: %s",

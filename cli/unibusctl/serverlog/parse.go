@@ -22,7 +22,8 @@ const (
 	SlowConsumer Kind = "slow_consumer"
 )
 
-// Entry stands for the lines about one user with the same kind and subject. The client has chosen Subject, Queue and Client.
+// Entry sums up the log lines about one user with the same kind and subject. Subject, Queue and Client are chosen
+// by the client, and cannot be trusted.
 type Entry struct {
 	Kind    Kind           `json:"kind"`
 	NKey    string         `json:"nkey"`
@@ -37,7 +38,7 @@ type Entry struct {
 	First time.Time `json:"first"`
 	Last  time.Time `json:"last"`
 
-	// These are from the last line.
+	// The following fields are from the last of these lines.
 	Node    string `json:"node"`
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty"`
@@ -47,7 +48,8 @@ type Entry struct {
 
 var (
 	// linePattern reads a line from its end (nats-server client.go, format). The client's name comes first, and the server uses it as
-	// a format, so it can look like anything. What follows the last user is the server's, apart from texts without spaces.
+	// a format string, so it can look like anything. The text after the last user is written by the server; the client controls only
+	// parts of it that have no spaces.
 	linePattern = regexp.MustCompile(`^(.*) - "([\w$-]+)/(?:[^"/ ]+/)?(?:user|nkey):(U[A-Z2-7]{55})" - ` +
 		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: )(.*)$`)
 	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
@@ -56,7 +58,7 @@ var (
 
 // parseLine returns the entry of one line, without its node and times.
 func parseLine(line string) (Entry, bool) {
-	if !strings.Contains(line, " Violation - ") && !strings.Contains(line, "Slow Consumer Detected") { // as most lines
+	if !strings.Contains(line, " Violation - ") && !strings.Contains(line, "Slow Consumer Detected") { // a quick way out for most lines
 		return Entry{}, false
 	}
 	match := linePattern.FindStringSubmatch(line)

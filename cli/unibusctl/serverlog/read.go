@@ -75,7 +75,7 @@ type tallyKey struct {
 	nkey, account, subject, queue string
 }
 
-// tally counts alike entries together.
+// tally adds up the entries that have the same tallyKey.
 type tally map[tallyKey]Entry
 
 func (t tally) add(e Entry) {
@@ -106,7 +106,7 @@ type nodeLog struct {
 	dropped map[connection]bool
 }
 
-// connection has the address too, because a server that restarts uses its numbers again.
+// connection identifies a connection. It includes the address, because a server reuses its connection IDs after a restart.
 type connection struct{ address, cid string }
 
 // isRepeatedDrop reports whether e is a further line about a slow consumer that has been counted. A server can log one drop twice:

@@ -18,8 +18,8 @@ import (
 // checkTimeout limits each shell that Check runs.
 const checkTimeout = 10 * time.Second
 
-// Check finds out, without running it, whether a command can start at all. The exit codes 126 and 127 cannot tell, because
-// a sound script has them too when one input makes it call a missing tool.
+// Check finds out, without running it, whether a command can start at all. The exit codes 126 and 127 cannot tell, because a
+// correct script also exits with them when one input makes it call a missing tool.
 //
 // It returns a *StartError if no process can be started at present. Any other error proves that the command fails for every
 // input: there is no shell, its syntax is wrong, or the program with which it begins cannot be run. nil proves nothing.
@@ -28,7 +28,7 @@ func (s *Supervisor) Check(ctx context.Context, line string, environ []string) e
 	if _, err := os.Stat(shell); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("there is no %s", shell)
 	}
-	// Only a syntax error gives 2; any other failure is one of the machine.
+	// Only a syntax error gives exit code 2. Any other failure is a fault of the machine, and not of the command.
 	complaint, ok, err := c.ask(ctx, shell+" -n -c "+quote(line)+" 2>&1 || exit $(($? == 2 ? 1 : 3))")
 	switch {
 	case err != nil:
@@ -150,7 +150,7 @@ func readInterpreters(path string) []string {
 }
 
 var (
-	// inertText matches quoted text and the operators after which a failure of the first program is still that of the line.
+	// inertText matches quoted text, and the operators that do not hide a failure of the line's first program.
 	inertText = regexp.MustCompile(`'[^']*'|"(?:\\.|[^"\\])*"|\\.|&&|[<>]&`)
 	// literalWord matches a first word that the shell does not expand.
 	literalWord = regexp.MustCompile(`^[ \t]*(&&|[\w./+@:,=-]+|'[^']+'|"[^"$\\` + "`" + `]+")(?:[ \t]|$)`)

@@ -36,7 +36,7 @@ done
 `
 
 // guard is a process that kills an attempt if this process ends first, in whatever way: the kernel then closes its stdin. It is
-// a shell and no copy of this program, so that it is cheap, and is not hit by a kill of all processes with our name.
+// a shell, and not a copy of this program, so that it is cheap, and is not hit by a kill of all processes with our name.
 type guard struct {
 	lifeline *os.File // the write end of its stdin
 }
@@ -49,7 +49,7 @@ func (s *Supervisor) startGuard() (*guard, error) {
 	defer stdin.Close() //nolint:errcheck // the guard has its own copy
 
 	cmd := exec.Command(shell, "-c", `eval "$GUARD"`, "exec-guard")
-	cmd.Env = []string{"GUARD=" + guardScript} // as an argument it would fill the output of ps
+	cmd.Env = []string{"GUARD=" + guardScript} // not as an argument, which would fill the output of ps
 	cmd.Stdin = stdin
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if _, err := s.start(cmd); err != nil {
@@ -59,8 +59,8 @@ func (s *Supervisor) startGuard() (*guard, error) {
 	return &guard{lifeline: lifeline}, nil
 }
 
-// command returns the shell that runs line. It tells the guard its pid itself and before line begins, so that there is no moment
-// at which the death of this process would leave it unguarded.
+// command returns the shell that runs line. The shell itself sends its pid to the guard before it runs line, so that line is
+// guarded at whatever moment this process dies.
 func (g *guard) command(line string) *exec.Cmd {
 	cmd := exec.Command(shell, "-c", `echo $$ >&3 && exec "$0" -c "$1" 3>&-`, shell, line)
 	cmd.ExtraFiles = []*os.File{g.lifeline}

@@ -6,8 +6,8 @@ import (
 	"os"
 )
 
-// NewInput returns a file without a name that contains data, for Command.Stdin. With a pipe, a command could mistake a part for
-// the whole if this process were killed. The error is a *StartError.
+// NewInput returns a file without a name that contains data, for Command.Stdin. With a pipe, a command could mistake part of
+// the input for all of it if this process were killed. The error is a *StartError.
 func NewInput(data []byte) (*os.File, error) {
 	f, err := createMemoryFile()
 	if err != nil {

@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// createMemoryFile needs no directory, of which a read-only container has none that is writable.
+// createMemoryFile creates a file in memory. It needs no directory, because a read-only container may
+// have no writable one.
 func createMemoryFile() (*os.File, error) {
 	fd, err := unix.MemfdCreate("stdin", unix.MFD_CLOEXEC)
 	if err != nil {

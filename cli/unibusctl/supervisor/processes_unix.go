@@ -61,9 +61,10 @@ func parseStat(pid int, stat []byte) (p process, ok bool) {
 	p.parent, _ = strconv.Atoi(fields[parent])
 	p.group, _ = strconv.Atoi(fields[group])
 	p.session, _ = strconv.Atoi(fields[session])
-	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // the state is that of the first thread
+	p.isZombie = fields[state] == "Z" && fields[threads] == "1" // state describes only the first thread
 	if fields[state] == "T" && len(fields) > exitCode {
-		// The code is the signal that has stopped the process, or 0 if its parent has asked for that, or it is another user's.
+		// The code is the signal that has stopped the process. It is 0 if the parent has already collected it,
+		// or if the process is another user's.
 		code, _ := strconv.Atoi(fields[exitCode])
 		p.waitsForTerminal = syscall.Signal(code) != syscall.SIGSTOP && syscall.Signal(code) != syscall.SIGTSTP
 	}
@@ -73,10 +74,10 @@ func parseStat(pid int, stat []byte) (p process, ok bool) {
 // processSet follows the processes of one attempt while they are ended.
 type processSet struct {
 	root int
-	// members has the pids of the processes, and of those former ones whose group or session still exists. The kernel gives none
+	// members has the pids of the processes, and of ended processes whose group or session still exists. The kernel gives none
 	// of these numbers to another process.
 	members map[int]bool
-	// waitsForTerminal is true if a member did so at the last refresh.
+	// waitsForTerminal is true if a member was waiting for the terminal at the last refresh.
 	waitsForTerminal bool
 }
 
@@ -117,7 +118,8 @@ func (s *processSet) refresh() (running []int) {
 			running = append(running, p.pid)
 		}
 	}
-	// A process that forks and exits while /proc is read can hide its child from one look, but not from its group.
+	// A process that forks and exits while /proc is read can hide its child from that listing, but the child is still in its
+	// process group, which Kill probes.
 	maps.DeleteFunc(s.members, func(pid int, _ bool) bool { return !isInUse[pid] && syscall.Kill(-pid, 0) != nil })
 	slices.Sort(running)
 	return running
@@ -126,7 +128,7 @@ func (s *processSet) refresh() (running []int) {
 // signal sends sig once to each member. It prefers groups, because these include a child that is being forked.
 func (s *processSet) signal(sig syscall.Signal) {
 	for pid := range s.members {
-		_ = syscall.Kill(-pid, sig) // most lead no group
+		_ = syscall.Kill(-pid, sig) // fails for most members, which lead no group
 		if group, err := syscall.Getpgid(pid); err == nil && !s.members[group] {
 			_ = syscall.Kill(pid, sig) // it may have ended
 		}

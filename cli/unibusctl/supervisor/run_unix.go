@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// exitDelay is how long an attempt that is to be given up waits for the news that its shell has exited. A process that wakes
-// from a pause learns of both at once.
+// exitDelay is how long Run waits for the shell's exit before it gives up an attempt. If this process wakes from a pause, it
+// learns of the exit and of the timeout at once, and the exit should count.
 const exitDelay = 20 * time.Millisecond
 
 func (s *Supervisor) run(ctx context.Context, c Command) (hasLeftovers bool, err error) {
@@ -84,8 +84,9 @@ func waitForExit(ctx context.Context, exited <-chan error) (hasExited bool, err 
 	}
 }
 
-// isolation keeps Ctrl-C from a command, and marks its processes. A session also holds orphans that have a group of their own,
-// as under timeout(1), but it would take /dev/tty from a command that somebody runs at a terminal.
+// isolation returns the attributes that keep Ctrl-C from reaching a command, and that mark its processes. A new session is
+// best, because it also holds orphans that have a group of their own, as under timeout(1). But a session would take /dev/tty
+// from the command, so at a terminal the command gets only a process group.
 func isolation() *syscall.SysProcAttr {
 	terminal, err := os.OpenFile("/dev/tty", os.O_WRONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // The answer has one "candidate<TAB>description" per line. If it is empty, the shell completes files itself.
 const completionFlag = "--generate-bash-completion"
 
-// noFilesLine begins the answer where no file name belongs. Only a script that sets noFilesVariable gets it, because the
-// installed scripts of earlier releases would offer it as a candidate.
+// noFilesLine begins the answer if the shell must not complete file names. Only a script that sets noFilesVariable gets
+// it, because the installed scripts of earlier releases would offer it as a candidate.
 const (
 	noFilesLine     = ":nofiles"
 	noFilesVariable = "_UNIBUSCTL_NOFILES"
@@ -78,7 +78,7 @@ var filePlaceholders = []string{"FILE", "DIR", "BINARY", "PROGRAM", "COMMAND", "
 
 // mayBeFile reports whether the last of words, which is the value of flag or else an argument, may name a file.
 func (l *commandLine) mayBeFile(flag cli.Flag, words []string) bool {
-	// Bash makes words of a redirection, and of the equals sign in --out=FILE.
+	// Bash splits a redirection, and the equals sign in --out=FILE, into words of their own.
 	isOperator := func(word string) bool { return word != "" && strings.Trim(word, "<>=") == "" }
 	if strings.ContainsAny(words[len(words)-1], "/~=") || slices.ContainsFunc(words[max(len(words)-2, 0):], isOperator) {
 		return true

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// attentionLabels has the plate of each kind of item that the nodes report.
+// attentionLabels has the short label of each kind of item that the nodes report.
 var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionConsumerLosing:    "losing",
 	bus.AttentionConsumerStalled:   "stalled",
@@ -61,7 +61,8 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 	return accountAttention(page.Accounts, found), err
 }
 
-// accountAttention lists what the nodes have found, and the findings about accounts that they do not report. found may be nil.
+// accountAttention lists what the nodes have found, and the problems of accounts that the nodes do not
+// report. found may be nil.
 func accountAttention(accounts []accountRow, found *bus.Attention) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
 	isReported := map[bus.AppAccount]bool{}

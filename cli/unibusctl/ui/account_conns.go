@@ -24,7 +24,8 @@ type accountConns struct {
 	open map[bus.AppAccount]*accountConn
 }
 
-// accountConn never reconnects: after a revoke, each attempt would be a refused login in the audit log.
+// accountConn is a connection to one account. It never reconnects: after a revoke, each attempt would be a
+// refused login in the audit log.
 type accountConn struct {
 	*nats.Conn
 	inbox string
@@ -65,7 +66,8 @@ func (c *accountConns) close() {
 	}
 }
 
-// openStream returns a reader with the user's own grant. It asks for that grant each time, so a role never stands in for one.
+// openStream returns a reader with the user's own grant. It asks for that grant each time, so that a role
+// such as admin never replaces a grant.
 func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream string) (*streamReader, error) {
 	if !isStreamName(stream) {
 		return nil, bus.E(bus.Invalid, "%s is not the name of a stream", term.Quote(stream))
@@ -95,7 +97,7 @@ func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream 
 // chooseInbox returns the prefix for responses that the grant allows, and that the fewest other users may subscribe to.
 func chooseInbox(mode bus.AccountMode, p bus.SubjectPermissions, user bus.Handle) (prefix string, ok bool) {
 	if mode == bus.AccountFull {
-		return bus.CheckInboxPrefix + ".ui", true // every grant that is not full denies it
+		return bus.CheckInboxPrefix + ".ui", true // only users with a full grant can read this prefix
 	}
 	candidates := []string{"_INBOX." + string(user), "_INBOX"}
 	for _, pattern := range p.Subscribe.Allow {

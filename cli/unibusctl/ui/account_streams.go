@@ -13,7 +13,8 @@ const (
 	overviewStreams  = 8
 )
 
-// maySeeFigures reports whether the API gives the user the figures of an account. Each refusal would be in the audit log.
+// maySeeFigures reports whether the API gives the user the figures of an account. Checking first avoids a refused
+// request, which the audit log would record.
 func (rm *roomManager) maySeeFigures(account bus.AppAccount) bool {
 	grant, hasGrant := rm.grantFor(account)
 	return rm.mayInspect() || (hasGrant && grant.Mode == bus.AccountFull)

@@ -17,8 +17,8 @@ var streamRequests = map[string]string{bus.AuditStreamDelete: "delete", bus.Audi
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
 
-// loadDeletions returns the deletes and purges of q's whole period for streams, and of the records that were read for rooms. In a
-// busy audit log, the page's newest events would not reach back to them.
+// loadDeletions returns the deletes and purges for the audit page. For streams it searches q's whole period, because in a busy
+// audit log the page's newest events would not reach back to them. For rooms it takes them from the records in read.
 func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, read []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
 	records := slices.DeleteFunc(slices.Clone(read), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
 	if q.Room == "" && s.manager.mayInspect() {
@@ -33,14 +33,15 @@ func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, read []bus
 	return toAuditEvents(records, names), nil
 }
 
-// describeStreamRequest says "asked to", because the nodes see the request but not the response.
+// describeStreamRequest describes a request to delete or purge a stream. It says "asked to", because the
+// nodes see the request but not the response.
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	stream := string(r.Account) + "/" + term.Printable(r.Stream)
 	e.Kind = "change"
 	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+term.Printable(r.Stream)), ", ")
 	e.mergeKey = strings.Join([]string{r.Action, r.Actor, stream}, " ")
 	e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " the stream ", stream}
-	if r.Stream == "" { // a flood about many streams was folded
+	if r.Stream == "" { // the entry sums up a flood of requests about many streams
 		e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " streams of ", string(r.Account)}
 	}
 }
@@ -68,8 +69,8 @@ func (e *auditEvent) explainRefusal(handle string) {
 	}
 }
 
-// markMistypedRooms takes the requests for rooms that do not exist out of the denials. The API answers "not found" for a room
-// that somebody may not see, too, and that stays a denial.
+// markMistypedRooms marks the requests for rooms that do not exist as typos, so that they do not count as denials. The API
+// also answers "not found" for a room that somebody may not see; such a request stays a denial.
 func (s *server) markMistypedRooms(ctx context.Context, events []auditEvent) error {
 	if !slices.ContainsFunc(events, func(e auditEvent) bool { return e.unfoundRoom != "" }) {
 		return nil

@@ -59,7 +59,7 @@ func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader)
 // localhost, where another user could otherwise impersonate this server.
 func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
 	var c net.ListenConfig
-	for range maxListenAttempts { // another program may have a port at one address only
+	for range maxListenAttempts { // another program may use the port at just one of the addresses
 		first, err := c.Listen(ctx, "tcp", at.String())
 		if err != nil {
 			return nil, err

@@ -28,8 +28,8 @@ type backlog struct {
 }
 
 // loadBacklog reads a durable room's unread messages and those newer than alerts.MaxAge, up to the newest maxBacklog messages.
-// replayOlderAlerts finds older alerts later. Each page has its own timeout: with one for all, a large room on a slow link would
-// start over for ever.
+// replayOlderAlerts finds older alerts later. Each page has its own timeout: with one timeout for all pages, a large room on a
+// slow link would start over for ever.
 func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	b, err := rm.locateBacklog(ctx, r)
 	if err != nil {

@@ -152,7 +152,8 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	return view
 }
 
-// addLoginFailure puts the loss of all auth services first. Each node reports only a warning about its own.
+// addLoginFailure puts the loss of all auth services first. By itself, each node reports only a warning
+// about its own auth service.
 func (v *clusterView) addLoginFailure(all []nodeReports) {
 	v.Summary = "Nobody can connect."
 	v.ShortSummary = "no logins"

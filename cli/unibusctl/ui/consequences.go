@@ -21,8 +21,8 @@ func explained(do func(context.Context, *server, actionRequest) (bus.Change, err
 		if change.Consequences != nil {
 			c = *change.Consequences
 		}
-		c.Left.Tokens = change.Tokens // older nodes send only these
-		if len(change.Hooks) > 0 {    // the page shows these by itself
+		c.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+		if len(change.Hooks) > 0 {    // the page shows the hooks separately
 			c.Left.Hooks = nil
 			c.Ended.Hooks = nil
 		}
@@ -38,7 +38,7 @@ func previewRevoke(ctx context.Context, s *server, in actionRequest) (any, error
 	}
 	edit := consequence.Revoke
 	if in.Account != "" {
-		before.Seen = bus.Credentials{} // the result lists the part that leads to the account
+		before.Seen = bus.Credentials{} // the result of the revoke lists the seen credentials that lead to the account
 		edit = consequence.RevokeAccount(in.Account)
 	}
 	return consequence.Describe(consequence.Predict(before, edit, s.now())), nil

@@ -25,7 +25,8 @@ type diagnosisPage struct {
 	Unlisted    int                   `json:"unlisted"` // further connections
 }
 
-// loadDiagnosis returns nothing if the node is of an earlier release, or there is no such user: the rest of the page says so.
+// loadDiagnosis returns nothing if the node is of an earlier release, or if there is no such user, which
+// the rest of the page reports.
 func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 	d, err := s.API.DiagnoseUser(ctx, user)
 	switch {
@@ -52,7 +53,7 @@ func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 // describeUserState names the newest trouble that still holds, and otherwise counts the connections.
 func describeUserState(d bus.UserDiagnosis, now time.Time) string {
 	isOpen := func(e bus.ConnectionEvent) bool { return !e.Routine && !e.Recovered && now.Sub(e.Last) < recentTrouble }
-	// Anybody can name a user's key, so such a refusal says nothing about a user who is connected.
+	// Anybody can name a user's key in a login, so an unverified refusal says nothing about a user who is connected.
 	isOwn := func(e bus.ConnectionEvent) bool { return isOpen(e) && (!e.Unverified || d.ConnectionCount == 0) }
 	if i := slices.IndexFunc(d.Refusals, isOwn); i >= 0 {
 		return "was refused: " + d.Refusals[i].Summary

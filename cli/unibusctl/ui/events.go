@@ -160,7 +160,7 @@ func (st *eventStream) startConsoleView(page, rest string) {
 		if st.manager.mayInspect() {
 			st.poll("issuers", st.accessChanged, 2*accountPollInterval, st.loadIssuers)
 		}
-	case !st.manager.mayInspect(): // each refusal would be in the audit log
+	case !st.manager.mayInspect(): // the audit log would record each refused request
 	case page == "fleets":
 		st.poll(page, st.accessChanged, 5*time.Second, st.loadFleetsPage)
 	case page == "connections":

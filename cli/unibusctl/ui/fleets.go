@@ -10,7 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// inviteRow is an open invite, with what it is still good for.
+// inviteRow is an open invite, with a description of its state.
 type inviteRow struct {
 	bus.InviteInfo
 	State  string         `json:"state"`
@@ -79,7 +79,7 @@ func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
 	return page, nil
 }
 
-// maxPresenceRooms is how many rooms tell when hosts were last seen.
+// maxPresenceRooms limits the rooms whose presence is read to find out when hosts were last seen.
 const maxPresenceRooms = 5
 
 // loadLastSeen returns when users were last seen, by nkey, as far as the user owns the rooms of the reusable invites.
@@ -147,7 +147,7 @@ func createFleetInvite(ctx context.Context, s *server, in actionRequest) (any, e
 	return map[string]any{"line": line, "until": made.ExpiresAt}, err
 }
 
-// loadConnections returns all connections, with what their clients call themselves made printable.
+// loadConnections returns all connections, with the names that their clients have chosen made printable.
 func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error) {
 	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
 	list.Missing = append([]string{}, list.Missing...)

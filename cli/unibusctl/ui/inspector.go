@@ -150,7 +150,8 @@ func (in *inspector) readNewest(ctx context.Context) (found []message, total int
 	return found[:min(len(found), maxInspected)], len(found), nil
 }
 
-// readValues reads on from where it has stopped, because a newer message replaces the value of its topic.
+// readValues returns the current values of a state room. It reads only the messages since its last call, because a
+// newer message simply replaces the value of its topic.
 func (in *inspector) readValues(ctx context.Context) (found []message, total int, err error) {
 	for more := true; more; {
 		page, err := in.room.History(ctx, client.MessageQuery{After: in.valuesThrough, Limit: valuesPerRead, Topic: in.filter})

@@ -141,7 +141,8 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	m.server.dataChanged.notify()
 }
 
-// trackChanges sets since when each unhealthy node has been so, if the monitor has seen it fail. The caller must hold mu.
+// trackChanges records since when each unhealthy node has been unhealthy, if the monitor has seen it
+// fail. The caller must hold mu.
 func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
 	for i, status := range statuses {
 		last, isKnown := m.lastChange[status.Name]

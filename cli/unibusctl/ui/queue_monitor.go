@@ -18,7 +18,8 @@ const (
 	sampleInterval       = 5 * time.Second // between two points of a graph
 	historyLength        = 15 * time.Minute
 
-	// The rooms that one poll reads, with up to two requests each. That leaves the page most of the user's rate limit.
+	// The number of rooms that one poll reads, with up to two requests each. That leaves most of the user's
+	// rate limit for the page.
 	maxPolledByMember, maxPolledByAdmin = 3, 16
 )
 
@@ -173,10 +174,10 @@ func (m *queueMonitor) observe(q bus.QueueStatus) []queueSample {
 	defer m.mu.Unlock()
 	r := m.rooms[q.Room]
 	history := map[string][]queueSample{}
-	maps.Copy(history, r.history) // others read the old map
+	maps.Copy(history, r.history) // other goroutines may still read the old map
 	history[q.Name] = addSample(history[q.Name], q, m.server.now())
 	r.history = history
-	r.dueAt = time.Time{} // the list must not show what the user has just repaired
+	r.dueAt = time.Time{} // poll again at once, so that the list shows the user's repair
 	m.rooms[q.Room] = r
 	return history[q.Name]
 }

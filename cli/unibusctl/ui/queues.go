@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	unservedAfter  = 10 * time.Second // a single worker has no open request between two jobs
+	unservedAfter  = 10 * time.Second // a lone worker has no pending request between two jobs
 	behindAfter    = 15 * time.Minute
 	stalledAfter   = 5 * time.Minute
-	lostJobsPeriod = 7 * 24 * time.Hour // as long as the commands warn of them
+	lostJobsPeriod = 7 * 24 * time.Hour // as long as the commands warn of lost jobs
 
 	deadLettersPerPage = 25
 	maxListedPoints    = 30 // of the small graph in the list
@@ -159,8 +159,8 @@ func (s *server) loadQueuePage(ctx context.Context, at string) (any, error) {
 	return page, err
 }
 
-// readPayloads returns those of a queue's dead letters that the room still has. in.Jobs are their sequence numbers, in order.
-// It does not wait for the subscription to the room, which first counts thousands of unread jobs.
+// readPayloads returns the payloads of a queue's dead letters that the room still has. in.Jobs are their sequence numbers, in
+// order. It does not wait for the subscription to the room, which first counts thousands of unread jobs.
 func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

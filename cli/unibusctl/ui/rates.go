@@ -31,8 +31,8 @@ type rateSource struct {
 	Rate float64 `json:"rate"`
 }
 
-// withReport returns the rates with the nodes' newest measurements, if a point is due. The past is kept here, because it must not
-// change when a node dies.
+// withReport returns the rates with the nodes' newest measurements, if a point is due. The earlier points are kept in this
+// process, because they must not change when a node dies.
 func (v ratesView) withReport(cluster *bus.Cluster, now time.Time) ratesView {
 	if n := len(v.Points); n > 0 && now.Sub(time.UnixMilli(v.Points[n-1].At)) < rateInterval {
 		return v
@@ -79,7 +79,7 @@ func sumRates(reports []*bus.NodeRates) []rateSource {
 		busiest(rooms, durable, "durable rooms"), busiest(accounts, inAccounts, "accounts"))
 }
 
-// busiest returns the highest rates, and what is left of total under the name of their kind.
+// busiest returns the highest rates, and the rest of total as one more source, named "other" and kind.
 func busiest(rates map[string]float64, total float64, kind string) []rateSource {
 	var sources []rateSource
 	for name, rate := range rates {

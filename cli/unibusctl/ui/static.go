@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// scriptHandler serves the files of the page, and compresses its scripts. A browser may keep none of them, so it loads all at
-// each start, often through an ssh tunnel.
+// scriptHandler serves the files of the page, and compresses its scripts. Browsers are not allowed to cache them, and so load
+// all of them at each start, often through an ssh tunnel.
 func scriptHandler(files fs.FS) http.Handler {
 	compressed := map[string]func() []byte{}
 	names, _ := fs.Glob(files, "*.js") // the pattern is valid

@@ -96,7 +96,7 @@ func (r *streamReader) readMessages(ctx context.Context, filter string, before u
 	return r.readBackwards(ctx, filter, oldest.Seq, end)
 }
 
-// findEnd returns a sequence number after which no message matches filter. One does match at known.
+// findEnd returns a sequence number after which no message matches filter. The message at known is known to match.
 func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64) (uint64, error) {
 	last, err := r.get(ctx, messageQuery{LastOn: filter})
 	if err != nil {
@@ -115,12 +115,13 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64)
 	}
 }
 
-// readBackwards fills a page with the newest matches from first up to, but without, end. The server searches only forwards. So
-// this reads ever earlier spans, wider ones where matches are rare, and narrower ones where a span has too many.
+// readBackwards fills a page with the newest matches from first up to, but without, end. The server searches
+// only forwards. So this reads spans of sequences from the end backwards. It widens the spans where matches
+// are rare, and narrows them where a span has too many.
 func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
 	span := uint64(4) // small, because nothing is known yet about the size of the messages
-	crowded := end    // the newest match of a span that had too many; from there to end, the search halves
+	crowded := end    // the newest match found in a span with too many; spans halve the distance to it
 	for end > first && len(page.Messages) < storedPageSize {
 		if crowded < end {
 			span = min(span, (end-crowded+1)/2)
@@ -180,7 +181,7 @@ type subjectPage struct {
 	Subjects []subjectRow `json:"subjects"` // by name
 	Offset   int          `json:"offset"`
 	Total    int          `json:"total"`    // of those that match
-	TooMany  int          `json:"too_many"` // set to the stream's subjects if they cannot all be listed
+	TooMany  int          `json:"too_many"` // the stream's number of subjects, if there are too many to list
 }
 
 type subjectRow struct {

@@ -31,7 +31,7 @@ const connectTimeout = 10 * time.Second
 type Source struct {
 	From  string // a URL, which may have a password or token, or the name of a context of the nats CLI
 	Creds string // a creds file, or a file with an nkey's seed; it overrides that of a context
-	CA    string // likewise
+	CA    string // overrides the CA of a context
 }
 
 // Login is the address of the old cluster, with a credential for one of its accounts.

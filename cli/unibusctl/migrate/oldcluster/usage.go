@@ -33,16 +33,18 @@ type Usage struct {
 	Version string // of the server that took the login
 	Servers int    // how many have responded; 0 if the login may not ask them
 
-	// IsSystem says that the login is one of the system account, which sees all accounts. Any other sees its own.
+	// IsSystem says that the login is one of the system account, which sees all accounts. Any other login sees
+	// only its own account.
 	IsSystem bool
-	// Account is the login's own, as the servers call it. It is empty if they do not say, and User may then tell.
+	// Account is the name of the login's account, as the servers call it. It is empty if they do not say; the
+	// account may then be found through User.
 	Account string
 	User    string // the login's user name or public key, if it has one; never print it, since a name may be a token
 
 	Streams     []Stream
 	Connections []Connection
 
-	// StreamsErr and ConnectionsErr say why the one or the other is unknown.
+	// StreamsErr and ConnectionsErr say why the streams or the connections are unknown.
 	StreamsErr     error
 	ConnectionsErr error
 }
@@ -116,7 +118,7 @@ func (l Login) AccountName(ctx context.Context) string {
 	const timeout = 2 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	nc, err := l.Connect(ctx) // a connection of its own, because a refused request stays the last error of one
+	nc, err := l.Connect(ctx) // a separate connection, because a refused request would remain its last error
 	if err != nil {
 		return ""
 	}
@@ -241,8 +243,8 @@ func askServers[T any](ctx context.Context, nc *nats.Conn, subject, body string)
 	return pages, err
 }
 
-// request passes the responses to take, until that has the last one or no more arrive. A program that subscribes to all subjects
-// may respond too, so take also says whether a response is valid. Without a valid one, request returns an error.
+// request passes the responses to take, until take reports the last response or no more arrive. A program that subscribes to all
+// subjects may respond too, so take also says whether a response is valid. Without a valid response, request returns an error.
 func request(ctx context.Context, nc *nats.Conn, subject, body string, take func(data []byte) (isValid, isLast bool)) error {
 	earlier := nc.LastError()
 	inbox := nc.NewInbox()

@@ -113,7 +113,8 @@ func (r *reader) connectionTypes(v value) (types []string) {
 	return types
 }
 
-// failIfRepeated refuses the second spelling of a setting in one block, of which nats-server takes either at each start.
+// failIfRepeated refuses a setting that a block has twice, under different spellings. nats-server takes either value, and may
+// take another at each start.
 func (r *reader) failIfRepeated(v value, isSeen *bool) {
 	if *isSeen {
 		r.fail(v, "%s repeats a setting of its block in another spelling, and nats-server picks one at random: remove one", term.Quote(v.key))
@@ -207,7 +208,7 @@ func (r *reader) finishConfUsers() {
 		return a.ID != GlobalAccount && a.ID != r.system && a.ID != defaultSystemAccount
 	}
 	hasAccounts := slices.ContainsFunc(r.Accounts, isApplication)
-	// A login for the system account alone leaves the server open.
+	// If only the system account has a login, the server still admits clients without one.
 	if isOpenBesideSystem := !hasAccounts && !r.hasAuthBlock && r.noAuthUser == ""; !hasUsers || isOpenBesideSystem {
 		global := r.globalAccount(value{})
 		global.Users = append(global.Users, User{Login: LoginNone})

@@ -18,7 +18,7 @@ const GlobalAccount = "$G"
 type Installation struct {
 	Accounts []*Account // sorted by name
 	Server   Server
-	Settings []Setting // all that has no field
+	Settings []Setting // the settings that have no field of their own
 }
 
 // Server has the limits of the servers. Zero means that the configuration does not set one.
@@ -87,7 +87,7 @@ type User struct {
 type Permissions struct {
 	Publish   bus.SubjectPatterns
 	Subscribe bus.SubjectPatterns
-	Responses *Responses // with these, an empty Publish.Allow allows nothing
+	Responses *Responses // if set, an empty Publish.Allow allows nothing
 }
 
 func (p Permissions) isZero() bool {
@@ -117,7 +117,7 @@ type Import struct {
 	At        string
 	From      string // the exporter's ID
 	Subject   string // in the exporter's account
-	As        string // in the importer's; it may refer to wildcards, as in $1
+	As        string // the subject in the importer's account; it may refer to wildcards, as in $1
 	IsService bool
 }
 
@@ -131,7 +131,7 @@ type Mapping struct {
 
 // Setting is a setting for which [Installation] has no field. Its value is not kept.
 type Setting struct {
-	Name    string // with the blocks around it, as in jetstream.domain; of several spellings always the same
+	Name    string // with the blocks around it, as in jetstream.domain; aliases get one spelling
 	At      string
 	Account string // the ID of the account that it is about, if any
 	Unknown bool   // this package does not know it; Name is as written

@@ -25,7 +25,7 @@ type claims struct {
 	subject  string
 	issuer   string
 	name     string
-	issuedAt int64 // Unix time, as the next two; 0 if there is none
+	issuedAt int64 // in Unix time, like the next two fields; 0 if the JWT lacks it
 	expires  int64
 	begins   int64
 	nats     value

@@ -93,7 +93,7 @@ func (r *reader) readAccountJWT(c claims) *Account {
 			}
 		case "trace":
 			r.note(field, "tracing", a.ID)
-		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // with the imports and users
+		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // read with the imports and users
 		default:
 			r.noteOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
 		}
@@ -107,7 +107,8 @@ func (r *reader) noteOtherClaim(v value, prefix, known, account string) {
 	}
 }
 
-// readLimitClaims reads an account's limits, or those of one tier, which add up. In a JWT, 0 means none at all and -1 no limit.
+// readLimitClaims reads an account's limits, or the limits of one tier; the tiers add up. In a JWT, 0 allows
+// nothing, and -1 means no limit.
 func (r *reader) readLimitClaims(a *Account, v value) {
 	for _, field := range r.fields(v) {
 		switch field.key {
@@ -140,7 +141,8 @@ func (r *reader) readLimitClaims(a *Account, v value) {
 	}
 }
 
-// isOwnLimit reports whether a claim limits anything. The nats CLI repeats the servers' usual payload in each JWT.
+// isOwnLimit reports whether a claim limits anything. A payload limit that is not below the servers' own does not count,
+// because the nats CLI writes the default into each JWT.
 func (r *reader) isOwnLimit(v value) bool {
 	const usualPayload = 1 << 20
 	isAsServers := v.key == "payload" && r.limit(v) >= max(r.Server.MaxPayload, usualPayload)
@@ -212,8 +214,8 @@ func (r *reader) readImportClaim(a *Account, v value) {
 	}
 }
 
-// isActivated reports false if only private exports cover an import, and its token opens none of them. Otherwise it adds the
-// importer to the export that the token opens.
+// isActivated reports whether an import is allowed. It is not if only private exports cover the import, and its activation
+// token is valid for none of them. If the token is valid for an export, isActivated adds the importer to that export.
 func (r *reader) isActivated(importer *Account, i Import, token value) bool {
 	exporter, isKnown := r.jwtOf(i.From)
 	if !isKnown {

@@ -105,7 +105,7 @@ func (r *reader) readUserClaims(u *User, v value, account string) {
 }
 
 // expandTemplates fills in the patterns that a user has from a scoped signing key. As in nats-server, an allowed pattern with a
-// missing tag is dropped, and a denied one keeps the user out.
+// missing tag is dropped, and a denied pattern with a missing tag keeps the user from logging in.
 func (r *reader) expandTemplates(u *User, user, account claims) {
 	for _, list := range []*bus.SubjectPatterns{&u.Permissions.Publish, &u.Permissions.Subscribe} {
 		var expanded bus.SubjectPatterns

@@ -79,11 +79,11 @@ func (r *reader) readConf(path string) {
 	}
 }
 
-// environmentLock keeps two parses from seeing each other's stand-ins.
+// environmentLock keeps two calls of parseConf from seeing the placeholders that the other has put into the environment.
 var environmentLock sync.Mutex
 
-// parseConf gives each variable without a value a stand-in, so that nobody has to fetch the old passwords for a plan. The parser
-// takes such variables only from the environment of the process.
+// parseConf parses a configuration. It gives each variable without a value a placeholder, so that nobody has to fetch the old
+// passwords for a plan. The parser takes such variables only from the environment of the process.
 func (r *reader) parseConf(path string) (map[string]any, error) {
 	environmentLock.Lock()
 	defer environmentLock.Unlock()

@@ -144,7 +144,8 @@ func (r *reader) texts(v value) (texts []string) {
 	return texts
 }
 
-// number also reads a size in quotes, such as "10G", in which nats-server takes the letter as a power of 1024.
+// number returns an integer. It also reads a size in quotes, such as "10G", in which nats-server takes the
+// letter as a power of 1024.
 func (r *reader) number(v value) int64 {
 	switch raw := v.raw.(type) {
 	case nil:
@@ -167,10 +168,10 @@ func (r *reader) number(v value) int64 {
 	return 0
 }
 
-// limit returns 0 for nats-server's -1, which means no limit.
+// limit is like number, but returns 0 for nats-server's -1, which means no limit.
 func (r *reader) limit(v value) int64 { return max(r.number(v), 0) }
 
-// duration takes a number as seconds.
+// duration returns a duration. A plain number means seconds.
 func (r *reader) duration(v value) time.Duration {
 	if seconds, ok := v.raw.(int64); ok {
 		return time.Duration(seconds) * time.Second
@@ -202,7 +203,8 @@ func (r *reader) note(v value, name, account string) {
 	}
 }
 
-// noteOther records a field of the block called prefix. It is unknown unless it is among the words of known, or a variable in use.
+// noteOther records a field of the block called prefix. The field is marked as unknown unless its name is among the words of
+// known, or it defines a variable that is in use.
 func (r *reader) noteOther(v value, prefix, known, account string) {
 	switch {
 	case slices.Contains(strings.Fields(known), v.name()):

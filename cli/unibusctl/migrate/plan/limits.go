@@ -17,12 +17,12 @@ const (
 	gigabyte = 1 << 30
 	replicas = 3
 
-	// These keep the sums of an inventory valid.
+	// These maximums keep the sums over all accounts valid in an inventory.
 	maxAccountDisk   = 10_000 * gigabyte
 	maxAccountMemory = 9 * gigabyte
 	maxAccountCount  = 1_000_000
 
-	// What the nodes have without a nats.conf.
+	// The limits that the nodes have without a nats.conf.
 	defaultMaxPayload       = megabyte
 	defaultMaxPending       = 64 * megabyte
 	defaultMaxControlLine   = 4096
@@ -32,7 +32,7 @@ const (
 	defaultPingInterval     = 20 * time.Second
 	defaultPingMax          = 2
 
-	// plainPingInterval is the default of nats-server, which has the same ping_max.
+	// plainPingInterval is the default ping_interval of nats-server. Its default ping_max is the same as that of the nodes.
 	plainPingInterval = 2 * time.Minute
 )
 
@@ -58,7 +58,7 @@ func (p *planner) planLimits(a *Account) {
 	for _, s := range a.streams {
 		consumers = max(consumers, s.State.Consumers)
 	}
-	// The accounts may have half of a server's connections together.
+	// All accounts together may have half of a server's connections.
 	connections := min(nodes.DefaultAccountLimits().Connections, defaultMaxConnections/2/len(p.Accounts))
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
@@ -69,8 +69,8 @@ func (p *planner) planLimits(a *Account) {
 	p.explainLimits(a, limits)
 }
 
-// spaceFor returns the limit for the streams with a storage. Streams without max_bytes can double, and then still a fifth of the
-// limit is free, so that no alert fires.
+// spaceFor returns the account's limit for one kind of storage. It is so large that streams without max_bytes can double and still
+// leave a fifth of the limit free, so that no alert fires.
 func (p *planner) spaceFor(a *Account, storage string) int64 {
 	var size int64
 	for _, s := range a.streams {
@@ -86,7 +86,8 @@ func (p *planner) spaceFor(a *Account, storage string) int64 {
 	return roundSize(min(size, maxAccountDisk)*replicas*5/4 + min(headroom, gigabyte))
 }
 
-// withReplicas returns an old limit for streams with three replicas. In a cluster, an account's own limit has counted them already.
+// withReplicas scales an old limit for streams with three replicas. own is the account's own old limit: if it is set and the old
+// installation is a cluster, the limit counts all replicas already.
 func (p *planner) withReplicas(limit, own int64) int64 {
 	if p.old.Server.IsCluster && own != 0 {
 		return roundSize(min(limit, maxAccountDisk))
@@ -170,7 +171,8 @@ func (p *planner) planServerSettings() {
 	p.explainLowerServerLimits()
 }
 
-// explainLowerServerLimits names the limits that the old servers had below those of the nodes. Rooms and services need the latter.
+// explainLowerServerLimits names the limits that the old servers had below those of the nodes. The plan keeps the higher limits,
+// because rooms and services need them.
 func (p *planner) explainLowerServerLimits() {
 	old := p.old.Server
 	for _, limit := range []struct {

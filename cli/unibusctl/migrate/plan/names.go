@@ -29,7 +29,7 @@ const (
 type nameWish struct {
 	chosen     string   // by the options
 	candidates []string // the best first
-	identity   string   // differs from that of all others
+	identity   string   // unique among all wishes
 }
 
 func (p *planner) chosenName(keys ...string) string {
@@ -77,13 +77,13 @@ func (p *planner) userWish(a *Account, u oldconf.User) nameWish {
 	return wish
 }
 
-// isFreeHandle also refuses admin, which is the first user of most clusters.
+// isFreeHandle reports whether a program may get this handle. It also refuses admin, which is the first user of most clusters.
 func isFreeHandle(name string) bool {
 	return name != "admin" && bus.CheckReservedHandle(bus.Handle(name), false) == nil
 }
 
-// assignNames gives each wish its first candidate that no other wants as much. So no name depends on the order of the files, and
-// of two namesakes neither passes for the other.
+// assignNames gives each wish its first candidate that no other wish asks for in the same round. So no name depends on the order
+// of the files, and if two users want the same name, neither gets it and can be mistaken for the other.
 func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) {
 	names := make([]string, len(wishes))
 	taken := map[string]bool{}
@@ -118,8 +118,8 @@ func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) 
 	return names, nil
 }
 
-// candidate returns the name to try in a round. After the wished ones come names with a digest, which is unique in the end,
-// because it then includes the wish's position.
+// candidate returns the name to try in a round. After w.candidates come names with a digest. In the end the digest includes the
+// wish's position, which makes it unique.
 func (w nameWish) candidate(round, position int) string {
 	if round < len(w.candidates) {
 		return w.candidates[round]
@@ -143,7 +143,7 @@ var (
 	separatorPattern = regexp.MustCompile(`[^a-z0-9_]+`)
 )
 
-// toName returns a valid name that resembles text. noun goes before one that would not begin with a letter.
+// toName returns a valid name that resembles text. If the name would not begin with a letter, noun is put in front.
 func toName(text, noun string) string {
 	text = accentPattern.ReplaceAllString(norm.NFD.String(strings.ToLower(text)), "")
 	name := strings.Trim(separatorPattern.ReplaceAllString(text, "-"), "-_")

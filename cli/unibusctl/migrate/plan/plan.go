@@ -1,7 +1,7 @@
 // Package plan works out what a plain NATS installation becomes in unibus, and writes the files for that.
 //
-// A user gets exactly their old rights. Where unibus cannot say those, they get fewer. Each difference, and all that cannot move, is
-// a [Finding]. The same input gives the same plan.
+// A user gets exactly their old rights. Where a grant cannot express these rights, the user gets fewer. Each difference, and all
+// that cannot move, is a [Finding]. The same input gives the same plan.
 package plan
 
 import (
@@ -24,7 +24,7 @@ type Plan struct {
 	ServerSettings []ServerSetting `json:"server_settings"`
 	Findings       []Finding       `json:"findings"`
 
-	// Replaced names the settings of the old servers in whose place unibus has its own, and that no program notices.
+	// Replaced names the settings of the old servers that unibus replaces with its own, without any program noticing.
 	Replaced []string `json:"replaced_settings"`
 	// OldVersion is the version of the old server that was asked for the usage, if any was.
 	OldVersion string `json:"old_version,omitempty"`
@@ -41,7 +41,7 @@ type Account struct {
 	programs       []*Program
 	streams        []oldcluster.Stream
 	connections    []oldcluster.Connection
-	hasConnections bool // they were read
+	hasConnections bool // its connections were read from the old cluster
 }
 
 // Usage is what an account has in the old cluster.
@@ -74,7 +74,7 @@ type ServerSetting struct {
 // Kind says how a finding matters.
 type Kind string
 
-// The kinds, by harm.
+// The kinds of findings, ordered by how much harm they do.
 const (
 	CannotMove     Kind = "cannot_move"
 	MoreRights     Kind = "more_rights"
@@ -205,7 +205,7 @@ func appendNew(list []string, more ...string) []string {
 	return list
 }
 
-// handles returns those of the account's programs for which keep is true.
+// handles returns the handles of the account's programs for which keep is true.
 func (a *Account) handles(keep func(*Program) bool) (handles []string) {
 	for _, program := range a.programs {
 		if keep(program) {

@@ -65,7 +65,7 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 	return false
 }
 
-// planLogin lets a program keep its key if it proves that key today.
+// planLogin lets a program keep its key if it logs in with that key today.
 func (p *planner) planLogin(program *Program, usedKeys map[string]bool) {
 	u := program.old
 	about := func(kind Kind, what, instead string) {
@@ -94,7 +94,8 @@ func (p *planner) planLogin(program *Program, usedKeys map[string]bool) {
 	}
 }
 
-// explainMissingUsers names an account whose programs the files do not all have, as with JWTs that only the programs hold.
+// explainMissingUsers adds a finding if the files lack some of an account's programs, as when only the
+// programs hold their JWTs.
 func (p *planner) explainMissingUsers(a *Account) {
 	const instead = "In operator mode, add nsc's directory or the creds files. Otherwise add these programs to access.yaml."
 	unknown := slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {

@@ -57,7 +57,7 @@ func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direc
 			continue
 		}
 		explain(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
-		if queue != "" && direction == "subscribe" { // it has kept other queue groups out
+		if queue != "" && direction == "subscribe" { // the dropped pattern kept other queue groups out, so deny them
 			carried.Deny = appendNew(carried.Deny, widenToFit(subject)+" >")
 		}
 	}
@@ -76,7 +76,7 @@ func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direc
 	return carried
 }
 
-// normalizePattern puts one space between a subject and its queue group, where nats-server takes any.
+// normalizePattern puts one space between a subject and its queue group, where nats-server accepts any white space.
 func normalizePattern(pattern string) string { return strings.Join(strings.Fields(pattern), " ") }
 
 func fitsGrant(pattern, direction string) bool {
@@ -84,7 +84,7 @@ func fitsGrant(pattern, direction string) bool {
 	if direction == "publish" {
 		rights.Publish, rights.Subscribe = rights.Subscribe, rights.Publish
 	}
-	return rights.Validate() == nil && !strings.Contains(pattern, bus.HandlePlaceholder) // to the old server that was plain text
+	return rights.Validate() == nil && !strings.Contains(pattern, bus.HandlePlaceholder) // the old server took {handle} as plain text
 }
 
 // widenToFit returns a pattern that a grant can have, and that matches all that subject does.
@@ -133,7 +133,7 @@ func (p *planner) explainStars(a *Account, program *Program) {
 }
 
 // explainStricterDenies names the denies that an older server has not always enforced: nats-server 2.9 delivers their subjects to a
-// subscription that overlaps the pattern only in part, and to one with wildcards in a denied queue group.
+// subscription that overlaps the pattern only in part, and to a subscription with wildcards in a denied queue group.
 func (p *planner) explainStricterDenies(program *Program) {
 	var major, minor int
 	_, _ = fmt.Sscanf(p.OldVersion, "%d.%d", &major, &minor) // an unknown version counts as old

@@ -111,7 +111,7 @@ func (p *planner) usersOfSetting(s oldconf.Setting, e explanation) (who []string
 		if len(who) == 0 && wereAllRead {
 			return []string{"nobody is connected in this way now"}
 		}
-	case s.Name == "permissions.empty": // its place says who
+	case s.Name == "permissions.empty": // the finding's place in the file already shows whom it concerns
 	case a != nil:
 		return a.handles(anyProgram)
 	case s.Name == "tls.verify_and_map":

@@ -22,14 +22,15 @@ import (
 // This file reads the snapshots of nats-server before 2.15, which are the files of a stream's directory.
 //
 // A file msgs/N.blk has records: their length, sequence, time and the length of the subject; the subject; perhaps the length of the header
-// and the header; the data; a checksum. It also has deleted messages, which only the server can tell from the others.
+// and the header; the data; a checksum. The file also has deleted messages, and only the server knows which they are.
 
 const (
 	recordHeadBytes = 22
 	checksumBytes   = 8
 	maxRecordBytes  = 65 << 20
 	hasHeaderBit    = 1 << 31
-	// noMessageBits are in the sequence of a record that was erased, or says that another was deleted.
+	// noMessageBits are set in the sequence of a record that is not a message: an erased record, or a marker that
+	// another message was deleted.
 	noMessageBits = 1<<63 | 1<<62
 
 	maxConsumerStateBytes = 16 << 20
@@ -84,7 +85,7 @@ func readBlocks(r io.Reader, stream string, each func(backup.Message) error) err
 	})
 }
 
-// readRecord returns the next message, whose sequence is 0 if the record is none. It returns io.EOF only between records.
+// readRecord returns the next message, whose sequence is 0 if the record is not a message. It returns io.EOF only between records.
 func readRecord(r io.Reader, checksum hash.Hash64) (m backup.Message, err error) {
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

@@ -130,7 +130,8 @@ func (c *Comparison) compareConsumers(p pair) {
 			compared.New = new(positionOf(here))
 		}
 		c.Consumers = append(c.Consumers, compared)
-		// One that has gone back to its ack floor has had fewer deliveries, but not fewer than were acknowledged.
+		// A consumer that was rewound to its ack floor has fewer deliveries than the old one, but not fewer than the old
+		// one has acknowledged.
 		isBehind := here.Delivered.Stream < old.AckFloor.Stream && here.Delivered.Consumer < old.AckFloor.Consumer
 		switch {
 		case !exists && settingsOf(old.Config).InactiveThreshold == 0:
@@ -142,8 +143,9 @@ func (c *Comparison) compareConsumers(p pair) {
 	}
 }
 
-// compareEnds compares the first and the last message that both sides may have. Two streams that differ anywhere else were not copied from
-// one another, since each copy is read back. Without a record, it also shows whether both have stored other messages since.
+// compareEnds compares the first and the last message that both sides may have. That is enough to recognize a copy,
+// because each copy was read back in full when it was made. Without a record in the ledger, it also shows whether both
+// sides have stored different messages since the copy.
 func (s Sides) compareEnds(ctx context.Context, c *Comparison, p pair) error {
 	first := max(p.old.State.FirstSeq, p.here.State.FirstSeq, 1)
 	last := min(p.old.State.LastSeq, p.here.State.LastSeq)
@@ -163,7 +165,7 @@ func (s Sides) compareEnds(ctx context.Context, c *Comparison, p pair) error {
 			return fmt.Errorf("unibus: %w", err)
 		}
 		isOnBothSides := isInOld && isHere && old.Seq == here.Seq && old.Seq <= last
-		// The copy may have changed headers of the server.
+		// Headers are not compared, because the copy may have changed those that the server sets.
 		if isOnBothSides && (old.Nanos != here.Nanos || old.Subject != here.Subject || !bytes.Equal(old.Data, here.Data)) {
 			c.addProblem("its message %d is another in unibus", old.Seq)
 			return nil

@@ -14,12 +14,13 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file decides where the consumers of a copy go on, and pauses them until the copy is active.
+// This file decides where the consumers of a copy resume, and pauses them until the copy is active.
 
 const (
 	// inertPause outlasts any move. A paused consumer delivers nothing, and does not expire.
 	inertPause = 100 * 365 * 24 * time.Hour
-	// maxExactPending bounds the messages that a consumer's state lists one by one. The servers pass it on in one piece.
+	// maxExactPending bounds the messages that a consumer's state lists one by one. The servers send that state to each
+	// other in one message.
 	maxExactPending = 20_000
 	// redeliveryDelay is longer than a consumer waits before it looks for messages that are overdue.
 	redeliveryDelay = 3 * time.Second
@@ -29,7 +30,8 @@ var errEnoughRead = errors.New("the rest of the snapshot is not needed")
 
 // placeConsumers returns the consumers to restore.
 //
-// The list of consumers does not say which messages are unacknowledged, so a restore goes back to the ack floor. Some snapshots do say it.
+// The list of consumers does not say which messages are unacknowledged, so a restore goes back to the ack floor. Some snapshots do list
+// these messages, and then the consumer's exact state is restored.
 func (j *job) placeConsumers(ctx context.Context, r *reader) ([]backup.PlacedConsumer, error) {
 	exact := j.readExactStates(ctx, r)
 	placed, err := j.transfer().PlaceConsumers(func(each func(backup.Message) error) error { return r.read(ctx, each) })
@@ -40,7 +42,7 @@ func (j *job) placeConsumers(ctx context.Context, r *reader) ([]backup.PlacedCon
 		p := &placed[i]
 		c, _ := j.old.consumer(p.Name)
 		state, isExact := exact[p.Name]
-		isPassingOverValues := len(p.State.Pending) > 0 // which the server's own state does not describe
+		isPassingOverValues := len(p.State.Pending) > 0 // it skips replaced values, which the snapshot's state does not describe
 		switch {
 		case isExact && agrees(state, c) && !isPassingOverValues:
 			maps.DeleteFunc(state.Redelivered, func(seq, _ uint64) bool { return seq > c.Delivered.Stream })
@@ -63,7 +65,8 @@ func (j *job) placeConsumers(ctx context.Context, r *reader) ([]backup.PlacedCon
 	return placed, nil
 }
 
-// mayRepeat reports whether a consumer may have acknowledged messages after its ack floor. A work queue has none of those any more.
+// mayRepeat reports whether a consumer may have acknowledged messages after its ack floor. That cannot matter in a work queue, which has
+// removed the acknowledged messages.
 func (j *job) mayRepeat(c backup.Consumer) bool {
 	isOnlyUnacknowledged := c.Delivered.Consumer-c.AckFloor.Consumer == uint64(c.Unacknowledged)
 	return c.Unacknowledged > 0 && !isOnlyUnacknowledged && j.old.settings.Retention != "workqueue"
@@ -80,13 +83,14 @@ func agrees(s backup.ConsumerState, c backup.Consumer) bool {
 	return c.Unacknowledged > 0 && c.Unacknowledged <= maxExactPending && len(s.Pending) == c.Unacknowledged && hasSameDeliveries
 }
 
-// readExactStates returns the consumers' states from a snapshot, as far as it has them and any is needed.
+// readExactStates returns the consumers' states from a snapshot, if any state is needed, and as far as the snapshot has them.
 func (j *job) readExactStates(ctx context.Context, r *reader) map[string]backup.ConsumerState {
 	isNeeded := false
 	for _, c := range j.old.consumers {
 		isNeeded = isNeeded || j.mayRepeat(c)
 	}
-	// For the final run the programs are stopped, so nobody waits for a message to be removed.
+	// On an older server, a snapshot delays the removal of messages. That does no harm in the final run, for which the
+	// programs are stopped.
 	isAllowed := r.version.isSnapshotHarmless(j.old.settings) || (j.run.Final && !j.old.settings.removesConsumed())
 	if !isNeeded || !isAllowed || !r.version.canSnapshot(j.old.settings) {
 		return nil
@@ -124,7 +128,8 @@ func checkPositions(placed []backup.PlacedConsumer, copied *streamInfo) error {
 	return nil
 }
 
-// resumeConsumers ends the pause of the copy's consumers. One that was paused in the old cluster stays so for as long as it would there.
+// resumeConsumers ends the pause of the copy's consumers. A consumer that was paused in the old cluster stays paused
+// until the same time.
 func (j *job) resumeConsumers(ctx context.Context) error {
 	for _, c := range j.old.consumers {
 		var request any
@@ -136,7 +141,7 @@ func (j *job) resumeConsumers(ctx context.Context) error {
 			return fmt.Errorf("cannot resume its consumer %s: %w", c.Name, err)
 		}
 	}
-	return backup.Retry(ctx, settleTimeout, func() error { // the servers respond before they have done it
+	return backup.Retry(ctx, settleTimeout, func() error { // the servers respond before the pause has ended
 		here, err := fetchStream(ctx, j.run.New, j.name())
 		if err != nil {
 			return err

@@ -47,7 +47,7 @@ type job struct {
 	isOnlyName bool              // unibus lists the stream, but no server has it
 	originEnds map[string]uint64 // the last sequences of its origins in the old account
 
-	// These belong to one attempt.
+	// These fields are set anew by each attempt.
 	changes            fields
 	canBeFinal         bool
 	hasOverdueMessages bool
@@ -134,7 +134,7 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 // do takes the steps that the plan has left.
 func (j *job) do(ctx context.Context) error {
 	if j.step == stepActivate {
-		// The plan may be old by now.
+		// Fetch the stream again, because it may have changed since the plan.
 		old, err := fetchStream(ctx, j.run.Old, j.name())
 		if err != nil {
 			return j.run.explainOld(ctx, err)
@@ -221,7 +221,7 @@ func (j *job) send(ctx context.Context, r *reader, consumers []backup.PlacedCons
 		return sent, err
 	}
 	defer upload.Close()
-	j.isOnlyName = true // whatever comes of it
+	j.isOnlyName = true // from now on unibus lists the stream, even if the upload fails
 	sent.empty = backup.NewChecksum()
 	sent.checksum = sent.empty
 	var unreported int64
@@ -267,7 +267,7 @@ func (j *job) beginUpload(ctx context.Context, consumers []backup.PlacedConsumer
 	if err != nil {
 		return nil, err
 	}
-	// Without the response to this request, an interrupt could not remove the stream that it makes.
+	// An interrupt must not cancel this request at once: without its response, the stream that it creates could not be removed.
 	beginning, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
@@ -281,12 +281,12 @@ func (j *job) beginUpload(ctx context.Context, consumers []backup.PlacedConsumer
 	return upload, err
 }
 
-// abort removes what the servers have of an unfinished upload, also after an interrupt. Its name has been taken by the upload, and
-// until that is finished it takes no messages.
+// abort removes what the servers have of an unfinished upload, also after an interrupt. That is safe, because the upload has created the
+// stream, and the stream takes no messages until the upload is finished.
 func (j *job) abort(ctx context.Context, upload *backup.Upload) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	// Nobody may answer these two, for a stream that is only a name.
+	// The next two requests may get no response if the stream is listed but no server has it, so they get only part of the time.
 	asking, cancelAsking := context.WithTimeout(ctx, cleanupTimeout/3)
 	defer cancelAsking()
 	upload.Abort(asking)
@@ -392,7 +392,8 @@ func (j *job) verify(ctx context.Context, sent sentMessages, consumers []backup.
 	return j.run.Ledger.put(j.name(), *j.record)
 }
 
-// compareRest is for a copy that differs from what was sent. It may only lack messages, which its own settings have removed.
+// compareRest checks a copy that differs from what was sent. The only difference allowed is that the copy lacks messages
+// which its own settings have removed.
 func (j *job) compareRest(ctx context.Context, messages, sent uint64) error {
 	s := j.old.settings
 	isFilling := s.isSelfDriven() && s.hasLimits()
@@ -408,7 +409,8 @@ func (j *job) compareRest(ctx context.Context, messages, sent uint64) error {
 	return nil
 }
 
-// removeEarlier deletes what unibus has under the stream's name. It looks once more, because much time may have passed since the plan.
+// removeEarlier deletes what unibus has under the stream's name. It checks the stream once more, because much time may
+// have passed since the plan.
 func (j *job) removeEarlier(ctx context.Context) error {
 	if j.here == nil && !j.isOnlyName {
 		return nil
@@ -459,8 +461,8 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	return cmp.Or[error](j.update(ctx, before, nil), err, &verdict{Refused, "a program has just written to it in unibus"})
 }
 
-// checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that has removed them for that.
-// The old stream would not bring them back.
+// checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that removes what it has delivered,
+// such as a work queue. Replacing the stream would lose these messages.
 func (j *job) checkNothingTaken(ctx context.Context) error {
 	if j.here == nil {
 		return nil
@@ -489,8 +491,9 @@ func (j *job) update(ctx context.Context, s *streamInfo, changes fields) error {
 	return j.run.New.Query(ctx, "STREAM.UPDATE."+j.name(), config, nil)
 }
 
-// finish makes the copy active in a final run. The settings come last, because they remove the mark by which a repeated run knows
-// that this is still to do. The ledger comes first, or that run would not know the active stream for a copy.
+// finish makes the copy active in a final run. The settings come last, because they remove the mark inertKey, by which a
+// repeated run knows that the copy is not active yet. The ledger is written first, because otherwise a repeated run would
+// not recognize the active stream as a copy.
 func (j *job) finish(ctx context.Context, action Action) error {
 	if !j.run.Final {
 		j.result.Action = action
@@ -501,7 +504,7 @@ func (j *job) finish(ctx context.Context, action Action) error {
 	if err := j.run.Ledger.put(j.name(), active); err != nil {
 		return err
 	}
-	if j.hasOverdueMessages { // newer values would overtake them
+	if j.hasOverdueMessages { // newer values would overtake the overdue messages
 		if err := stream.Pause(ctx, redeliveryDelay); err != nil {
 			return err
 		}

@@ -13,8 +13,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Ledger is a file that says which streams of one account have been copied, and how both sides were then. It has names and numbers, and
-// nothing of any message. Without it, a rehearsal is copied again, and a final copy is never replaced.
+// Ledger is a file that says which streams of one account have been copied, and the state of both sides at that time.
+// It has names and numbers, and nothing of any message. Without it, a stream that a rehearsal has copied is copied
+// again, and a final copy is never replaced.
 //
 // The streams cannot carry this in their metadata: nats-server would then refuse a program that creates its stream at each start.
 type Ledger struct {
@@ -28,7 +29,7 @@ type Ledger struct {
 type record struct {
 	Old  fingerprint `json:"old"`  // before its messages were read
 	Copy fingerprint `json:"copy"` // when it was read back, and again when it got its own settings
-	// LastStored is the time of the message with the last sequence, if the copy had that.
+	// LastStored is the time of the message with the last sequence, if the copy had that message.
 	LastStored time.Time `json:"last_stored,omitzero"`
 	// CanBeFinal is false if the copy lacks something that the final run would give it.
 	CanBeFinal bool     `json:"can_be_final"`
@@ -62,7 +63,7 @@ func OpenLedger(path string) (*Ledger, error) {
 	return l, nil
 }
 
-// find returns the record of a stream in unibus, which may be nil.
+// find returns the record of the stream s in unibus. s may be nil.
 func (l *Ledger) find(s *streamInfo) (record, bool) {
 	if s == nil {
 		return record{}, false

@@ -51,7 +51,7 @@ func (p pair) describeOwnData() string {
 	return describeUse(p.record.Copy, p.here)
 }
 
-// decide returns the next step, and if there is none the result.
+// decide returns the next step for the stream. If there is no step to take, it returns the result and its reason.
 func (p pair) decide(isFinal bool) (next step, action Action, why string) {
 	if p.here == nil {
 		return stepCopy, "", ""
@@ -95,11 +95,11 @@ func (p pair) decideForActive(isFinal, isOldUnchanged bool) (next step, action A
 		return stepNone, Unchanged, ""
 	case !isFinal:
 		return stepNone, Left, "a final run has copied it, and a rehearsal does not undo that"
-	case isOther && p.here.State.LastSeq > 0: // the copy may be the only one of its messages
+	case isOther && p.here.State.LastSeq > 0: // the copy may be all that is left of that other stream
 		return stepNone, Refused, "unibus has the copy of another stream of this name"
 	case own == "":
 		return stepCopy, "", ""
-	case oldUse == "": // messages have expired
+	case oldUse == "": // the old stream has changed only because messages have expired
 		return stepNone, Unchanged, ""
 	}
 	return stepNone, Refused, fmt.Sprintf("both sides were used since the copy: in the old cluster %s, and in unibus %s", oldUse, own)
@@ -141,7 +141,7 @@ func (r *run) plan(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// fetchCopy returns a listed stream of unibus, or nil if it is only the name that a failed restore has left.
+// fetchCopy returns a listed stream of unibus, or nil if no server has it, as after a failed restore.
 func fetchCopy(ctx context.Context, c *backup.Client, name string) (*streamInfo, error) {
 	if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 		if _, err := c.IsEmpty(ctx, name); err != nil { // a server that starts also denies having a stream, but not for long
@@ -154,8 +154,9 @@ func fetchCopy(ctx context.Context, c *backup.Client, name string) (*streamInfo,
 	return fetchStream(ctx, c, name)
 }
 
-// protectFollowers deals with the mirrors and sources of streams that are replaced. The server would take such an origin for a new one,
-// and read it from its start. So they are replaced with it; and if one cannot be, its origin stays too.
+// protectFollowers deals with the mirrors and sources of streams that are replaced. The server would take a replaced origin for a new
+// stream, and read it again from its start. So a mirror or sourcing stream is replaced together with its origin; if it cannot be
+// replaced, the origin is not replaced either.
 func (r *run) protectFollowers() {
 	for hasChanged := true; hasChanged; {
 		hasChanged = false
@@ -172,7 +173,8 @@ func (r *run) protectFollowers() {
 	}
 }
 
-// replaceFollower reports whether it has changed the plan.
+// replaceFollower plans to replace the named stream together with its origin of, or else refuses to replace the origin. It reports
+// whether it has changed the plan.
 func (r *run) replaceFollower(of *job, name string) bool {
 	follower := r.job(name)
 	isReplaceable := follower != nil && follower.here != nil && (follower.result.Action == Unchanged || follower.step == stepActivate) &&

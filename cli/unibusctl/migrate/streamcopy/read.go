@@ -27,20 +27,20 @@ const (
 type version int
 
 const (
-	versionRemovesByLimits   version = 210 // during a snapshot
-	versionRemovesAnything   version = 214 // during a snapshot
-	versionSnapshotsMessages version = 215 // and not files, so that it can do so for memory streams too
+	versionRemovesByLimits   version = 210 // applies a stream's limits also during a snapshot
+	versionRemovesAnything   version = 214 // removes any message also during a snapshot
+	versionSnapshotsMessages version = 215 // snapshots have messages, not files, and so work for memory streams too
 )
 
-// parseVersion returns 0, which counts as the oldest, for a text that is none.
+// parseVersion returns 0, which counts as the oldest, for a text that is not a version.
 func parseVersion(s string) version {
 	var major, minor int
 	_, _ = fmt.Sscanf(s, "%d.%d", &major, &minor)
 	return version(100*major + minor)
 }
 
-// isSnapshotHarmless reports whether the server goes on removing the stream's messages during a snapshot. An older one keeps what is
-// acknowledged or replaced meanwhile.
+// isSnapshotHarmless reports whether the server goes on removing the stream's messages during a snapshot. An older server keeps the
+// messages that are acknowledged or replaced meanwhile.
 func (v version) isSnapshotHarmless(s settings) bool {
 	switch {
 	case v >= versionRemovesAnything:
@@ -140,8 +140,8 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 	return slices.Sorted(slices.Values(info.State.Deleted)), nil
 }
 
-// readOneByOne requests the next message from each of several sequences at once. Within a gap they all give the same one, so the number
-// of requests follows that of the different responses.
+// readOneByOne requests the next message from each of several sequences at once. Within a gap, all requests return the same message, so
+// it adapts the number of parallel requests to the number of different messages that came back.
 func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(backup.Message) error) error {
 	type response struct {
 		message backup.Message

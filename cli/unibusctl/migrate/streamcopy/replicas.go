@@ -12,12 +12,15 @@ import (
 	"unibus.internal/cli/unibusctl/backup"
 )
 
-// maxFollowerSilence is when a follower counts as down. Its leader says so only after some minutes.
+// maxFollowerSilence is how long a follower may be silent before it counts as down. Its leader reports it as down
+// only after some minutes.
 const maxFollowerSilence = 15 * time.Second
 
-// waitForReplicas waits until the followers have what the leaders of the copies have. A node that is down gets it when it is back.
+// waitForReplicas waits until the followers have what the leaders of the copies have. A node that is down catches
+// up when it is back.
 //
-// A leader calls its followers current before they have begun to copy. But the account's usage is the sum of what each server holds.
+// A leader calls its followers current before they have begun to copy. So this also watches the account's usage, which is the sum of
+// what each server really holds.
 func (r *run) waitForReplicas(ctx context.Context) {
 	var timeout time.Duration
 	var copies []*job
@@ -32,7 +35,8 @@ func (r *run) waitForReplicas(ctx context.Context) {
 	}
 	var down []string
 	began := time.Now()
-	// Programs may add messages all the time, and the usage is always a little old.
+	// Programs may add messages all the time, and the usage is always a little old. So it is compared with the
+	// lowest size seen so far.
 	least := int64(math.MaxInt64)
 	err := backup.Retry(ctx, timeout, func() error {
 		list := replicaCount{waited: time.Since(began)}

@@ -19,7 +19,7 @@ import (
 
 const (
 	maxConcurrentQueries = 16
-	// maxConcurrentCopies hides the time that a small stream waits for its leaders.
+	// maxConcurrentCopies lets other copies go on while a small stream waits for its leaders to be elected.
 	maxConcurrentCopies = 4
 )
 
@@ -101,7 +101,7 @@ type run struct {
 	notes          []string
 	hasBegunCopies bool
 
-	mu          sync.Mutex // guards the callbacks and these
+	mu          sync.Mutex // guards the callbacks, done and total
 	done, total int64
 }
 
@@ -136,7 +136,7 @@ func (r *run) execute(ctx context.Context) {
 		}
 	}
 	groups := inOrder(open)
-	for _, group := range slices.Backward(groups) { // a follower goes before its origin does
+	for _, group := range slices.Backward(groups) { // remove a mirror or sourcing stream before its origin
 		for _, j := range group {
 			if j.step == stepCopy && j.here != nil && len(j.here.settings.origins()) > 0 {
 				j.fail(j.removeEarlier(ctx))
@@ -161,7 +161,7 @@ func (r *run) execute(ctx context.Context) {
 	r.noteLeftovers()
 }
 
-// findLateUse looks at the old streams once more. A program that writes seldom may have missed the moment of a stream's own copy.
+// findLateUse looks at the old streams once more. A program that writes seldom may have been quiet while its stream was being copied.
 func (r *run) findLateUse(ctx context.Context, jobs []*job) {
 	forEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
 		if !r.Final || !j.isDone() || j.old.settings.AllowSchedules {
@@ -194,7 +194,8 @@ func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
 	}
 }
 
-// noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They may be the last ones, and so they stay.
+// noteLeftovers names the copies of streams that the old cluster has deleted since a rehearsal. They are not deleted,
+// because they may be the only copies left.
 func (r *run) noteLeftovers() {
 	for _, s := range r.here {
 		if s.isInert() && r.Final && len(r.Streams) == 0 && r.job(s.name()) == nil {
@@ -276,7 +277,8 @@ func (s Sides) checkOldLogin(ctx context.Context) error {
 	return nil
 }
 
-// explainOld names the cluster, and a missing permission, to which the server does not respond.
+// explainOld adds to err that it comes from the old cluster. It also names a missing permission, which shows only in
+// that the server does not respond.
 func (s Sides) explainOld(ctx context.Context, err error) error {
 	if nc, dialErr := s.Old.Conn(ctx); dialErr == nil && errors.Is(nc.LastError(), nats.ErrPermissionViolation) {
 		err = nc.LastError()

@@ -62,7 +62,7 @@ func (j *job) inertConfig() (json.RawMessage, error) {
 	changes := maps.Clone(j.changes)
 	maps.Copy(changes, j.transfer().InterimSettings())
 	maps.Copy(changes, inertMark(s, j.old.State.LastSeq))
-	if j.run.Final && s.isSelfDriven() { // it gets messages at once, and must treat them as the old stream would
+	if j.run.Final && s.isSelfDriven() { // the copy gets messages at once, and must treat them as the old stream would
 		return backup.WithFields(j.old.Config, changes)
 	}
 	maps.Copy(changes, closedSettings(s))

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/backup"
 )
 
-// This file makes a stream with sources go on where it was. A mirror needs no help: it continues after its own last sequence.
+// This file makes a stream with sources resume where it was. A mirror needs no help: it continues after its own last sequence.
 //
 // The new server takes its position in an origin from the sourceHeader of the latest message that came from there. But in a restore it
 // overlooks the headers of nats-server 2.9, and that message may have been removed. It would then read the origin again from an earlier
@@ -86,7 +86,8 @@ func (s *streamInfo) originInfos() []originInfo {
 	return s.Sources
 }
 
-// hasAllOf reports whether the stream has got all messages of an origin. One that refuses messages may say so although it has not.
+// hasAllOf reports whether the stream has got all messages of an origin. It is false for a stream that may be full, because a stream that
+// refuses messages can report no lag although it lacks some.
 func (s *streamInfo) hasAllOf(name string) bool {
 	infos := slices.DeleteFunc(slices.Clone(s.originInfos()), func(o originInfo) bool { return o.Name != name })
 	isBehind := slices.ContainsFunc(infos, func(o originInfo) bool { return o.Lag > 0 || !o.isConnected() })
@@ -130,8 +131,8 @@ func (o origin) withPosition(header []byte, seq uint64) []byte {
 // sourcePosition is how far a stream has read one origin.
 type sourcePosition struct {
 	origin
-	carrier uint64 // the stream's latest message from there, or 0
-	reached uint64 // the origin's sequence
+	carrier uint64 // the stream's latest message from this origin, or 0
+	reached uint64 // the last sequence read from the origin
 	later   uint64 // the number of the stream's messages after the carrier
 }
 
@@ -142,7 +143,8 @@ func (p *sourcePosition) add(m backup.Message, words []string, seq uint64) {
 	}
 }
 
-// findSourcePositions finds out how far the old stream has read each origin, and changes the copy's settings where no message can say so.
+// findSourcePositions finds out how far the old stream has read each origin, and puts the position into the copy's settings if no message
+// is left that can carry it.
 func (j *job) findSourcePositions(ctx context.Context, r *reader) ([]sourcePosition, error) {
 	var positions []sourcePosition
 	for _, o := range j.old.settings.Sources {
@@ -185,7 +187,7 @@ func (j *job) correctPosition(p *sourcePosition) (start uint64) {
 	switch {
 	case p.Consumer != nil:
 		return 0
-	case isCaughtUp && (hasGap || p.reached > end): // the latter if the origin was made anew
+	case isCaughtUp && (hasGap || p.reached > end): // reached is beyond end if the origin was recreated
 		p.reached = end
 	case hasGap:
 		j.note("it may get messages of %s again that it has removed, because it was not known to have all of them", p.Name)

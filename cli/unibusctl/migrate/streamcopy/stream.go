@@ -47,7 +47,7 @@ func (s settings) follows(name string) bool {
 	return slices.ContainsFunc(s.origins(), func(o origin) bool { return o.External == nil && o.Name == name })
 }
 
-// isSelfDriven reports whether the server itself adds messages. It can be told so only when the stream is made.
+// isSelfDriven reports whether the server itself adds messages. The settings for that can be given only when the stream is created.
 func (s settings) isSelfDriven() bool { return len(s.origins()) > 0 || s.AllowSchedules }
 
 // expires reports whether the stream loses messages while nobody uses it.
@@ -97,7 +97,7 @@ type streamInfo struct {
 func (s *streamInfo) name() string { return s.settings.Name }
 
 func (s *streamInfo) decodeSettings() error {
-	// The second pass fills the fields of the embedded type that settings has too.
+	// The second pass fills the fields of the embedded type that are shadowed by fields of settings.
 	return errors.Join(json.Unmarshal(s.Config, &s.settings), json.Unmarshal(s.Config, &s.settings.StreamSettings))
 }
 
@@ -121,7 +121,7 @@ func fetchState(ctx context.Context, c *backup.Client, name string, request any)
 	return info, info.decodeSettings()
 }
 
-// fetchStream returns a stream with its lasting consumers. Those are read first, so that none is ahead of the stream.
+// fetchStream returns a stream with its lasting consumers. The consumers are read first, so that none is ahead of the stream.
 func fetchStream(ctx context.Context, c *backup.Client, name string) (*streamInfo, error) {
 	consumers, err := c.Consumers(ctx, name)
 	if err != nil {
@@ -163,7 +163,7 @@ func (s consumerSettings) isLasting() bool {
 	return !isEphemeral && !s.Direct && !s.Sourcing
 }
 
-// fingerprint is all by which a stream is known to be unchanged.
+// fingerprint holds the values that are compared to tell whether a stream is unchanged.
 type fingerprint struct {
 	Created   time.Time           `json:"created"`
 	Settings  string              `json:"settings"` // a digest
@@ -174,7 +174,7 @@ type fingerprint struct {
 	Consumers map[string]position `json:"consumers"`
 }
 
-// position is all by which a consumer is known to be unchanged.
+// position holds the values that are compared to tell whether a consumer is unchanged.
 type position struct {
 	Created        int64            `json:"created"`
 	Settings       string           `json:"settings"`
@@ -219,13 +219,15 @@ func (f fingerprint) equal(other fingerprint) bool {
 	return f.Created.Equal(other.Created) && f.Settings == other.Settings && hasSameState && maps.Equal(f.Consumers, other.Consumers)
 }
 
-// hasMovedFrom reports whether the consumer has had a delivery or an acknowledgement. Its other numbers also change when messages expire.
+// hasMovedFrom reports whether the consumer has had a delivery or an acknowledgement. It ignores the numbers that also
+// change when messages expire.
 func (p position) hasMovedFrom(before position, messagesExpire bool) bool {
 	hasAcknowledged := p.Unacknowledged != before.Unacknowledged && !messagesExpire
 	return p.Delivered.Consumer != before.Delivered.Consumer || hasAcknowledged
 }
 
-// takeSettings takes only the settings of a later fingerprint. What programs have done meanwhile must not pass for a part of the copy.
+// takeSettings copies only the settings from a later fingerprint. The other values stay, so that what programs have done meanwhile
+// still shows as a change since the copy.
 func (f *fingerprint) takeSettings(later fingerprint) {
 	f.Settings = later.Settings
 	f.Consumers = maps.Clone(f.Consumers)

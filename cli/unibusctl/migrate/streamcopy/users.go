@@ -21,7 +21,7 @@ type Directory interface {
 	Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error)
 }
 
-// User is one who has a grant for the account.
+// User is a user who has a grant for the account.
 type User struct {
 	Handle    bus.Handle `json:"handle"`
 	NKey      string     `json:"nkey"`
@@ -36,7 +36,7 @@ type Users struct {
 	Partial bool `json:"users_partial,omitempty"`
 }
 
-// FindUsers returns the users of an account, without the one who has the nkey self.
+// FindUsers returns the users of an account, except the user with the nkey self.
 func FindUsers(ctx context.Context, d Directory, account bus.AppAccount, self string) (Users, error) {
 	grants, err := d.Grants(ctx, bus.GrantQuery{Account: account})
 	if err != nil {
@@ -62,7 +62,8 @@ func FindUsers(ctx context.Context, d Directory, account bus.AppAccount, self st
 	return found, nil
 }
 
-// findLastLogins sets LastLogin of the users, which it removes from absent. It reports whether it has read all that could name the others.
+// findLastLogins searches the audit log for the users in absent, sets their LastLogin, and removes them from absent. It reports whether
+// the search was complete: it has found them all, or has read the whole log.
 func findLastLogins(ctx context.Context, d Directory, account bus.AppAccount, absent map[string]*User) bool {
 	q := bus.AuditQuery{Kind: bus.AuditConnect, Result: "allow", Newest: true, Limit: 500}
 	for range maxAuditPages {

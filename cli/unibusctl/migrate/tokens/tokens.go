@@ -125,7 +125,7 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 	return logins, nil
 }
 
-// fileName has the account only for a machine with several.
+// fileName returns the name of a token's file. It includes the account only if the machine has several accounts.
 func fileName(f access.File, l Login) string {
 	for name, account := range f.Accounts {
 		if _, isGranted := account.Users[l.Handle]; isGranted && name != l.Account {
@@ -135,7 +135,8 @@ func fileName(f access.File, l Login) string {
 	return string(l.Handle) + ".token"
 }
 
-// checkApplied also keeps a namesake from getting a token that was meant for the entry's machine.
+// checkApplied returns an error unless the cluster has the machine of l and its grant. It also keeps another user with the same handle
+// from getting a token that was meant for that machine.
 func (i *issuer) checkApplied(l Login) error {
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
 		return u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine && (l.NKey != "" || access.IsGeneratedKey(u.SignPub))
@@ -178,7 +179,8 @@ func (i *issuer) findToken(l *Login, path string) error {
 	return nil
 }
 
-// prepareDir also keeps the tokens out of Git, which the directory of a plan is meant for.
+// prepareDir creates the directory of the tokens. It also keeps them out of Git, because the directory of a plan is
+// meant to be committed.
 func (i *issuer) prepareDir() error {
 	if err := os.MkdirAll(i.Dir, 0o700); err != nil {
 		return bus.E(bus.Invalid, "%w", err)
@@ -190,7 +192,8 @@ func (i *issuer) prepareDir() error {
 	return term.WriteFile(ignore, []byte("*.token\n"), 0o644, false)
 }
 
-// create goes on after an interruption, so that no token is left whose secret nobody has.
+// create creates the token of l, and writes its file. It finishes even after an interruption, so that no token is
+// left whose secret nobody has.
 func (i *issuer) create(ctx context.Context, l *Login) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), i.Timeout)
 	defer cancel()

@@ -82,7 +82,7 @@ const userInput = value => /** @type {never} */ (suggest(el("input", { name: "us
 /** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */
 export async function change(out, action, about) {
   const done = await act(action, about);
-  // The dialog of a revoke has shown all but the warnings.
+  // Before a revoke, the dialog has already shown all notes except the warnings.
   const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning) : done.notes;
   const left = [consequences(notes), doubt(done)].filter(Boolean);
   out.replaceChildren(...left);
