@@ -22,7 +22,7 @@ func TestCanIFollowsTheLogin(t *testing.T) {
 		{"active", "", true},
 		{"suspended", "shop", false},
 		{"too_many_rooms", "shop", false},
-		{"no_grant", "shop", true}, // of another default account
+		{"no_grant", "shop", true}, // this refusal is about the default account, not about shop
 		{"rooms_and_default_account", "shop", true},
 		{"rooms_and_default_account", "", false},
 	} {

@@ -23,7 +23,8 @@ func writeTestFile(t *testing.T, name, text string) string {
 	return file
 }
 
-// The token of a reusable invite is in the output only with --secrets-out -, and goes into no file that others can read.
+// The token of a reusable invite is in the output only with --secrets-out -, and is never written to a file that
+// other users can read.
 func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
 	var invites atomic.Value
 	run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
@@ -58,7 +59,8 @@ func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
 	}
 }
 
-// For a file that earlier releases read, a pipe gets what they print, and stderr the rest. A file of version 3 gets all on stdout.
+// For a file that earlier releases read, a pipe gets what these releases print, and stderr the rest. A file of
+// version 3 gets all on stdout.
 func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 	run := newStaticAPIRunner(t, http.StatusOK, "application/json", `{"user":{"handle":"root"},`+
 		`"users":[{"handle":"root","role":"admin","status":"active"},{"handle":"carol","role":"member","status":"active"}]}`)
@@ -75,7 +77,7 @@ func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 	}
 }
 
-// A run whose change somebody undoes at once does not exit with 0, and does not make it again.
+// A run whose change somebody undoes at once does not exit with 0, and does not repeat the change.
 func TestApplyComparesOnceMore(t *testing.T) {
 	file := writeTestFile(t, "access.yaml", "version: 2\nusers: {bob: {budget: 2}}\n")
 	key := bus.RandomPublicKey()
@@ -96,7 +98,7 @@ func TestApplyComparesOnceMore(t *testing.T) {
 	}
 }
 
-// Of two invites that two runs create for one person, the later one is withdrawn by its own run.
+// If two runs each create an invite for the same person, the run that created the later invite withdraws it.
 func TestApplyLeavesOneInvite(t *testing.T) {
 	file := writeTestFile(t, "access.yaml", "users: {zoe: {}}\n")
 	const invite = `{"id":"%s","handle":"zoe","status":"open","role":"member","expires_at":"2999-01-01T00:00:00Z","revision":%d,"token":"ubi_1"}`

@@ -30,7 +30,7 @@ func TestCommandsInheritNoSpentCredential(t *testing.T) {
 	}
 }
 
-// stepRecorder fails at one change, which a cluster cannot be made to do.
+// stepRecorder fails at one chosen change. A real cluster cannot be made to do that.
 type stepRecorder struct {
 	backend
 	steps  []string
@@ -60,7 +60,7 @@ func (r *stepRecorder) AdmitMember(context.Context, bus.RoomID, string, bus.Memb
 	return r.step("admit")
 }
 
-// A machine becomes an admin last, and each failure before that says how to go on.
+// A machine gets the role admin in the last step, and each failure before that step says how to go on.
 func TestUnfinishedMachineIsNoAdmin(t *testing.T) {
 	steps := []string{"add member", "mark", "admit", "make admin"}
 	for failAt, hint := range []string{

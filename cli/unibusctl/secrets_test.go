@@ -80,7 +80,7 @@ func eachCommand(c *cli.Command, path []string, do func(*cli.Command, []string))
 	}
 }
 
-// No flag prints a secret, and only those for content pass one to their command.
+// No flag prints a secret, and only the flags for content pass a secret to their command.
 func TestNoFlagPrintsASecret(t *testing.T) {
 	t.Parallel()
 	a, _, _ := testApp()
@@ -139,7 +139,7 @@ func TestNoArgumentPrintsASecret(t *testing.T) {
 			}
 		}
 	})
-	reached = slices.DeleteFunc(reached, func(name string) bool { return name == "[INVITE]" }) // only if it is an invite's turn
+	reached = slices.DeleteFunc(reached, func(name string) bool { return name == "[INVITE]" }) // it is reached only in the trials whose secret is an invite
 	slices.Sort(reached)
 	if got := strings.Join(slices.Compact(reached), " "); got != "PATH [ALERT...] [TEXT] [TEXT|-]" {
 		t.Errorf("these arguments take a secret: %s", got)
@@ -159,7 +159,7 @@ func TestNoVariablePrintsASecret(t *testing.T) {
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == "UNIBUS_INVITE" }) {
 		for _, secret := range canarySecrets {
 			if name == "UNIBUS_CREDENTIAL" && strings.HasPrefix(secret, "ubc_") {
-				continue // its place; credential.txtar has its errors
+				continue // a credential belongs here; credential.txtar tests its errors
 			}
 			a, out, errw := testApp()
 			a.Getenv = func(n string) string { return map[string]string{name: secret}[n] }

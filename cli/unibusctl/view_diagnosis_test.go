@@ -50,7 +50,7 @@ func TestDiagnosisAtTerminal(t *testing.T) {
 	}
 }
 
-// A pipe gets what it always has, and the problems go to stderr.
+// A pipe gets the same output as from earlier releases, and the problems go to stderr.
 func TestDiagnosisInPipe(t *testing.T) {
 	u, d := fixtureDiagnosis()
 	before, want, _ := testApp()
@@ -65,7 +65,7 @@ func TestDiagnosisInPipe(t *testing.T) {
 	}
 }
 
-// logs without a room reads the servers' logs, and with one it is what it was.
+// logs without a room reads the servers' logs. With a room it still shows that room's history.
 func TestLogsKeepsItsReleasedMeaning(t *testing.T) {
 	for line, want := range map[string]string{
 		"logs":                       "cluster logs",

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// stateWithGrants is testState in which bob has shop in full, carl subscribes there by default, eve has it through a group, and ann
-// has billing for eight hours.
+// stateWithGrants is testState with grants. For the account shop, bob has full access, carl may subscribe and has it as his default
+// account, and eve has it through a group. ann has billing for eight hours.
 func stateWithGrants(t *testing.T) (State, map[string]string) {
 	t.Helper()
 	s, keys := testState(t)
@@ -45,7 +45,7 @@ func planSteps(text string, s State, o Options) (steps []string, err error) {
 	return steps, err
 }
 
-// A file changes the grants that it names, and no mistake in it stands for more access.
+// A file changes the grants that it names, and no mistake in a file gives more access.
 func TestPlanAccounts(t *testing.T) {
 	s, keys := stateWithGrants(t)
 	prune := Options{Prune: true, MaxLosingAccess: 100}
@@ -137,7 +137,7 @@ func TestExportAccounts(t *testing.T) {
 	}
 }
 
-// An entry states the limit of connections too. A plan names a limit that comes, changes or goes, and an export keeps it.
+// An entry states the limit of connections too. A plan names a limit that is added, changed or removed, and an export keeps it.
 func TestPlanConnectionLimits(t *testing.T) {
 	s, _ := stateWithGrants(t)
 	s.Grants = slices.Delete(s.Grants, 2, 3)

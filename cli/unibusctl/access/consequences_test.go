@@ -38,7 +38,7 @@ func newShop() *shop {
 	return s
 }
 
-// user returns a user, whom it adds if need be. The pointer is valid until the next one is added.
+// user returns a user, and adds them first if necessary. The pointer is valid until the next user is added.
 func (s *shop) user(h bus.Handle) *bus.UserInfo {
 	for i := range s.Users {
 		if s.Users[i].Handle == h {
@@ -71,14 +71,15 @@ func (s *shop) grant(h bus.Handle, rights bus.AccountRights) *bus.GrantInfo {
 	return &s.Grants[len(s.Grants)-1]
 }
 
-// token gives h a login token for shop, which by has created.
+// token gives h a login token for shop, created by the user by.
 func (s *shop) token(id string, h, by bus.Handle) {
 	s.Tokens = append(s.Tokens, bus.LoginTokenInfo{
 		ID: id, Handle: h, NKey: s.user(h).SignPub.NKey(), Account: "shop", CreatedBy: s.user(by).SignPub.NKey(),
 	})
 }
 
-// signIn makes h a member of the group dev, which may write in ops and has these rights in shop, since an hour.
+// signIn makes h a user who signed in an hour ago as a member of the group dev. That group may write in
+// ops, and has these rights in shop.
 func (s *shop) signIn(h bus.Handle, rights bus.AccountRights) *bus.GrantInfo {
 	const week = 7 * 24 * 60 * 60
 	s.SSO = bus.SSOSettings{Issuer: shopIssuer, Client: "c", Lasts: week, SignIn: week, Groups: []bus.SSOGroup{{
@@ -218,7 +219,7 @@ func TestPlanNamesWhatEnds(t *testing.T) {
 	})
 }
 
-// A changed grant shows the patterns that come and go, and their order is no change anywhere.
+// A changed grant shows the patterns that are added and removed. A different order of patterns never counts as a change.
 func TestPlanComparesPatterns(t *testing.T) {
 	base := func(s *shop) {
 		s.signIn("ann", publishing("a", "b"))
@@ -242,7 +243,8 @@ func TestPlanComparesPatterns(t *testing.T) {
 	})
 }
 
-// A change of the groups names what each person gets and loses. What an admin has given them is neither exported nor pruned.
+// A change of the groups names what each person gets and loses. What an admin has given such a person by
+// hand is neither exported nor pruned.
 func TestPlanOfSSOUsers(t *testing.T) {
 	base := func(s *shop) {
 		s.signIn("ann", fullRights)
@@ -348,7 +350,7 @@ func TestPlanOfLaterGrants(t *testing.T) {
 	})
 }
 
-// The limit of --prune counts whoever loses their last grant. Who keeps a room or a grant does not count.
+// The limit of --prune counts whoever loses their last grant. A user who keeps a room or a grant does not count.
 func TestLimitOfLossesCountsAccounts(t *testing.T) {
 	base := func(s *shop) {
 		for _, h := range []bus.Handle{"a", "b"} {
@@ -491,7 +493,8 @@ func TestPlanChecksDefaultAccounts(t *testing.T) {
 	})
 }
 
-// A file renames nothing. A queue under another name would run its finished jobs again, and a user gets the command.
+// A file renames nothing. The plan says that a queue under another name would run its finished jobs again, and for a
+// renamed user it names the command that renames.
 func TestRenamesAreExplained(t *testing.T) {
 	base := func(s *shop) {
 		s.user("bob")

@@ -282,7 +282,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 	})
 }
 
-// A file with the key from before a rotation gets the advice to record the new one, and not to rotate back.
+// A file with the key from before a rotation gets the advice to record the new key, and not to rotate back.
 func TestReplacedKeyIsExplained(t *testing.T) {
 	s := stateWithFleet(t)
 	old := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "bob", Role: bus.Member, Status: bus.Revoked}
@@ -293,7 +293,7 @@ func TestReplacedKeyIsExplained(t *testing.T) {
 	}
 }
 
-// A member as a mapping is the same as one line, and no value can add a word to that line.
+// A member written as a mapping means the same as the one-line form, and no value in the mapping can add a word to that line.
 func TestMemberAsMapping(t *testing.T) {
 	for mapping, want := range map[string]string{
 		"{role: reader}": "reader",

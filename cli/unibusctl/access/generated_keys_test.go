@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// generate_key adds a machine without an invite. A later run knows that machine, and takes over nobody else.
+// generate_key adds a machine without an invite. A later run recognizes that machine, and does not take over another
+// user with the same handle.
 func TestGenerateKey(t *testing.T) {
 	s, _ := testState(t)
 	s.Users = append(s.Users,

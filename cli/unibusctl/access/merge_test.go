@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// Several files count as one. What two of them define is refused with both places, and every mistake names its own file and line.
+// Several files count as one. An entry that two files define is refused, with both places in the error, and
+// every mistake names its own file and line.
 func TestMergeFiles(t *testing.T) {
 	const v3 = "version: 3\n"
 	for name, c := range map[string]struct {

@@ -164,7 +164,8 @@ func anyOf(schemas ...*jsonschema.Schema) *jsonschema.Schema {
 	return &jsonschema.Schema{AnyOf: schemas}
 }
 
-// addEntry generates the schema of the struct T, which later ones then use. special replaces that of some fields.
+// addEntry generates the schema of the struct T, which the schemas generated later then use. special
+// replaces the schemas of some fields.
 func addEntry[T any](g schemaGenerator, special map[string]*jsonschema.Schema) *jsonschema.Schema {
 	s, err := jsonschema.For[T](&jsonschema.ForOptions{TypeSchemas: g.known})
 	if err != nil {
@@ -176,7 +177,7 @@ func addEntry[T any](g schemaGenerator, special map[string]*jsonschema.Schema) *
 			field = special[name].CloneSchemas()
 			s.Properties[name] = field
 		}
-		if len(field.Types) == 2 && field.Types[0] == "null" { // in Go a nil, and in the file a mistake
+		if len(field.Types) == 2 && field.Types[0] == "null" { // Go allows nil here, but null in a file is a mistake
 			field.Type = field.Types[1]
 			field.Types = nil
 		}

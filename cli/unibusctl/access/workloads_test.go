@@ -59,7 +59,7 @@ func TestPlanOfWorkloads(t *testing.T) {
 	})
 }
 
-// An export has what works, and applying it with --prune changes nothing.
+// An export has the issuers and the workload logins that work, and applying it with --prune changes nothing.
 func TestExportOfWorkloads(t *testing.T) {
 	s := newShop()
 	s.addWorkload()
@@ -82,7 +82,7 @@ func TestExportOfWorkloads(t *testing.T) {
 	}
 }
 
-// The file of keys is found beside the access file. An empty one does not mean that the nodes fetch.
+// The file of keys is found beside the access file. An empty key file does not make the nodes fetch the keys.
 func TestKeysFromAFile(t *testing.T) {
 	dir := t.TempDir()
 	for content, want := range map[string]string{testKeySet: "", "": "access.yaml:2: the keys of issuer prod"} {

@@ -19,7 +19,7 @@ import (
 var (
 	pagerKey, bob, alertmanagerKey, otherHookKey, unknownKey = bus.UserKey{1}, bus.UserKey{2}, bus.UserKey{3}, bus.UserKey{4}, bus.UserKey{5}
 
-	recreatedKey = bus.UserKey{6} // the hook that has replaced that of alertmanagerKey
+	recreatedKey = bus.UserKey{6} // the hook that has replaced the hook of alertmanagerKey
 	namesakeKey  = bus.UserKey{7} // a writer whose handle is that hook's name
 
 	testMembers = map[bus.UserKey]bus.MemberInfo{
@@ -195,7 +195,8 @@ func TestTopicsBelowAlert(t *testing.T) {
 	r.want(r.post(otherHookKey, "alert.db1", "the load is up"), "the load is up fired", "the load is up firing")
 }
 
-// A hook that was created again resolves the alerts of the revoked one. Nobody else can, and it does not work the other way.
+// A hook that was created again resolves the alerts of the revoked one. Nobody else can resolve them, and the revoked hook
+// cannot resolve the alerts of the new hook.
 func TestRecreatedHookResolvesEarlierAlerts(t *testing.T) {
 	r := newTestRoom(t)
 	post := func(who bus.UserKey, names ...string) []Event {
@@ -221,7 +222,7 @@ func TestRecreatedHookResolvesEarlierAlerts(t *testing.T) {
 	}
 }
 
-// An alert that was planted with a leaked secret does not keep the true one from paging.
+// An alert that was planted with a leaked secret does not keep the real alert from paging.
 func TestLeakedHookCannotMuteItsSuccessor(t *testing.T) {
 	r := newTestRoom(t)
 	r.report(1000, "Disk")

@@ -49,7 +49,7 @@ func TestGapVerdicts(t *testing.T) {
 	}
 	copied, whole := state(90, 1, 100), state(100, 1, 100)
 	for name, c := range map[string]struct {
-		counted      uint64 // by the leader at the start
+		counted      uint64 // the leader's count at the start of the copy
 		retention    string
 		consumed     uint64
 		notCurrent   string
@@ -120,7 +120,7 @@ func TestGapVerdicts(t *testing.T) {
 	}
 }
 
-// Only what no list has had is missing.
+// When lists are combined, only an item that no list has had counts as missing.
 func TestListsAddUp(t *testing.T) {
 	info := func(name string) streamInfo { return streamInfo{Config: streamSettings{Name: name}} }
 	first := listing{Streams: []streamInfo{info("SCALED"), info("DELETED")}, Missing: []string{"ELECTED", "DOWN"}}

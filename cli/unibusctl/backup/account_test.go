@@ -45,7 +45,7 @@ func compress(t *testing.T, plain []byte) *bytes.Buffer {
 	return &out
 }
 
-// A snapshot counts only with its last entry, wherever it is cut.
+// A snapshot that is cut short is refused, wherever the cut is.
 func TestSnapshotMustBeWhole(t *testing.T) {
 	entries := slices.Concat([]entry{{name: "state.json", data: []byte("{}")}}, sampleEntries(), []entry{{}})
 	whole := append([]byte(archiveMagic), encodeEntries(entries)...)
@@ -147,7 +147,7 @@ func TestAccountPartIsChecked(t *testing.T) {
 	}
 }
 
-// A sourced message loses the identity of its origin only if that is the stream of the backup.
+// A sourced message loses the identity of its origin only if the origin is the stream that the backup has.
 func TestSourceIdentity(t *testing.T) {
 	report := func(account bus.AppAccount, name, action string) *StreamReport {
 		return &StreamReport{Account: account, StreamContents: StreamContents{Stream: name, Extent: stream.Extent{LastSeq: 9}}, Action: action}
@@ -165,7 +165,8 @@ func TestSourceIdentity(t *testing.T) {
 	}
 }
 
-// No consumer is ahead of an unacknowledged message or of its stream's copy, and watchers are neither kept nor missed.
+// No consumer is ahead of an unacknowledged message or of its stream's copy, and the consumers of watchers are neither
+// saved nor reported as missing.
 func TestConsumerPositions(t *testing.T) {
 	var list listing
 	err := json.Unmarshal([]byte(`{"missing":["lost","watch2","silent"],"consumers":[

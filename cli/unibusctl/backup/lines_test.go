@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// The shortcut for the field data changes nothing, wherever a line has that text.
+// decodeLine's shortcut for the field data gives the same result as json.Unmarshal, wherever the
+// field's name occurs in a line.
 func FuzzDecodeLine(f *testing.F) {
 	for _, line := range []string{
 		`{"key":"a","rev":3,"data":"eyJ2IjoxfQ==","at":"2026-11-25T10:00:03Z"}`,

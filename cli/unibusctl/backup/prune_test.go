@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Incomplete backups count towards --keep, but never displace the newest complete one. In a directory, oldest first, c is complete, i
-// is incomplete, and u has a name that does not tell. A dot is a file that was removed.
+// Incomplete backups count towards --keep, but never displace the newest complete backup. The cases show a directory with one letter
+// for each file, oldest first: c is complete, i is incomplete, and u has a name that does not tell. A dot is a file that was removed.
 func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 	for _, c := range []struct {
 		keep         int

@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// These handles must never change, or a rebuilt host would get another one.
+// These handles must never change, or a rebuilt host would get another handle.
 func TestHostNamesBecomeHandles(t *testing.T) {
 	for name, want := range map[string]bus.Handle{
 		"web-1":                  "web-1",

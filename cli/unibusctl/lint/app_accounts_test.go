@@ -14,7 +14,7 @@ import (
 
 const shopRows = "ACCOUNT_1='shop disk=7GB memory=128MB connections=5000' ACCOUNTS_DISK_GB=7\n"
 
-// The largest account that an inventory allows has no findings, and each way to endanger the rest has one.
+// The largest account that an inventory allows has no findings, and each way to endanger the rest has a finding.
 func TestAppAccountRules(t *testing.T) {
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)

@@ -126,7 +126,8 @@ func TestRenderedNodeHasNoFindings(t *testing.T) {
 	}
 }
 
-// An operator may add flags beside the pin, and the configuration of an earlier release has none.
+// An operator may add feature flags beside the flag that pins the format of acks. The configuration of an earlier
+// release has no flags at all.
 func TestHarmlessFeatureFlags(t *testing.T) {
 	base := newFixture(t)
 	added := base.render(t)

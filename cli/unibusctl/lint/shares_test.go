@@ -27,7 +27,8 @@ func hasCritical(findings term.Findings, text string) bool {
 	return false
 }
 
-// Rendered shares have no findings, and each change of one by hand is critical, also on a node, which has no inventory.
+// Rendered shares have no findings, and each change of a share by hand is critical, also on a node,
+// which has no inventory.
 func TestSharesAreOnlyAsRendered(t *testing.T) {
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+twoAccounts+shareRows, 0o644)

@@ -34,7 +34,7 @@ ACCOUNT_2="shop disk=1GB memory=200MB streams=20 consumers=250 connections=500"
 	}
 }
 
-// A new row gets more memory than one that names none, and the nodes get the space for it.
+// A row that a command writes gets more memory than a row that names no limit, and the nodes get the space for it.
 func TestNewAccountGetsMoreMemory(t *testing.T) {
 	c := configuredCluster(t)
 	text, err := os.ReadFile(c.path(inventoryFile))

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// Each command for a deployed node becomes one that does the same here, and a second pass changes nothing.
+// Each command for a deployed node becomes a command that does the same in a local cluster, and a
+// second pass changes nothing.
 func TestRewriteHint(t *testing.T) {
 	c := configuredCluster(t)
 	c.programs = map[service]string{membership: "/opt/unibus-membership"}

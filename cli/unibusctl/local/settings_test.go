@@ -11,7 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// A line means the same as in nodes.env and in the pager's file, unless it had another meaning before.
+// A line of the settings means the same as in nodes.env and in the pager's file, except where earlier releases
+// read it differently.
 func TestLinesOfSettings(t *testing.T) {
 	c := configuredCluster(t)
 	for line, want := range map[string]string{

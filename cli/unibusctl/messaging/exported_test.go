@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// A line of history --json gives its message again, without what belongs to its first publication.
+// A line of history --json is published as the same message, without the fields that belong to its first publication.
 func TestParseExported(t *testing.T) {
 	export := func(sender bus.UserKey, topic, data string, headers ...string) string {
 		m := bus.StoredMessage{Seq: 7, Sender: sender, NKey: sender.NKey(), Topic: topic, Data: []byte(data)}

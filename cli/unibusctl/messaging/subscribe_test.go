@@ -39,7 +39,8 @@ func TestLookupLimiter(t *testing.T) {
 	}
 }
 
-// A command gets the handle after a failover, and otherwise the key with a warning.
+// A command gets the sender's handle even if the lookup must wait for a failover. If the lookup
+// fails, it gets the key, with a warning.
 func TestSenderNameOutlastsAnOutage(t *testing.T) {
 	key, down := bus.RandomPublicKey(), bus.E(bus.Unavailable, "no node answers")
 	for _, c := range []struct {

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// A backup login is no key of the servers' configuration, and is replaced with its parent: the auth service knows the old and the
-// new one until the stage retire.
+// A backup login is not a key in the servers' configuration. It is replaced together with the key from which it is derived: the
+// auth service knows the old and the new login until the stage retire.
 func TestBackupLoginFollowsItsParent(t *testing.T) {
 	for _, s := range Secrets() {
 		if s.Name != "ops" && s.Name != "membership-ctrl" {

@@ -17,7 +17,8 @@ func idle(messages, first, last uint64) counts {
 	return func(uint64) (uint64, uint64, uint64) { return messages, first, last }
 }
 
-// busy gets and loses ten messages between two samples. It is behind by some of them, and has lost others.
+// busy returns the counts of a replica that gets and removes ten messages between two samples. It lags by behind
+// messages, and has lost lost messages.
 func busy(behind, lost uint64) counts {
 	return func(n uint64) (uint64, uint64, uint64) { return 500 - lost, 101 + 10*n - behind, 600 + 10*n - behind }
 }

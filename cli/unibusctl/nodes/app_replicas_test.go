@@ -72,7 +72,8 @@ func TestWhyNotRead(t *testing.T) {
 	}
 }
 
-// The line of the deep check speaks of all data only if it has compared them, and only damage or a missing leader changes its code.
+// The result line of the deep check speaks of all data only if all data were compared. Only damage or a missing
+// leader changes the exit code.
 func TestWithAppReplicas(t *testing.T) {
 	ok := term.CheckResult{Line: "OK: all nodes have the same data in 8 streams"}
 	lags := term.CheckResult{Code: 1, Line: "WARNING: of a room"}

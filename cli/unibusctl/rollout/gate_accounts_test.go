@@ -11,8 +11,8 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// The gate waits for a replica of an account only while it advances, and never up to its timeout. If a store is at stake, it
-// fails instead of opening.
+// The gate waits for a replica of an account only while the replica advances, and never for the gate's whole timeout. If the
+// next step destroys a store, the gate fails instead of opening.
 func TestGateWaitsForAccounts(t *testing.T) {
 	copying := func(name string, lastSeq int) []lateReplica {
 		return []lateReplica{{replicaID: replicaID{"n2", name}, isCopying: true, lastSeq: uint64(lastSeq)}} //nolint:gosec // not negative

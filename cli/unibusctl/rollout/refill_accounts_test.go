@@ -53,7 +53,7 @@ func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 	}
 }
 
-// One replica is replaced only after a comparison with two others, and not because it was slow.
+// A single replica is replaced only after a comparison with two other replicas, and never just because it was slow.
 func TestReplicaNeedsTwoOthers(t *testing.T) {
 	for name, c := range map[string]struct {
 		compared nodes.AppComparison

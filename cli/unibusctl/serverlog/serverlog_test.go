@@ -41,7 +41,7 @@ func TestParseLine(t *testing.T) {
 			t.Errorf("%s\ngives %+v, want %q", c.line, e, c.want)
 		}
 	}
-	// With a verb in its name, a client gets its subject into the line unquoted.
+	// With a formatting verb in its name, a client gets its subject into the line unquoted.
 	forged := logLine(strings.ReplaceAll(bob, `"`, "%[1]s"), publish, `"`)
 	if e, _ := parseLine(forged); e.NKey != aliceKey {
 		t.Errorf("%s\nis ascribed to %s", forged, e.NKey)
@@ -87,7 +87,7 @@ func TestDropIsCountedOnce(t *testing.T) {
 	}
 }
 
-// A node without a log is named, and the others are read, also what a rotation has moved.
+// A node without a log is named, and the logs of the other nodes are read, including what a rotation has moved.
 func TestReadFiles(t *testing.T) {
 	dir := t.TempDir()
 	inventory := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}}}
@@ -112,7 +112,7 @@ func TestReadFiles(t *testing.T) {
 	}
 }
 
-// No name or subject makes a line another user's.
+// No client name or subject can make a line count for another user.
 func FuzzParseLine(f *testing.F) {
 	f.Add("job", "orders.new")
 	f.Add(` - %[1]sBUS/user:`+bobKey+`%[1]s - Publish Violation - `, `"`)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Check finds a command that fails for every input, never blames one that can succeed, and runs neither.
+// Check finds a command that fails for every input, never blames a command that can succeed, and runs neither.
 func TestCheck(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir("app", 0o700); err != nil {

@@ -70,7 +70,7 @@ func readPids(dir string) (pids []int) {
 	return pids
 }
 
-// stillRunning returns those of the processes in dir's file pids that run.
+// stillRunning returns the processes that are listed in dir's file pids and still run.
 func stillRunning(dir string) (running []int) {
 	for _, pid := range readPids(dir) {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -188,7 +188,7 @@ func TestLeftovers(t *testing.T) {
 	}
 }
 
-// slowWriter takes longer for its first write than output is read after a command has exited.
+// slowWriter blocks in its first write for longer than Run goes on reading output after a command has exited.
 type slowWriter struct{ Output }
 
 func (w *slowWriter) Write(p []byte) (int, error) {
@@ -264,7 +264,7 @@ func TestProcess1CollectsOrphans(t *testing.T) {
 	}
 }
 
-// actWithoutRights gives up root while its command runs, which is then to it like a command under sudo.
+// actWithoutRights gives up root while its command runs. It then cannot kill the command, as with a command under sudo.
 func actWithoutRights() error {
 	dir := os.Getenv("DIR")
 	ctx, stop := context.WithCancel(context.Background())
@@ -304,7 +304,7 @@ func TestSurvivorIsAwaited(t *testing.T) {
 	}
 }
 
-// No name of a process can pass for other fields.
+// No name of a process can be mistaken for other fields of /proc/PID/stat.
 func TestParseStat(t *testing.T) {
 	for stat, want := range map[string]process{
 		"7 (a) Z 1 1\n) S 2 3 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0": {7, 2, 3, 4, false, false},

@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// The overview says that something was not checked, and never that all is well.
+// If something could not be checked, the overview says so, and never that all is well.
 func TestOverviewNamesWhatIsNotKnownOfAccounts(t *testing.T) {
 	accounts := []accountRow{{AppAccountInfo: bus.AppAccountInfo{Name: "shop", Declared: true}}}
 	for name, found := range map[string]*bus.Attention{

@@ -397,7 +397,7 @@ func TestContentSecurityPolicy(t *testing.T) {
 	}
 }
 
-// sentSize returns how many bytes a browser receives for a file, and checks that they mean the file.
+// sentSize returns how many bytes a browser receives for a file, and checks that they decode to the file.
 func (s *testServer) sentSize(t *testing.T, name string, want []byte) int {
 	t.Helper()
 	if !strings.HasSuffix(name, ".js") {

@@ -77,7 +77,7 @@ func TestQueueHistory(t *testing.T) {
 	}
 }
 
-// The rates of the nodes add up, and the past stays as it was when a node dies.
+// The rates of the nodes add up, and earlier points stay as they were when a node dies.
 func TestRatesKeepTheirPast(t *testing.T) {
 	cluster := &bus.Cluster{Nodes: []bus.ClusterNode{
 		{Status: bus.NodeServing, Rates: &bus.NodeRates{Plain: 2, Accounts: []bus.MessageRate{{Name: "shop", PerSecond: 1}}}},
@@ -142,7 +142,7 @@ func TestHostIsUnknownWhileNodeIsSilent(t *testing.T) {
 	}
 }
 
-// The headline never contradicts the list below it, and a health check is no intruder.
+// The headline never contradicts the list below it, and a health check is not reported as an intruder.
 func TestAuditHeadlineCoversEveryDenial(t *testing.T) {
 	ci, unknown := "U"+strings.Repeat("C", 55), "U"+strings.Repeat("X", 55)
 	for want, entry := range map[string]bus.AuditEntry{

@@ -104,7 +104,7 @@ func TestPayloadsAreBoundedText(t *testing.T) {
 	}
 }
 
-// A republished message has headers like those of the server, which come last.
+// A republished message has headers with the same names as those that the server adds. The server's headers come last.
 func TestDirectResponseTrustsOnlyServersHeaders(t *testing.T) {
 	m, err := parseDirectResponse(&nats.Msg{Header: nats.Header{nats.JSSequence: {"1", "7"}, nats.JSSubject: {"forged", "real"}, "Status": {"404"}}})
 	if err != nil || m == nil || m.Seq != 7 || m.Subject != "real" || len(m.Headers) != 3 {

@@ -33,7 +33,8 @@ func readJWTs(texts ...string) *reader {
 	return r
 }
 
-// A claim of a later release is named, a limit of a login is kept, and a changed JWT is refused.
+// A claim that a later release of NATS has added is named, a limit on a login is kept, and a JWT that
+// was altered is refused.
 func TestJWTs(t *testing.T) {
 	key, _ := nkeys.CreateAccount()
 	account := selfSigned(t, key, "account", `,"colour":"red","limits":{"subs":-1,"conn":-1}`)

@@ -195,7 +195,7 @@ func TestRename(t *testing.T) {
 	}
 }
 
-// A second run replaces an edited file only if it is forced, and never one of somebody else.
+// A second run replaces an edited file only if it is forced, and never a file that it has not written itself.
 func TestWriteKeepsFiles(t *testing.T) {
 	p, err := planOf(t, "max_payload: 2MB", Options{})
 	if err != nil {

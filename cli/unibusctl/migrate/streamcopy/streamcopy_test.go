@@ -106,7 +106,8 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// A ledger knows its copy when it is read again, but no later stream of that name. A damaged one is not taken for an empty one.
+// A ledger that is read again recognizes its copy, but not a later stream of the same name. A damaged ledger
+// is not taken for an empty one.
 func TestLedger(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ledger")
 	here := testStream(t, copyCreated, "")
@@ -134,7 +135,8 @@ func TestLedger(t *testing.T) {
 	}
 }
 
-// A source goes on after what it has had, also if those messages are gone. In doubt it repeats, and says so.
+// A source resumes after the messages that it has had, even if they are gone. In doubt it repeats
+// messages, and a note says so.
 func TestCorrectPosition(t *testing.T) {
 	for _, c := range []struct {
 		name                   string
@@ -215,7 +217,7 @@ func tarOf(name string, content []byte) *bytes.Buffer {
 	return &b
 }
 
-// Erased records and tombstones are no messages, and no damage passes for a message.
+// Erased records and tombstones are not read as messages, and neither is a damaged record.
 func TestReadBlocks(t *testing.T) {
 	block := slices.Concat(
 		blockRecord(1, "a", "", "one"), blockRecord(2|1<<63, "a", "", "xxx"), blockRecord(1|1<<62, "", "", ""), blockRecord(3, "b", "H", "three"))
