@@ -153,9 +153,9 @@ func printLocalStart(a *app, s local.Started) error {
 		a.Infof("You still use the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
 	}
 	if s.IsNew {
-		a.Infof("Next: unibusctl room create ops --durable")
-		a.Infof("Then: unibusctl invite create bob --room ops")
-		a.Infof("For existing NATS programs: unibusctl local account add shop")
+		a.Infof("Next, for your NATS programs: unibusctl local account add shop")
+		a.Infof("Or create a room: unibusctl room create ops --durable")
+		a.Infof("The tutorial shows both: unibusctl help tutorial")
 	}
 	if a.JSON {
 		return a.Print(s.Description, nil)

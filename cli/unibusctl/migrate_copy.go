@@ -173,7 +173,7 @@ func printCopyResult(a *app, r streamcopy.Result, isFinal bool) {
 	case r.Reason != "":
 		outcome += ": " + r.Reason
 	}
-	a.Printf("%s: %d messages, %d consumers: %s", r.Stream, r.Messages, r.Consumers, outcome)
+	a.Printf("%s: %s, %s: %s", r.Stream, term.Pluralize(r.Messages, "message"), term.Pluralize(r.Consumers, "consumer"), outcome)
 	for _, note := range r.Notes {
 		a.WarnAlways("%s: %s", r.Stream, note)
 	}

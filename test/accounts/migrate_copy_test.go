@@ -343,7 +343,7 @@ func runFinalAgain(s copySite) {
 		return slices.Concat(s.messages(s.here, "GROWS"), s.messages(s.here, "JOBS"), s.messages(s.here, "FOREIGN"))
 	}
 	before := describe()
-	s.migrate("copy", 1, "GROWS: 6 messages, 1 consumers: left", "UNUSED: 2 messages, 0 consumers: left")
+	s.migrate("copy", 1, "GROWS: 6 messages, 1 consumer: left", "UNUSED: 2 messages, 0 consumers: left")
 	s.migrate("copy --final", 1, "both sides were used since the copy", "not copied: FOREIGN, GROWS, JOBS\n", "UNUSED: 2 messages, 0 consumers: copied")
 	s.migrate("check", 1, "FOREIGN: its message 1 is another in unibus")
 	if !slices.Equal(before, describe()) {
