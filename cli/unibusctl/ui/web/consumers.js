@@ -65,7 +65,7 @@ function remember(consumers) {
   }));
 }
 
-/** Returns the nodes' value of each minute, which end with the present one. @param {Consumer} c @returns {Point[]} */
+/** Returns the nodes' samples, one for each minute, up to the present value. @param {Consumer} c @returns {Point[]} */
 function backlogOf(c) {
   const values = [...c.backlog ?? [], c.pending + c.unacked];
   // The newest sample is up to a minute old.

@@ -10,7 +10,7 @@ import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, re
 /** @typedef {{stream: Stream | null, coverage: Coverage | null, has_grant: boolean}} Page */
 
 const figureSections = ["account-consumers", "consumer-graphs", "graphs"];
-/** The view is empty for the consumers, or else messages or subjects. */
+/** The view is "messages", "subjects", or "" for the consumers. */
 let shown = { account: "", name: "", view: "" };
 let hasBegunReading = false;
 

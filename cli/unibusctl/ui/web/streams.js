@@ -62,7 +62,7 @@ export function retentionOf(stream) {
     .filter(Boolean).join(" ");
 }
 
-/** Returns the plates of a stream's own condition, and of its worst consumers. @param {Stream} stream */
+/** Returns the labels of a stream's own condition, and of its worst consumers. @param {Stream} stream */
 function plates(stream) {
   /** @type {[number, string, string][]} */
   const troubled = [[stream.losing_consumers, "losing", "bad"], [stream.stalled_consumers, "stalled", "bad"], [stream.behind_consumers, "behind", "warn"]];
