@@ -26,8 +26,9 @@ var programs = []struct{ name, module, pkg string }{
 	{"unibus-local", "test", "./cmd/unibus-local"},
 }
 
-// ProgramsEnv is the environment variable that overrides the directory of the binaries for all clusters of a
-// test process. make test names bin/, and a negative control the binaries that it has built without a protection.
+// ProgramsEnv is the environment variable that overrides the directory of the binaries for all
+// clusters of a test process. make test sets it to bin/. A negative control sets it to the binaries
+// that it has built without a protection.
 const ProgramsEnv = "UNIBUS_TEST_PROGRAMS"
 
 var buildCache sync.Map // by kind: func() (dir string, err error)

@@ -101,7 +101,7 @@ func attachLoopDevice(image *os.File) (*os.File, error) {
 			return device, nil
 		}
 		_ = device.Close()
-		if !errors.Is(err, unix.EBUSY) { // EBUSY: somebody else was faster
+		if !errors.Is(err, unix.EBUSY) { // another process has taken this loop device first
 			return nil, fmt.Errorf("attach %s: %w", device.Name(), err)
 		}
 	}
@@ -147,7 +147,8 @@ func (d *Disk) Remount(t testing.TB) {
 	}
 }
 
-// unmount waits for the moment in which a child that another test is starting has a copy of one of our descriptors.
+// unmount unmounts the disk. It retries, because a child that another test is just starting briefly has a copy of our
+// descriptors, which keeps the disk busy.
 func (d *Disk) unmount(t testing.TB) {
 	t.Helper()
 	WaitFor(t, stopTimeout, "the disk to be unmounted", func() error { return unix.Unmount(d.Dir, 0) })
@@ -184,7 +185,7 @@ func (d *Disk) Revert(t testing.TB, s DiskSnapshot) {
 	}
 }
 
-// copyImage skips zeros, which would take memory.
+// copyImage copies the image of a disk. It skips blocks of zeros, which would take memory.
 func copyImage(from *os.File) (*os.File, error) {
 	to, err := newImage()
 	block := make([]byte, 1<<20)

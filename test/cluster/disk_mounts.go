@@ -29,7 +29,8 @@ func EnterPrivateMounts() {
 	}
 	failed := make(chan error)
 	go func() {
-		// Only this thread enters the namespace, and exec ends all others. After a failure it ends with the goroutine.
+		// Only this thread enters the namespace, and exec ends all others. If that fails, the thread
+		// ends together with this goroutine.
 		runtime.LockOSThread()
 		failed <- execWithPrivateMounts()
 	}()
@@ -49,7 +50,7 @@ func execWithPrivateMounts() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("keep mounts from spreading: %w", err)
 	}
-	// The first value of a variable counts.
+	// The new value comes first, because the first value of a variable counts.
 	return unix.Exec(self, os.Args, append([]string{fmt.Sprint(privateMountsEnv, "=", os.Getpid())}, os.Environ()...))
 }
 

@@ -191,7 +191,7 @@ func (l *Layout) inventory() []byte {
 	for i, row := range l.Shares {
 		fmt.Fprintf(&b, "SHARE_%d=\"%s\"\n", i+1, row)
 	}
-	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower these
+	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower this space
 		b.WriteString("ACCOUNTS_DISK_GB=8\nACCOUNTS_MEMORY_MB=512\n")
 	}
 	return b.Bytes()

@@ -23,7 +23,7 @@ func StartOutsider(t testing.TB) *Outsider {
 	o := &Outsider{network: nw, Gateway: nw.host(254), Hidden: nw.host(253)}
 	for _, args := range [][]string{
 		{"addr", "add", o.Hidden + "/32", "dev", nw.bridge()},
-		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"}, // nobody's
+		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"}, // a MAC address that nobody has
 	} {
 		if err := runIP(args...); err != nil {
 			t.Fatal(err)

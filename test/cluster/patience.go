@@ -6,8 +6,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Patience is how long a test waits for something that an idle machine does at once. It is shorter than the 30 s
-// after which a sweep, a refresh of keys or a redelivery would make up for a fault.
+// Patience is how long a test waits for something that an idle machine does at once. It is shorter than the 30 s after
+// which a sweep, a refresh of keys or a redelivery would hide a fault.
 const Patience = 25 * time.Second
 
 // Patient returns how long to wait for something that takes an idle machine at most d.
@@ -16,7 +16,8 @@ func Patient(d time.Duration) time.Duration { return tier.Limit(d, max(d, Patien
 const (
 	// healthPatience is how long nodes may take to become healthy on a slow machine, where elections fail and repeat.
 	healthPatience = 2 * time.Minute
-	// probeTimeout limits one request to a process that runs, and pausedProbeTimeout one that may never be answered.
+	// probeTimeout limits one request to a running process. pausedProbeTimeout limits a request that
+	// a paused process may never answer.
 	probeTimeout       = 10 * time.Second
 	pausedProbeTimeout = 2 * time.Second
 )
@@ -31,7 +32,8 @@ func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
 	return tier.Limit(pausedProbeTimeout, probeTimeout)
 }
 
-// hasPausedService reports whether a service of node i is paused. The others of the node may be waiting for it.
+// hasPausedService reports whether a service of node i is paused. The node's other services may be
+// waiting for the paused one.
 func (c *Cluster) hasPausedService(i int) bool {
 	for _, s := range c.services {
 		if proc := c.proc(i, s); proc != nil && proc.Stopped() {

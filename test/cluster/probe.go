@@ -214,8 +214,8 @@ func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error
 	WaitWithin(t, Patient(timeout), what, cond)
 }
 
-// WaitWithin is WaitFor for a time that is itself the assertion: a promise, or the time after which something else
-// would make cond true.
+// WaitWithin is like WaitFor, but never extends timeout. Use it if the time is itself the assertion: a promised time,
+// or the time after which something else would make cond true.
 func WaitWithin(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -56,11 +56,10 @@ func waitToStart(t testing.TB, o Options) (started func()) {
 	})
 }
 
-// waitForTurn waits until the processors have time for one more test. The load of
-// the tests differs a lot, because most of them mainly wait. So a fixed number of
-// tests would be either too small for a machine without other load, or so large
-// that the product misses its own timeouts on a busy one. One test for each
-// processor may always run, and beside a quiet test no more.
+// waitForTurn waits until the processors have time for one more test. The load of the tests differs a lot, because most
+// of them mainly wait. So a fixed number of tests would be either too small for a machine without other load, or so
+// large that the product misses its own timeouts on a busy one. One test for each processor may always run. While a
+// quiet test runs, no more than that are admitted.
 func waitForTurn(t testing.TB, o Options) {
 	t.Helper()
 	if o.Quiet {

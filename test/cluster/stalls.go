@@ -53,8 +53,8 @@ func (c *Cluster) RepeatAfterStall(run func() Result, timedOut func(Result) bool
 	return r
 }
 
-// mustAnswer reports whether every server should answer. If the test has stopped or may have cut off a server, or
-// judges times, a timeout is what it looks at.
+// mustAnswer reports whether every server should answer. It is false if the test has stopped a server, may have cut one
+// off, or judges times: a timeout can then be the very thing that the test looks for.
 func (c *Cluster) mustAnswer() bool {
 	if tier.IsTimed() || c.network != nil {
 		return false

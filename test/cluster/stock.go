@@ -17,7 +17,7 @@ import (
 // ServerEnv is the environment variable with the path of a nats-server that tests run instead of the pinned one.
 const ServerEnv = "UNIBUS_TEST_SERVER"
 
-// stockProgram is a program of others. It is built as a release builds it: outside of our modules, and so with the
+// stockProgram is a third-party program. It is built as a release builds it: outside of our modules, and so with the
 // versions of the dependencies that its authors have chosen.
 type stockProgram struct {
 	name     string
@@ -82,8 +82,8 @@ func (p stockProgram) versionIn(tree string) (string, error) {
 	return "", fmt.Errorf("tools.mk does not set %s", p.variable)
 }
 
-// at returns the path of the program at a version: the one that make build has put into bin/, or else one that is
-// built once per user. Its directory has no other programs, so that a test can put it into PATH.
+// at returns the path of the program at a version: the binary that make build has put into bin/, or else a binary that
+// is built once per user. Its directory has no other programs, so that a test can put it into PATH.
 func (p stockProgram) at(version string) (string, error) {
 	dir, unlock, err := lockBinaryCache(p.name + " " + version)
 	if err != nil {
@@ -107,7 +107,8 @@ func (p stockProgram) at(version string) (string, error) {
 	return path, nil
 }
 
-// copyProgram replaces the file to, unless it is a copy of from already. Processes of the old file go on.
+// copyProgram replaces the file to, unless it is a copy of from already. Processes that run the old
+// file are not affected.
 func copyProgram(from, to string) error {
 	source, err := os.Stat(from)
 	if err != nil {
@@ -116,8 +117,8 @@ func copyProgram(from, to string) error {
 	if old, err := os.Stat(to); err == nil && old.Size() == source.Size() && old.ModTime().Equal(source.ModTime()) {
 		return nil
 	}
-	// Another process writes it. A child that this one starts meanwhile would inherit the open file, and the kernel
-	// does not run a file that is open for writing.
+	// Let cp write the file. If this process wrote it, a child that it starts meanwhile would inherit the open file,
+	// and the kernel does not run a file that is open for writing.
 	if out, err := exec.CommandContext(context.Background(), "cp", "-p", "--", from, to+".new").CombinedOutput(); err != nil {
 		return fmt.Errorf("copy %s: %w\n%s", from, err, bytes.TrimSpace(out))
 	}

@@ -59,7 +59,7 @@ var clients = []Control{
 		"state-never-evicts", "a member fills a state room, which deletes the values of others",
 		[]Edit{
 			{"bus/history/history.go", "config.Discard = jetstream.DiscardNew", "config.Discard = jetstream.DiscardOld"},
-			{"services/membership/recorder/state_space.go", "case !c.grows:", "case !c.isNewTopic:"}, // it would refuse the value first
+			{"services/membership/recorder/state_space.go", "case !c.grows:", "case !c.isNewTopic:"}, // this check would refuse the value first
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestLastValue/full_state_room", WantMessage: "a growing value"}},
 	},

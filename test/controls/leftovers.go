@@ -1,6 +1,7 @@
 package controls
 
-// leftoverControls has the controls for what must not outlive its reason unnoticed, and for hand-made ways between accounts.
+// leftoverControls has the controls for access that must not silently outlast its reason, and for exports
+// and imports added by hand.
 var leftoverControls = []Control{
 	{
 		"hand-made-sharing", "an export by hand carries the messages of all rooms to another account, and config check only warns",

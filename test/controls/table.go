@@ -20,8 +20,8 @@ type Test struct {
 	Dir  string // of its package, from the root of the repository
 	Name string // as in the output of go test, so with _ for a space
 
-	// WantMessage is a part of the test's message without the protection. It proves that the
-	// test fails for this reason. A test with a cluster must have it: a busy machine can fail it too.
+	// WantMessage is a part of the test's message without the protection. It proves that the test fails for this
+	// reason. A test on a cluster must set it, because a busy machine can make that test fail too.
 	WantMessage string
 
 	// AlsoWithout names a second protection that would hide the loss of the first one. It is
@@ -61,8 +61,8 @@ func (c Control) SubtestName(test Test) string {
 // Pattern returns the pattern for go test -run that selects this test alone.
 func (t Test) Pattern() string { return "^" + strings.ReplaceAll(t.Name, "/", "$/^") + "$" }
 
-// SharedPattern also selects the other subtests of this test that a control names. They share a cluster, so
-// one run shows that all of them pass with their protections.
+// SharedPattern is like Pattern, but also selects the other subtests of this test that a control names. They share a
+// cluster, so one run shows that all of them pass with their protections.
 func (t Test) SharedPattern() string {
 	top, _, isPart := strings.Cut(t.Name, "/")
 	if !isPart {
@@ -205,7 +205,8 @@ var core = []Control{
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
 		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkUser(c.owner, reason)`, ""}},
-		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}}, // which would close the connection too
+		// The sweep would close the connection too.
+		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}},
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",

@@ -106,7 +106,7 @@ func (c *Comparison) respond(t testing.TB, u User, nc *nats.Conn, replies []stri
 	if i < 0 {
 		return nil, false
 	}
-	replies = slices.Compact(slices.Sorted(slices.Values(replies))) // the server counts a second request with one as a response
+	replies = slices.Compact(slices.Sorted(slices.Values(replies))) // the server counts a second request with the same reply subject as a response
 	all, allErr := c.Full.SubscribeSync(">")
 	requests, err := nc.SubscribeSync(subjects[i])
 	must(t, errors.Join(allErr, err, nc.Flush()))
@@ -147,7 +147,7 @@ func (c *Comparison) compareSubscriptions(t testing.TB, u User, uses []bus.Subje
 	for use := range decisions {
 		if use.Queue == "" {
 			plain = append(plain, use)
-		} else { // alone, or the members of the group would share the messages
+		} else { // subscribe separately, or the members of the queue group would share the messages
 			c.subscribe(t, u, outcomes, use)
 		}
 	}
@@ -280,7 +280,7 @@ func namedBy(rights bus.AccountRights, queue string) func(subject string) bool {
 	}
 }
 
-// isOnlySampled reports whether subjects may lack a kind of subject that filter matches.
+// isOnlySampled reports whether filter matches kinds of subjects of which the list subjects may have no example.
 func isOnlySampled(filter string) bool {
 	return wildcard.Covers("_INBOX.>", filter) || strings.HasPrefix(filter, "$")
 }

@@ -17,7 +17,8 @@ const maxTokens = 4
 // ownSubjects are examples of what unibus itself sends in an account.
 var ownSubjects = []string{"_INBOX.unibus-backup.c", "_INBOX_unibus.check.c", "$JS.SNAPSHOT.RESTORE.c.c"}
 
-// subjects has every subject of the tokens a, b and c, and some special ones. No pattern has c, which so stands for all other tokens.
+// subjects has every subject of the tokens a, b and c, and some special ones. No pattern has the token c, so c stands
+// for all other tokens.
 var subjects = func() []string {
 	all := []string{"a", "b", "c"}
 	for i := 0; strings.Count(all[i], ".") < maxTokens; i++ {

@@ -176,19 +176,19 @@ func (w *World) ConnectRawToAllNodes(p *Person) (out []*wire.Conn) {
 	return out
 }
 
-// CloseTimeout is the time after a change has returned within which the connections that it ends are closed. A slow
-// machine keeps it too, because a confirmed change returns only after the servers have closed them.
+// CloseTimeout is the time after a change has returned within which the connections that it ends are closed. It holds
+// on a slow machine too, because a confirmed change returns only after the servers have closed them.
 const CloseTimeout = time.Second
 
-// WantClosed waits until the server has closed every connection. It fails the test if one answers a ping that was
-// sent after CloseTimeout.
+// WantClosed waits until the server has closed every connection. It fails the test if a connection answers a ping that
+// was sent after CloseTimeout.
 func WantClosed(t testing.TB, cs ...*wire.Conn) {
 	t.Helper()
 	wantClosedWithin(t, CloseTimeout, cs)
 }
 
-// WantClosedSoon is WantClosed where nothing has confirmed the closing, as at an expiry. It gives a slow machine
-// more time, but less than the 4 to 5 s after which the server itself ends an expired credential.
+// WantClosedSoon is like WantClosed, for cases in which nothing has confirmed the closing, as at an expiry. It gives a
+// slow machine more time, but less than the 4 to 5 s after which the server itself ends an expired credential.
 func WantClosedSoon(t testing.TB, cs ...*wire.Conn) {
 	t.Helper()
 	wantClosedWithin(t, tier.Limit(CloseTimeout, 3*time.Second), cs)

@@ -41,7 +41,8 @@ var Names = []string{"quick", "slow", "long", "soak"}
 type Option string
 
 const (
-	// Alone is for a test that needs the processors or the disk for itself. One that asserts a promised time is Timed instead.
+	// Alone is for a test that needs the processors or the disk for itself. A test that asserts a promised
+	// time is Timed instead.
 	Alone Option = "Alone"
 	// Serial is for a test that rebuilds files in bin. No two such tests run at the same time, but others run beside them.
 	Serial Option = "Serial"

@@ -15,8 +15,8 @@ const TimedEnv = "UNIBUS_TIMED"
 // IsTimed reports whether this run judges promised times.
 func IsTimed() bool { return os.Getenv(TimedEnv) != "" }
 
-// Limit returns how long something may take: the promised time if this run judges it, and otherwise a time that
-// a slow machine keeps too. The generous time must be shorter than any fallback that would hide the fault.
+// Limit returns how long something may take: the promised time if this run judges it, and otherwise the generous time,
+// which a slow machine meets too. The generous time must be shorter than any fallback that would hide the fault.
 func Limit(promised, generous time.Duration) time.Duration {
 	if IsTimed() {
 		return promised

@@ -26,7 +26,8 @@ func readResults(file string) (rows results, names []string) {
 	return parseResults(string(text))
 }
 
-// parseResults also returns the names of the rows in order. An indented row belongs to the last row before it that is not indented.
+// parseResults parses the output of the benchmarks, and also returns the names of the rows in order. An indented row belongs to the
+// last row before it that is not indented.
 func parseResults(text string) (rows results, names []string) {
 	rows = results{}
 	above := ""

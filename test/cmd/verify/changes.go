@@ -22,8 +22,8 @@ import (
 
 var releaseLine = regexp.MustCompile(`(?m)^\s*Release(\d+) += "(\w+)"`)
 
-// newestRelease returns the commit of the highest level in package cluster. To import that would make each call of the
-// runner wait for the compilation of the product.
+// newestRelease returns the commit of the highest level in package cluster. It does not import that package, because each
+// start of the runner would then wait for the product to compile.
 func newestRelease(root string) (string, error) {
 	const file = "test/cluster/released.go"
 	text, err := os.ReadFile(filepath.Join(root, file))
@@ -42,8 +42,8 @@ func newestRelease(root string) (string, error) {
 	return commit, nil
 }
 
-// changes tells what differs from a release, also if it is not committed. It compares contents and not paths, so code that
-// has only moved to another file has not changed.
+// changes tells what differs from a release, including uncommitted changes. It compares contents and not paths, so code
+// that has only moved to another file has not changed.
 type changes struct {
 	root     string
 	source   *source
@@ -108,7 +108,8 @@ import (
 func main() { json.NewEncoder(os.Stdout).Encode(controls.Table) }
 `
 
-// readTable runs the release's package controls, because functions build many of its edits.
+// readTable reads the controls of the release. It runs the release's package controls instead of parsing it, because
+// functions build many of the edits.
 func (c *changes) readTable(ctx context.Context, release string) error {
 	dir, err := os.MkdirTemp("", "unibus-controls-")
 	if err != nil {
@@ -153,7 +154,8 @@ func output(ctx context.Context, dir, program string, args ...string) ([]byte, e
 	return out, nil
 }
 
-// selectControls returns the controls with those of their tests that have to prove again that they notice.
+// selectControls returns the controls that must run again, each with only the tests that are new to it,
+// or whose code or edits have changed.
 func (c *changes) selectControls(table []controls.Control) []controls.Control {
 	isChanged := map[string]bool{}
 	for _, control := range table {
@@ -187,7 +189,7 @@ func (c *changes) hasChangedAround(e controls.Edit) bool {
 	text, err := os.ReadFile(filepath.Join(c.root, e.File))
 	at := bytes.Index(text, []byte(e.Old))
 	if err != nil || at < 0 {
-		return true // the control then says what is wrong
+		return true // running the control will report what is wrong
 	}
 	definitions := parseDefinitions(e.File, text)
 	if len(definitions) == 0 {
@@ -203,7 +205,7 @@ func (c *changes) hasChangedTest(test controls.Test) bool {
 	name, _, _ := strings.Cut(test.Name, "/")
 	function, err := c.source.findTest(test.Dir, name)
 	if err != nil || function == nil {
-		return true // the control then says what is wrong
+		return true // running the control will report what is wrong
 	}
 	isOwnHelper := func(_, d *definition) bool { return d.pkg == function.pkg && isTestFile(d.file) }
 	return slices.ContainsFunc(function.reach(isOwnHelper), c.isNew)

@@ -22,7 +22,8 @@ import (
 const (
 	// machineLacks begins the reason of a skip that no installation can cure, as in .ci/run.
 	machineLacks = "this machine "
-	// leftToCI begins that of a test which only a target of .ci/run can judge, such as one about the pinned server.
+	// leftToCI begins the reason of a skip for a test that only a target of .ci/run can judge, such as a
+	// test of the pinned server.
 	leftToCI = tier.SkipPrefix + "test"
 
 	// serverEnv is the environment variable in which package cluster finds another nats-server than the pinned one.
@@ -53,7 +54,8 @@ func (r *runner) attempt(ctx context.Context, j job) (result, error) {
 	} else if err := r.runProgram(ctx, j, program, log, &res); err != nil {
 		return res, err
 	}
-	// Tests build programs and read files while they run, so such a result belongs to neither source.
+	// Tests build programs and read files while they run. So if the source has changed meanwhile, the
+	// result counts for neither version.
 	after, err := r.commit(ctx)
 	if after != commit {
 		res.Commit += ".." + after
@@ -82,7 +84,7 @@ func (r *runner) runProgram(ctx context.Context, j job, program string, log io.W
 	_ = cmd.Cancel() // a test that has timed out leaves its children behind
 	res.Status, res.Details = seen.judge(cmd.Wait())
 	took := time.Since(began)
-	if !j.alone { // such a job waits only for itself, and will do so each time
+	if !j.alone { // a job that runs alone waits only for its own tests, which is part of its time
 		took = max(0, took-seen.timeWaited())
 	}
 	res.Seconds = took.Round(time.Second / 10).Seconds()
@@ -122,7 +124,7 @@ func (c *compiler) compile(ctx context.Context, pkgDir, commit string) (string, 
 		return program, nil
 	}
 	program := filepath.Join(c.dir, fmt.Sprintf("%d-%s.test", len(c.programs), filepath.Base(pkgDir)))
-	// With a low priority, or the clusters of other jobs would miss their deadlines.
+	// Compile with a low priority, because the clusters of other jobs would otherwise miss their deadlines.
 	cmd := groupCommand(ctx, "nice", "go", "test", "-c", "-vet=off", "-ldflags=-w", "-o", program, ".")
 	cmd.Dir = pkgDir
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -144,7 +146,8 @@ type interval struct{ from, to time.Time }
 
 var (
 	logLine = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
-	// waitLine is what test/cluster/scheduler.go logs when it admits a test. With more indentation a test only quotes it.
+	// waitLine is what test/cluster/scheduler.go logs when it admits a test. A line with more indentation
+	// is only a test's quotation of it.
 	waitLine = regexp.MustCompile(`^    [\w.-]+\.go:\d+: waited (\w+) (to start|for a processor|for another quiet test)\n`)
 )
 

@@ -13,19 +13,20 @@ import (
 const fullEnv = "UNIBUS_FULL"
 
 var (
-	// largerVariables make a test do more than in .ci/run, which sets none of them. All but the first name the tools that only
-	// make verify installs. A test that looks for a tool in another way skips without it, and that fails .ci/run.
+	// largerVariables are the environment variables that make a test do more than in .ci/run, which sets
+	// none of them. All but the first name the tools that only make verify installs. A test that looks for a
+	// tool in another way skips without it, and that fails .ci/run.
 	largerVariables = []string{
 		fullEnv, "UNIBUS_CLIENTS", "UNIBUS_BROWSER_MODULES", "UNIBUS_SITE", "UNIBUS_DEX", "UNIBUS_NATS_PY", "UNIBUS_NATS_RB", "UNIBUS_NATS_JAVA",
 	}
 
 	// sameAtEachSize has the functions of test/cluster that ask for the size only to choose the disk, the threads and a time
-	// limit. Each test on a cluster calls them, and asserts no more because of them.
+	// limit. Every test on a cluster calls them, but they add no assertion at full size.
 	sameAtEachSize = []string{"TempDir", "environment", "CLICommand"}
 )
 
 // findTests returns the tests of the module test, and those of the other modules that do more in make verify than in .ci/run.
-// It derives from the source what does more, so that nobody can forget to declare it.
+// It finds these tests by reading the source, so that nobody can forget to declare them.
 func findTests(root string) ([]declaration, *source, error) {
 	tests, err := scanTests(filepath.Join(root, "test"))
 	if err != nil {
@@ -52,8 +53,9 @@ func findTests(root string) ([]declaration, *source, error) {
 	return tests, s, nil
 }
 
-// mayAssertMore reports whether a test may assert more in make verify because one definition uses another. It does not
-// through sameAtEachSize, nor through the waits of test/cluster, which are only less patient in a timed run.
+// mayAssertMore reports whether the use of the definition to by from may let a test assert more in make
+// verify. A use of sameAtEachSize does not, and neither does a use of the waits of test/cluster, which only
+// have shorter timeouts in a timed run.
 func mayAssertMore(from, to *definition) bool {
 	if from.pkg.dir != "test/cluster" {
 		return true

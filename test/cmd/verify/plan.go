@@ -40,7 +40,8 @@ func (j job) timeout() time.Duration {
 	return jobTimeout
 }
 
-// isTimed reports whether the test is to judge its promised times. One without a tier has no place for the option.
+// isTimed reports whether the test is to judge its promised times. A test without a tier cannot declare the option
+// Timed, so it counts as timed if it reads that variable.
 func (d declaration) isTimed() bool {
 	if d.tier == "" {
 		return d.readsTimed
@@ -53,8 +54,8 @@ func (d declaration) isCoveredByCI() bool {
 	return d.tier != "long" && d.tier != "soak" && !d.isLarger && !d.isTimed()
 }
 
-// planJobs puts each of the tests into exactly one job. A test that declares a tier is a job of its own. The others are
-// short, so those of a package share one, or two if some are timed.
+// planJobs puts each of the tests into exactly one job. A test that declares a tier is a job of its own. The other tests
+// are short, so those of a package share one job, or two jobs if some of them are timed.
 func planJobs(tests []declaration, table []controls.Control) []job {
 	var jobs []job
 	undeclared := map[job][]string{}
@@ -94,8 +95,8 @@ func planJobs(tests []declaration, table []controls.Control) []job {
 	return jobs
 }
 
-// splitControls makes one job of the controls that share their run with all protections: those of one test on a cluster,
-// or those of the unit tests of one package.
+// splitControls groups the controls into jobs. Controls in one job share the run in which all protections are in place:
+// they are the controls of one test on a cluster, or those of the unit tests of one package.
 func splitControls(all job, table []controls.Control) []job {
 	subtests := map[string][]string{}
 	for _, c := range table {

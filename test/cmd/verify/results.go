@@ -93,8 +93,8 @@ func (h *history) read() error {
 	return nil
 }
 
-// add stores a result and returns it. A pass becomes flaky if the same job has failed with this source and seed,
-// in whichever run: only a change can make it green.
+// add stores a result and returns it. A pass becomes flaky if the same job has failed with this source and seed, in any
+// run: only a change of the source can make it green.
 func (h *history) add(r result) (result, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -102,7 +102,7 @@ func (h *history) add(r result) (result, error) {
 		for _, old := range h.all {
 			if old.input == r.input && old.Commit == r.Commit && old.Status == failed {
 				r.Status = flaky
-				r.Log = old.Log // the failure is what there is to read
+				r.Log = old.Log // keep the failure's log, which is the one worth reading
 				r.Details = old.Details
 			}
 		}
@@ -144,7 +144,7 @@ func (h *history) measurements() measurements {
 	return all
 }
 
-// hasUncommittedChanges reports whether a name of currentCommit stands for more than a commit.
+// hasUncommittedChanges reports whether a result of currentCommit includes uncommitted changes.
 func hasUncommittedChanges(commit string) bool { return strings.Contains(commit, "+") }
 
 // currentCommit names the source: the commit, and a digest of the uncommitted changes if there are any.

@@ -72,7 +72,7 @@ func (r *runner) runDue(ctx context.Context, jobs []job) error {
 		if !r.again || r.history.last(r.inputOf(j), commit).Status == pending {
 			continue
 		}
-		// On record, so that this run too can be resumed.
+		// Record the job as pending, so that this run can be resumed too.
 		if _, err := r.history.add(result{input: r.inputOf(j), Status: pending, Commit: commit, Started: time.Now().UTC()}); err != nil {
 			return err
 		}
@@ -89,7 +89,8 @@ func (r *runner) runDue(ctx context.Context, jobs []job) error {
 // dueJobs returns the jobs that are to run, in the order in which they start.
 func (r *runner) dueJobs(jobs []job, commit string) []job {
 	due := slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return !r.isDue(r.history.last(r.inputOf(j), commit), commit) })
-	// The longest go first, so that none is left alone at the end. The serial ones together are the longest of all.
+	// The longest jobs go first, so that no long job runs alone at the end. The serial jobs, taken
+	// together, are the longest of all.
 	rank := func(j job) int {
 		switch {
 		case j.alone:
@@ -106,8 +107,8 @@ func (r *runner) dueJobs(jobs []job, commit string) []job {
 	return due
 }
 
-// isDue reports whether a job with this result is to run. In a part of the jobs a pass counts at later commits too, so that
-// a correction does not cost all their time again.
+// isDue reports whether a job with this result is to run. If only some jobs are selected, a pass at another commit counts
+// too, so that a fix does not make all of them run again.
 func (r *runner) isDue(last result, commit string) bool {
 	isOutdated := r.isWhole && last.Commit != commit
 	switch last.Status {
@@ -119,13 +120,13 @@ func (r *runner) isDue(last result, commit string) bool {
 		return true
 	case unavailable:
 		return isOutdated || r.failedOnly
-	default: // the same source cannot turn green, so a resumed run spends no time on it
+	default: // a failure cannot turn green with the same source, so a resumed run skips it
 		return r.failedOnly || last.Commit != commit
 	}
 }
 
-// runAll starts the jobs in order, as far as each allows the others beside it. That only bounds their number: each test
-// then waits until test/cluster/scheduler.go finds that the processors have time for it.
+// runAll starts the jobs in order, as many at once as their options allow. That is only an upper bound: each test then
+// waits until test/cluster/scheduler.go finds that the processors have time for it.
 func (r *runner) runAll(ctx context.Context, queue []job, commit string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -174,7 +175,8 @@ func (r *runner) runAll(ctx context.Context, queue []job, commit string) error {
 	}
 }
 
-// runWithRetry runs a job, and once more if it fails, which tells a flaky test from a broken one. Neither is green.
+// runWithRetry runs a job, and once more if it fails, which tells a flaky test from a broken one.
+// Neither counts as a pass.
 func (r *runner) runWithRetry(ctx context.Context, j job) (res result, err error) {
 	for range 2 {
 		res, err = r.attempt(ctx, j)

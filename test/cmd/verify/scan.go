@@ -80,7 +80,8 @@ func scanFile(file, dir string) ([]declaration, error) {
 		}
 		found = append(found, d)
 	}
-	// A tier that the test obeys and the runner does not see would leave the test to no target.
+	// Refuse a declaration that is not the test's first statement. The test would obey it, the runner would not see it,
+	// and no target would run the test.
 	ast.Inspect(source, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok && tierOf(call) != "" && !read[call] {
 			faults = append(faults, fmt.Errorf("%s: a tier must be the first statement of a test function", positions.Position(n.Pos())))

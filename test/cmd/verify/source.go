@@ -109,7 +109,7 @@ func (s *source) readFile(p *sourcePackage, root, name string) error {
 	return nil
 }
 
-// mayRead reports whether the package, or one that it imports, names one of the variables. No other needs to be loaded.
+// mayRead reports whether the package, or one that it imports, names one of the variables. Other packages need not be loaded.
 func (s *source) mayRead(p *sourcePackage, withTests bool) bool {
 	seen := map[*sourcePackage]bool{}
 	var search func(p *sourcePackage, withTests bool) bool
@@ -149,7 +149,7 @@ func (s *source) load(p *sourcePackage) error {
 		return nil
 	}
 	p.isLoaded = true
-	var own, external []*ast.File // the second are those of a package whose name ends in _test
+	var own, external []*ast.File // external has the files of the package whose name ends in _test
 	for _, f := range p.files {
 		syntax, err := parser.ParseFile(s.positions, f.name, f.text, parser.SkipObjectResolution)
 		if err != nil {
@@ -206,7 +206,7 @@ func (s *source) link(d *definition, info *types.Info) {
 }
 
 // resolve returns what a name refers to. If its type does not tell, as with the method of an interface, it returns all
-// definitions of that name: a test must rather run once too often than lose an assertion.
+// definitions of that name: it is better to run a test needlessly than to miss an assertion.
 func (s *source) resolve(p *sourcePackage, name *ast.Ident, selector *ast.SelectorExpr, info *types.Info) []*definition {
 	object := info.Uses[name]
 	if object == nil {

@@ -56,8 +56,8 @@ func (m measurements) write(file string, jobs []job) error {
 	return os.WriteFile(file, text, 0o600)
 }
 
-// complete returns a time for each of the jobs. One that is not measured takes as long as the average, and keeps the
-// processors as busy. The hours of soak tests would distort that average, so only short jobs count for it.
+// complete returns a time for each of the jobs. A job without a measurement gets the average time and processor time.
+// The hours of soak tests would distort that average, so only short jobs count for it.
 func (m measurements) complete(jobs []job) measurements {
 	var count, seconds float64
 	var withCPU measurement
@@ -90,7 +90,7 @@ func (m measurements) complete(jobs []job) measurements {
 	return all
 }
 
-// measurements returns the recorded times, and in their place those of this machine.
+// measurements returns the times measured on this machine, and for all other jobs the times recorded in the repository.
 func (r *runner) measurements() measurements {
 	all := measurements{}
 	maps.Copy(all, r.recorded)
@@ -108,7 +108,7 @@ type estimate struct {
 func (e estimate) total() time.Duration { return e.shared + e.alone }
 
 // estimate returns the time that is left for jobs, of which some may have started. Measurements leave out the wait for
-// the scheduler. Here it comes in once, as the time that the processors need for all the work.
+// the scheduler. The estimate accounts for that wait once, through the time that the processors need for all the work.
 func (r *runner) estimate(jobs []job, started map[job]time.Time) estimate {
 	var e estimate
 	var sum, cpu, longest, serial, alone float64 // seconds
