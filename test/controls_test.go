@@ -29,7 +29,7 @@ func TestControls(t *testing.T) {
 				if with.err != nil {
 					t.Fatalf("%s fails with the protection in place: %v\n%s", test.SharedPattern(), with.err, reportTail(with.out))
 				}
-				// One protection at a time: the loss of another could hide this failure, or cause it.
+				// One protection at a time: removing a second one could hide this failure, or cause it.
 				without := runs.run(t, test, test.Pattern(), c.Name)
 				if err := judgeControl(test, with, without, t.Output()); err != nil {
 					t.Errorf("without %s, %s %v", c.Name, test.Name, err)
@@ -139,7 +139,7 @@ func buildTest(t *testing.T, dir string, test controls.Test, without []string) (
 	// Without cgo, like the programs, so that Go can reuse what it has compiled for them.
 	env := append(os.Environ(), "UNIBUS_FULL=", "GOWORK=off", "CGO_ENABLED=0")
 	if needsPrograms {
-		// Go keeps those of the copies that the edits do not change.
+		// Begin with copies of the programs: go build does not link again those that the edits do not change.
 		if err := os.CopyFS(filepath.Join(dir, "bin"), os.DirFS(cluster.Binaries(t, controls.Points...))); err != nil {
 			return nil, err
 		}

@@ -181,7 +181,8 @@ func (w *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
 		t.Fatal(err)
 	}
 	suspended, expired := team.NewPerson(t, "trent"), team.NewPerson(t, "victor")
-	w.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo })) // without the expiry they could connect and wait
+	// Without the expiry, this user could connect and wait.
+	w.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo }))
 	w.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
 	all := []badLogin{
 		proof("unknown", "unknown", team.NewPerson(t, "stranger")),

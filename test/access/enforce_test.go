@@ -544,7 +544,8 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	}
 	cluster.Hold(t, 1500*time.Millisecond, "the same connection goes on", func() error {
 		after := e.OpenConnections(e.sys, p)
-		// The service closes a connection that ignores the hint for this long, and a slow machine may need longer to get here.
+		// The service closes a connection that ignores the hint to reconnect for this long. A slow machine
+		// may need longer than that to get here.
 		const reconnectTimeout = 5 * time.Second
 		if took := time.Since(began); took >= reconnectTimeout && !tier.IsTimed() {
 			t.Logf("the connection is not judged any more after %s", took)
@@ -716,7 +717,7 @@ func TestEnforceRace(t *testing.T) {
 	inAtReturn := in.Load()
 	sys := w.Sys()
 	for {
-		isLate := time.Since(returned) > team.CloseTimeout // before the question, because the answer may be slow
+		isLate := time.Since(returned) > team.CloseTimeout // taken before the request, whose response may be slow
 		open := w.OpenConnections(sys, p)
 		if len(open) == 0 {
 			break
@@ -790,7 +791,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	if _, err := w.Store.RevokeUser(t.Context(), revoked.Key()); err != nil {
 		t.Fatal(err)
 	}
-	team.WantClosedSoon(t, append(waiting, doomed...)...) // by services that did not admit them
+	team.WantClosedSoon(t, append(waiting, doomed...)...) // closed by services that did not admit them
 	if time.Now().After(expiry.Add(-time.Second)) {
 		t.Fatal("the restart took longer than the expiry")
 	}

@@ -49,7 +49,7 @@ func TestFigures(t *testing.T) {
 	testFigures(t, 4)
 }
 
-// The same holds in 20 rounds.
+// What TestFigures checks also holds in 20 rounds.
 func TestFiguresInTwentyRounds(t *testing.T) {
 	tier.Soak(t, tier.Timed)
 	testFigures(t, 20)

@@ -40,7 +40,7 @@ func TestHeavyMember(t *testing.T) {
 	testHeavyMember(t, 5*time.Minute)
 }
 
-// The same holds for half an hour.
+// What TestHeavyMember checks also holds for half an hour.
 func TestHeavyMemberForHalfAnHour(t *testing.T) {
 	tier.Soak(t, tier.Timed)
 	testHeavyMember(t, 30*time.Minute)

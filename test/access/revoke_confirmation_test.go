@@ -242,8 +242,8 @@ func (cw *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
 func (cw *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 	p := cw.AddUser("paused")
 	cs := cw.ConnectRawToAllNodes(p)
-	// A server that is paused before it has sent its connect event loses it, and then only a sweep can find the connection.
-	// Its list follows that event on the same route.
+	// A server that is paused before it has sent its connect event loses that event, and then only a sweep can find the
+	// connection. So ask for the server's list of connections, which follows the event on the same route.
 	for _, i := range []int{1, 2} {
 		cw.API(i, cw.Admin).Want(t, http.StatusOK, "GET", "/v1/users/paused/connections", nil)
 	}

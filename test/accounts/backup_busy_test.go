@@ -20,7 +20,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Streams that lose messages in every way in which they are meant to are no gap in a backup, and keep their leaders.
+// Streams that remove messages in every intended way cause no gap in a backup, and keep their leaders.
 func TestBackupFindsNoGapInBusyStreams(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -105,7 +105,7 @@ func TestBackupFindsNoGapInBusyStreams(t *testing.T) {
 	s.want(t, 0, s.read("drill", fmt.Sprint(backups-1), "--nats-server", filepath.Join(s.Bin, "nats-server")))
 }
 
-// A backup into a pipe whose reader pauses, as an upload in parts does, has everything.
+// A backup into a pipe is complete even if the reader pauses, as an upload in parts does.
 func TestBackupIntoSlowPipe(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -147,7 +147,8 @@ func TestBackupIntoSlowPipe(t *testing.T) {
 	if err := errors.Join(err, create.Wait()); err != nil {
 		t.Fatalf("%v: %s", err, &stderr)
 	}
-	// A second attempt at the stream would make up for a pause, but not for one in each attempt.
+	// A second attempt at the stream would hide the effect of one pause, but would not help if every attempt met a
+	// pause. So the backup's size must show that there was only one attempt.
 	if most := (len(lines) + 6<<20 + len(data)) * 4 / 3 * 101 / 100; backup.Len() > most {
 		t.Errorf("the backup has %d bytes, and so has something twice; want at most %d", backup.Len(), most)
 	}

@@ -111,8 +111,8 @@ func fillSingleOn(t *testing.T, js jetstream.JetStream, node int) string {
 	}
 }
 
-// A backup takes a stream from another replica if its leader has lost messages, and names that node. If no replica can be trusted
-// with them, it ends with 3, and --keep leaves the last complete backup.
+// A backup takes a stream from another replica if its leader has lost messages, and names that node. If no replica can be trusted to
+// have them, it exits with 3, and --keep leaves the last complete backup.
 func TestBackupBesideDamage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -17,7 +17,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A node that is frozen or dead costs a backup only what no other node has. The backup says so, and --keep then leaves the complete one.
+// With a frozen or dead node, a backup lacks only what no other node has. The backup says so, and --keep then keeps
+// the last complete backup.
 func TestBackupWithoutANode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -30,7 +31,8 @@ func TestBackupWithoutANode(t *testing.T) {
 	var lost int
 	_, err = fmt.Sscanf(lonely.CachedInfo().Cluster.Leader, "n%d", &lost)
 	noError(t, err)
-	// The servers spread streams over the nodes, so soon one is on the consumer's node and one is not.
+	// The servers spread streams over the nodes, so soon there is one stream on the consumer's node,
+	// and one on another node.
 	byIsLost := map[bool]string{}
 	for n := 0; len(byIsLost) < 2; n++ {
 		name := fmt.Sprint("SINGLE", n)
@@ -76,7 +78,8 @@ func TestBackupWithoutANode(t *testing.T) {
 	}
 }
 
-// A backup amid writes has every key of a bucket and a gapless stream. A restore of it that is killed can be repeated.
+// A backup made during writes has every key of a bucket and a gapless stream. A restore of it that is
+// killed can be repeated.
 func TestBackupAmidWrites(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Streams that depend on others or on their consumers go on after a restore, and a large one gets through.
+// Streams that depend on others or on their consumers keep working after a restore, and a large stream is restored too.
 func TestRestoredStreamsGoOn(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

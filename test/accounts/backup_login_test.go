@@ -18,7 +18,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// deriveBackupLogin follows docs/reference/backup.md.
+// deriveBackupLogin derives the key of a backup login as docs/reference/backup.md describes it.
 func deriveBackupLogin(t *testing.T, seedFile string) *team.Person {
 	t.Helper()
 	seed, err := team.ReadKeyPair(t, seedFile).Seed()

@@ -206,7 +206,7 @@ func changeStream(t *testing.T, js jetstream.JetStream, s jetstream.Stream, chan
 	noError(t, err)
 }
 
-// wantOnAllNodes does not wait: a restore has done that.
+// wantOnAllNodes checks that each node has these messages. It does not wait, because the restore must have waited already.
 func (s *backupSite) wantOnAllNodes(t *testing.T, name string, messages uint64) {
 	t.Helper()
 	servers := sys.AppSurvey{Conn: s.In(t).Sys(), IsSystem: true, Nodes: []string{"n1", "n2", "n3"}}
@@ -219,7 +219,8 @@ func (s *backupSite) wantOnAllNodes(t *testing.T, name string, messages uint64) 
 	}
 }
 
-// restoreChangedSettings has the changes that TestRandomStreamsSurviveARestore lacks, and the most likely one.
+// restoreChangedSettings restores streams whose settings have changed. It covers the changes that TestRandomStreamsSurviveARestore
+// lacks, and the most likely change.
 func (s *backupSite) restoreChangedSettings(t *testing.T) {
 	ctx := t.Context()
 	shop := s.enter(t, 1, "shop")
@@ -360,7 +361,7 @@ func (s *backupSite) repeatInterruptedRestore(t *testing.T) {
 	noError(t, err)
 	acknowledge(t, queue, 3, 0)
 	s.want(t, 0, s.restoreStream("large.backup", "QUEUE"), "there already; its limits or consumers have removed 3 of them since")
-	// That restore has ended, so the next one is asked for messages that it does not bring back.
+	// That restore has finished, so the next one no longer takes the stream for its own, and fails because messages are missing.
 	s.want(t, 1, s.restoreStream("large.backup", "QUEUE"), "it exists with 37 messages")
 }
 

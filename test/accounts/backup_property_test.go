@@ -233,7 +233,7 @@ func (r *randomStream) change() {
 		// The servers accept the seal of a stream with rollups, and then fail to apply it.
 		{"sealed", func() { c.Sealed = !c.AllowRollup }},
 	}
-	// The first ones are those that the servers check messages and consumers against.
+	// Prefer the first changes, because the servers check messages and consumers against these settings.
 	change := changes[r.random.IntN(oneOf(r.random, 4, len(changes)))]
 	if c.Sealed {
 		return
@@ -289,8 +289,8 @@ func (r *randomStream) learnWhatIsDue() {
 	}
 }
 
-// checkDeliveries drains the consumers. One that begins with the last message of each subject may get earlier ones after a second
-// restore, or if such a message has been deleted.
+// checkDeliveries drains the consumers. A consumer that begins with the last message of each subject may get earlier messages
+// after a second restore, or if such a message has been deleted.
 func (r *randomStream) checkDeliveries(isFirstRestore bool) {
 	for _, c := range r.consumers {
 		got := r.drain(c, c.due)

@@ -75,7 +75,7 @@ func (s *lostSite) fill(t *testing.T) {
 	jobs := fillStream(t, shop, jetstream.StreamConfig{Name: "JOBS", Replicas: 3, Retention: jetstream.WorkQueuePolicy}, 10)
 	acknowledge(t, jobs, 4, 2)
 
-	// The second bucket has the name of the control plane's.
+	// The second bucket has the same name as the control plane's bucket.
 	for _, bucket := range []string{"prices", "UNIBUS_users"} {
 		kv, err := shop.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: bucket, History: 3, Replicas: 3})
 		noError(t, err)
@@ -300,7 +300,8 @@ func (s *lostSite) keepExisting(t *testing.T) {
 	}
 }
 
-// repairUsers recreates the stream of the users. Tokens survive a repair from the present state, but not unasked one from a file.
+// repairUsers recreates the stream of the users. Tokens survive a repair from the present state, but a repair
+// from a file revives them only on request.
 func (s *lostSite) repairUsers(t *testing.T) {
 	js, err := jetstream.New(s.In(t).Ops())
 	noError(t, err)

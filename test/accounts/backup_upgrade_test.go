@@ -16,7 +16,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A cluster whose secrets the last release has made gets its backup logins with the upgrade alone. One is replaced with its key.
+// A cluster whose secrets the last release has made gets its backup logins with the upgrade alone. A backup login is replaced
+// together with the key from which it is derived.
 func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()
@@ -58,8 +59,8 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	})
 }
 
-// With the auth services of the last release, a backup and a restore say what they may not do. The consumers in a backup of that
-// release begin where their settings tell, and the restore names the others.
+// With the auth services of the last release, a backup and a restore say what they may not do. A consumer in a backup of that
+// release begins at its start if its settings tell where that is, and otherwise the restore names it.
 func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
 	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()

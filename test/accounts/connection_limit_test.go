@@ -37,7 +37,8 @@ func TestCrashedNodeLocksNobodyOut(t *testing.T) {
 	// The servers still count the connections of the first crash.
 	w.crashUnder(clients, 1, func() { w.StartNode(1) })
 	w.WaitHealthy(2 * time.Minute)
-	// A new server does not know the dead one's connections, and what it admits would make the others evict theirs.
+	// A new server does not know the dead server's connections. If it admitted clients beyond the limit, the other
+	// servers would evict theirs.
 	disconnects := countDisconnects(clients)
 	for range 50 {
 		clients = append(clients, w.startStockClient(1, token))
@@ -77,7 +78,7 @@ func (w shopWorld) crashUnder(clients []*stockClient, node int, then func()) {
 	crashed := time.Now()
 	w.Kill(node)
 	then()
-	limit := tier.Limit(15*time.Second, 2*time.Minute) // a server forgets a dead one after 150 s at the earliest
+	limit := tier.Limit(15*time.Second, 2*time.Minute) // a server forgets a dead server after 150 s at the earliest
 	cluster.WaitWithin(w.t, limit-time.Since(crashed), "all clients to be back", func() error {
 		out := 0
 		for _, c := range lost {
@@ -105,7 +106,8 @@ func (w shopWorld) crashUnder(clients []*stockClient, node int, then func()) {
 	}
 }
 
-// A full account has all its connections on one node, and loses them three times in a row. Each time all get in elsewhere, and no more.
+// A full account has all its connections on one node, and loses them three times in a row. Each time all its clients get in on another
+// node, and no further client does.
 func TestFullAccountSurvivesThreeCrashes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -28,7 +28,7 @@ func (w loginWorld) openConnections(count int, with credential, nodes ...int) (c
 	return conns
 }
 
-// attemptLogin logs in once. It returns no connection and no error if the login is closed without a word.
+// attemptLogin logs in once. It returns no connection and no error if the login is closed without an error.
 func (w loginWorld) attemptLogin(i int, with credential) (*wire.Conn, error) {
 	c, err := w.DialRaw(i, 5*time.Second)
 	if err != nil {

@@ -43,7 +43,8 @@ func (s *damageSite) wantGateOpen() {
 	}
 }
 
-// With fewer than three replicas no file is moved. The warning names the restore, and ends with the stream or on the operator's word.
+// With fewer than three replicas no file is moved. The warning names the restore, and ends when the stream is
+// deleted or the operator accepts the loss.
 func TestAccountDamageWithFewReplicas(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -93,7 +93,7 @@ func (s *damageSite) replaceSkippedReplicas(node int) {
 	}
 }
 
-// A running leader finds its damage, hands over, and restarts its server to replace the replica.
+// A running leader finds its damage, gives up the leadership, and restarts its server to replace the replica.
 func TestAccountDamageOfARunningLeader(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -125,8 +125,8 @@ func TestAccountDamageOfARunningLeader(t *testing.T) {
 	}
 }
 
-// No damage of a consumer's files makes it skip a message. One with a single replica gets all messages again when those
-// beside it are replaced, and the node says so.
+// No damage of a consumer's files makes it skip a message. A consumer with a single replica gets all messages again when the
+// stream's replica on its node is replaced, and the node says so.
 func TestAccountConsumersSurviveDamage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -239,7 +239,8 @@ func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
 	}
 }
 
-// A loss that no check of one node can be certain of is a warning with a command. The node hands over, and restarts nothing.
+// A loss that a single node's check cannot be certain of gives a warning with a command. The node gives up
+// leading the stream, and restarts nothing.
 func TestAccountReplicaThatDiffers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -208,10 +208,10 @@ func (s *damageSite) waitForNotices(node int, want map[string]string) {
 	})
 }
 
-// waitChecked waits until a node's check has begun and ended a look at all that is stored now.
+// waitChecked waits until a node's check has made a whole pass over all that is stored now.
 func (s *damageSite) waitChecked(node int) {
 	s.t.Helper()
-	for range 3 { // one may have begun before, and the next may find the accounts not yet due
+	for range 3 { // the first pass may have begun earlier, and the second may skip accounts that are not due
 		since := time.Now()
 		s.wait("the check of the store", func(context.Context) error {
 			info, err := os.Stat(s.StoreReport(node))

@@ -176,8 +176,8 @@ func TestDeepCheckFindsDamageInAccounts(t *testing.T) {
 	}
 }
 
-// Streams of every kind are written, emptied, scaled and deleted while the deep check runs. It accuses none, takes no job, and
-// says which it could not compare in full.
+// Streams of every kind are written, emptied, scaled and deleted while the deep check runs. The check reports no damage, takes no
+// job from a work queue, and says which it could not compare in full.
 func TestDeepCheckAccusesNoBusyStream(t *testing.T) {
 	tier.Long(t, tier.Alone) // its programs fill the processors, and a starved check compares only counts
 	t.Parallel()

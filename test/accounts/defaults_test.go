@@ -35,7 +35,7 @@ func TestDefaultsFitPrograms(t *testing.T) {
 	t.Run("consumers", func(t *testing.T) { w.in(t).testConsumers() })
 }
 
-// Every subscription up to the limit hears its messages, also after a reload. The next one is refused.
+// Every subscription up to the limit receives its messages, also after a reload. The next one is refused.
 func (w shopWorld) testSubscriptions() {
 	var refusals atomic.Int64
 	nc := w.connectShop(1, nats.NoReconnect(), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {

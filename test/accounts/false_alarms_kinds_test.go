@@ -61,9 +61,9 @@ type churnStream struct {
 	random *rand.Rand
 	kind   churnKind
 	name   string
-	prefix string // of its subjects; in a bucket or object store, the name of that
+	prefix string // of its subjects; for a bucket or an object store, its name
 
-	mayWatch bool // which makes a consumer with one replica
+	mayWatch bool // a watch makes a consumer with one replica
 }
 
 func (s *churnStream) create(ctx context.Context, replicas int, origin string) (err error) {
@@ -111,7 +111,7 @@ func writeRollup(ctx context.Context, s *churnStream) error {
 	return s.publish(ctx, s.topic(), s.payload())
 }
 
-// writeWithTTL uses many subjects, because only the last message of one leaves a marker.
+// writeWithTTL uses many subjects, because only the last message of a subject leaves a marker when it expires.
 func writeWithTTL(ctx context.Context, s *churnStream) error {
 	return s.publish(ctx, fmt.Sprint(s.topic(), ".", s.random.IntN(20)), s.payload(), jetstream.MsgTTLHeader, pickOne(s.random, "2s", "5s", "never"))
 }

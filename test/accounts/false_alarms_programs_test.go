@@ -240,7 +240,8 @@ func (p *churnProgram) purge(ctx context.Context, s *churnStream, handle jetstre
 		[]jetstream.StreamPurgeOpt{jetstream.WithPurgeSequence(p.pickSequence(handle))},
 		[]jetstream.StreamPurgeOpt{jetstream.WithPurgeSequence(handle.CachedInfo().State.LastSeq + 100)},
 	)
-	// With more replicas, a crash after this purge makes them differ, which deserves its warning: see TestReplaySkipsPurgeThatKeeps.
+	// Only with one replica: with more, a crash after this purge makes the replicas differ, and the warning would be right: see
+	// TestReplaySkipsPurgeThatKeeps.
 	if handle.CachedInfo().Config.Replicas == 1 && p.random.IntN(2) == 0 {
 		options = []jetstream.StreamPurgeOpt{jetstream.WithPurgeKeep(3)}
 	}
@@ -264,8 +265,8 @@ func (p *churnProgram) reconfigure(ctx context.Context, _ *churnStream, handle j
 	was := handle.CachedInfo().Config
 	config := was
 	choice := p.random.IntN(6)
-	// Settings are no entries of a stream's log. A replica that catches up or replays applies them at another message than the
-	// others, and then really has other messages, which deserves its warning.
+	// Changes of settings are not entries in a stream's log. A replica that catches up or replays applies them at a different
+	// message than the other replicas. It then really has different messages, and the warning would be right.
 	if was.Replicas > 1 && !p.areOutagesOver.Load() {
 		choice = pickOne(p.random, 4, 6)
 	}
@@ -347,7 +348,7 @@ func (p *churnProgram) snapshotAndRestore(ctx context.Context, s *churnStream, h
 		return err
 	}
 	if err := p.restoreSnapshot(ctx, s.name, snapshot); err != nil {
-		return errors.Join(err, p.deleteForSure(ctx, s)) // half a stream would deserve a warning
+		return errors.Join(err, p.deleteForSure(ctx, s)) // a half-restored stream would rightly cause a warning
 	}
 	return nil
 }

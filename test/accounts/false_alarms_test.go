@@ -183,7 +183,7 @@ func (s *churnSite) backUp(flags ...string) (file string) {
 	return file
 }
 
-// restart takes nodes down, and starts them again. While one node is stopped, a backup must be complete too, but for shop, whose
+// restart takes nodes down, and starts them again. While one node is stopped, a backup must be complete too, except for shop, whose
 // streams and consumers may have their only replica there.
 func (s *churnSite) restart(o outage) {
 	s.t.Helper()

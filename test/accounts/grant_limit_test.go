@@ -100,7 +100,7 @@ func TestGrantConnectionLimitOutlastsEvents(t *testing.T) {
 	across("suspend", func(w loginWorld, p *team.Person, conns []*wire.Conn) *team.Person {
 		w.admin("user", "suspend", p.Name)
 		w.waitUntilClosed(conns)
-		waiting := w.openConnections(3, keyInShop(p), 1) // they are not in the account, and so need no place
+		waiting := w.openConnections(3, keyInShop(p), 1) // these connections are not in the account, and so do not count towards the limit
 		w.admin("user", "resume", p.Name)
 		w.waitUntilClosed(waiting)
 		return p

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Nothing ends, and nothing outlasts its account, without a word.
+// No credential expires, and nothing outlasts its account, without a warning.
 func TestNothingOutlivesItsReason(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -57,7 +57,7 @@ func (w loginWorld) checkTokenEnds() {
 	wantEnd(90*24*time.Hour, "")
 }
 
-// Only a record can be old, so the test writes these itself.
+// Commands cannot create users with a date in the past, so the test writes their records itself.
 func (w loginWorld) checkExpiringMachines() {
 	const day = 24 * time.Hour
 	now := time.Now().UTC().Truncate(time.Millisecond)
@@ -100,7 +100,7 @@ func (w loginWorld) checkExpiringMachines() {
 	wantExpiring(0)
 }
 
-// The server accepts each of these, so only config check stands in the way.
+// The server accepts each of these hand-made exports, so only config check can stop them.
 func (w loginWorld) checkHandMadeExport() {
 	path := filepath.Join(w.Etc(1), "nats", "conf.d", "accounts.conf")
 	rendered, err := os.ReadFile(path)

@@ -235,7 +235,7 @@ func TestLoginsWithoutQuorumAreClosed(t *testing.T) {
 		t.Logf("the reload took %s", time.Since(began).Round(time.Millisecond))
 		w.waitForEnds(ends, endClosed, ends.count(endClosed)+len(crowd))
 	})
-	cluster.Hold(t, 30*time.Second, "the patient program to keep trying", func() error { // the server's limit is 25 s
+	cluster.Hold(t, 30*time.Second, "the patient program to keep trying", func() error { // the server's timeout for a login is 25 s
 		if patient.authErrors.Load() > 0 || !patient.IsReconnecting() {
 			return fmt.Errorf("it is %s, after %d refusals", patient.Status(), patient.authErrors.Load())
 		}
@@ -408,7 +408,7 @@ func (w loginWorld) wantStormAdmitted(with credential, frozen ...int) {
 
 var unlimitedRate = map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "10000:10000"}}
 
-// While any auth service decides, the others close no valid login.
+// As long as one auth service can decide logins, the other auth services close no valid login.
 func TestValidLoginsAreNotClosed(t *testing.T) {
 	tier.Long(t, tier.Timed)
 	t.Parallel()
@@ -423,8 +423,8 @@ func TestValidLoginsAreNotClosed(t *testing.T) {
 	})
 }
 
-// In an upgrade, an auth service without a lease leaves alone what those of the older release admit. The configuration of that
-// release lets it close logins.
+// In an upgrade, an auth service without a lease does not close the logins that the older release's auth services admit. The
+// configuration of that release lets it close logins.
 func TestLoginsAreClosedDuringUpgrade(t *testing.T) {
 	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()

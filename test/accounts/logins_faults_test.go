@@ -41,7 +41,8 @@ func TestLoginsEndWithDirect(t *testing.T) {
 	}
 }
 
-// While a node is frozen or cut off, no change counts as confirmed. Once it is, nothing reaches the connections on that node.
+// While a node is frozen or cut off, no change counts as confirmed. Once a change is confirmed, nothing reaches
+// the connections on that node.
 func TestLoginsEndDuringFaults(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -21,7 +21,7 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// Grants and login tokens lead where they should and nowhere else, and end as confirmed as a membership does.
+// Grants and login tokens lead where they should and nowhere else, and their end is confirmed like that of a membership.
 func TestLogins(t *testing.T) {
 	tier.Slow(t, tier.Race)
 	t.Parallel()
@@ -37,7 +37,8 @@ func TestLogins(t *testing.T) {
 	w.WantNoSweepFindings()
 }
 
-// The auth services learn of each connection from its event. Their sweeps are 30 s apart, so they could explain only one round.
+// The auth services learn of each connection from its event. Their sweeps are 30 s apart, so sweeps alone could make at most
+// one of the three rounds pass.
 func (w loginWorld) testConnectionsAreKnown() {
 	p := w.granted("known")
 	for round := 1; round <= 3; round++ {
@@ -189,7 +190,8 @@ func (w loginWorld) testRights() {
 type ending struct {
 	name string
 	args func(user, tokenID string) []string
-	// keepsKey says that it spares the connections with the user's key, and returns that the credentials work afterwards.
+	// keepsKey is set if the ending spares the connections made with the user's key. returns is set if the
+	// credentials work again afterwards.
 	keepsKey, returns bool
 }
 
@@ -236,7 +238,8 @@ func (v *victim) doomed() []*wire.Conn {
 	return slices.Concat(v.byKey, v.byToken)
 }
 
-// wantNothingReaches publishes on news, and fails the test unless the doomed connections of v are closed without getting that.
+// wantNothingReaches publishes on news, and fails the test unless the doomed connections of v are closed
+// without receiving that message.
 func (w loginWorld) wantNothingReaches(v *victim, publisher *wire.Conn) {
 	w.t.Helper()
 	noError(w.t, publisher.Pub("news", "", "after "+v.Name))

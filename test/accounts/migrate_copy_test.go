@@ -150,7 +150,7 @@ func rehearse(s copySite) {
 		s.migrate("copy", 0, "ORDERS: 9 messages, 5 consumers: copied, read back", "the copies are inert")
 	})
 	reads := regexp.MustCompile(`^\$JS\.API\.(CONSUMER\.LIST|STREAM\.(LIST|INFO|SNAPSHOT|MSG\.GET))\b`)
-	// A snapshot that cannot be read is replaced by single requests, which nothing else would show.
+	// If a snapshot cannot be read, the copy falls back to single requests. Only the requests show that, so look for them.
 	isWrong := func(subject string) bool {
 		return !reads.MatchString(subject) || subject == "$JS.API.STREAM.MSG.GET.ORDERS"
 	}
@@ -352,7 +352,7 @@ func runFinalAgain(s copySite) {
 	s.wantSame("UNUSED")
 }
 
-// Whatever stops a copy, it leaves no half stream that passes for a whole one, and a later run finishes it.
+// Whatever stops a copy, it leaves no partial stream that could be taken for a whole stream, and a later run finishes it.
 func TestMigrateCopyFaults(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -407,7 +407,7 @@ func TestMigrateCopyFaults(t *testing.T) {
 	})
 }
 
-// A login that cannot read streams is told so, and one that may take no snapshot reads message by message.
+// A login that cannot read streams is told so, and a login that may not take snapshots reads message by message.
 func copyWithFewRights(s copySite) {
 	conf := filepath.Join(s.t.TempDir(), "nats.conf")
 	noError(s.t, os.WriteFile(conf, []byte(`accounts {

@@ -199,8 +199,8 @@ func newProber(t *testing.T, old oldInstallation, connect func(oldUser) *nats.Co
 	return p
 }
 
-// collect returns the messages with this text that have arrived. Sender and receiver are on one server, which has so queued each
-// message before the pong.
+// collect returns the messages with this text that have arrived. Sender and receiver are on one server, so each message is
+// queued before the response to a flush.
 func (p prober) collect(sender, receiver *nats.Conn, arrived chan *nats.Msg, text string) (all []*nats.Msg) {
 	noError(p.t, sender.FlushTimeout(patience))
 	noError(p.t, receiver.FlushTimeout(patience))
@@ -237,7 +237,8 @@ func (p prober) observe(nc *nats.Conn, account int) (seen map[delivery]bool, res
 	return seen, p.countResponses(nc, account, requests[0])
 }
 
-// countResponses has only one subscription, because the server counts each further delivery of a request as a response.
+// countResponses counts the responses that a user may send. It uses only one subscription, because the server counts each
+// further delivery of a request as a response.
 func (p prober) countResponses(nc *nats.Conn, account int, received *nats.Msg) int {
 	sub, err := nc.SubscribeSync(received.Sub.Subject)
 	noError(p.t, err)

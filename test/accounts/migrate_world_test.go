@@ -94,7 +94,7 @@ func connectPatiently(t *testing.T, url string, options ...nats.Option) (nc *nat
 	return nc
 }
 
-// handleOf returns "" for a user whom the plan leaves out.
+// handleOf returns the handle that the plan gives u, or "" if the plan leaves u out.
 func (m move) handleOf(u oldUser) string {
 	for _, p := range m.plan.Programs {
 		if p.OldName == u.name || (u.key != nil && p.NKey == u.publicKey()) {

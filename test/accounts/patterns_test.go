@@ -237,7 +237,8 @@ func (w loginWorld) testCanIInRoom() {
 	}
 }
 
-// A backup, a comparison of replicas and a restore show a bucket to a full grant that listens, and to no limited one.
+// A user with a full grant who listens sees a bucket's contents during a backup, a comparison of replicas and a
+// restore. No user with a limited grant does.
 func (w loginWorld) testOwnTraffic(s *backupSite) {
 	t := w.t
 	js := s.enter(t, patternsNode, "shop")

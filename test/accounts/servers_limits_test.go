@@ -166,7 +166,7 @@ func flood(conns []*nats.Conn, send func(*nats.Conn) error) (stop func() int64) 
 	}
 }
 
-// during runs check beside a flood, and then stops that.
+// during runs check beside a flood, and then stops the flood.
 func (w shopWorld) during(name string, stop func() int64, check func(when string)) {
 	w.t.Helper()
 	began := time.Now()

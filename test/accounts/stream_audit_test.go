@@ -67,7 +67,7 @@ func (w loginWorld) testRemovalsAreAudited() {
 	noError(w.t, err)
 	noError(w.t, raw.Pub("$JS.API.STREAM.DELETE.x\x1b[2J", "reply", ""))
 
-	// The first node that has not received a request itself writes it.
+	// Each request is recorded by the first node that has not received it itself.
 	var got []string
 	for _, r := range w.waitForRemovals("cleaner", 4) {
 		got = append(got, fmt.Sprintf("%s %s %s %s: %s", r.Instance, r.Action, r.Stream, r.From, strings.Replace(r.Detail, id, "ID", 1)))
@@ -108,7 +108,8 @@ func (w loginWorld) testFloodOfRemovalsIsFolded() {
 	w.AddUser("during-the-flood")
 	noError(w.t, nc.FlushTimeout(patience))
 
-	// 200 deletes with a name, the first without one, the first purge, and a minute later the numbers of the rest.
+	// Expect 200 deletes with a stream's name, the first delete without a name, the first purge, and
+	// a minute later a count of the rest.
 	records := w.waitForRemovals("flooder", 204)
 	summaries := ""
 	for _, r := range records {

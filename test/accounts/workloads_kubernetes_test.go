@@ -115,7 +115,8 @@ func (w *podWorld) setUp() {
 	w.caller = w.startStockProgram(nats.Token(secret))
 }
 
-// renew creates the guide's pod under a new name, which tells its token from the former, and does what a kubelet does for its volume.
+// renew creates the guide's pod under a new name, which tells its token from the previous pod's, and does what a
+// kubelet does for its volume.
 func (w *podWorld) renew() (name string) {
 	w.t.Helper()
 	w.pods++

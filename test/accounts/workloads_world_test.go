@@ -48,7 +48,8 @@ func gitHubToken() string {
 
 var guideBlockPattern = regexp.MustCompile("(?s)```(\\w+)\n(.*?)```")
 
-// recipe returns the code block of the guide that begins with these words. One in Go must stand in this file.
+// recipe returns the code block of the guide that begins with these words. A block of Go code must
+// also appear in this file.
 func (w loginWorld) recipe(beginning string) string {
 	w.t.Helper()
 	for _, block := range guideBlockPattern.FindAllStringSubmatch(cluster.ReadRepositoryFile(w.t, "docs/use/workload-logins.md"), -1) {

@@ -79,7 +79,7 @@ func (a *apiWorld) testConflictingChangesAllApply(t *testing.T) {
 	if cluster.Full {
 		many = 190 // one key may send 200 requests at once
 	}
-	const node = 2 // the steps before have used up a part of that on n1
+	const node = 2 // the earlier steps have used up part of that rate limit on n1
 	for n := range many {
 		asking.Go(func() {
 			body, _ := json.Marshal(jsonObject{"room": fmt.Sprintf("crowd-%d", n), "owner": "bob"})

@@ -722,7 +722,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 func (h *hookWorld) testExcessPostsAreRateLimited(t *testing.T) {
 	made := h.create(t, "storm", 0)
 	refused := 0
-	// Six are beyond the burst. A machine that stalls meanwhile gives the hook time, and then it takes more.
+	// Six posts exceed the burst. If the machine stalls meanwhile, the hook's allowance refills, and more posts are needed.
 	for i := 0; i < 6 || (refused == 0 && i < 18); i++ {
 		body := fmt.Sprintf("%d %s", i, strings.Repeat("x", 600<<10))
 		cluster.WaitFor(t, 30*time.Second, "a large message to be stored", func() error {

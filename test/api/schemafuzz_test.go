@@ -112,7 +112,7 @@ type fuzzCase struct {
 	mutations    []string // how it was spoiled
 	wantRejected bool     // the document forbids it
 	unknown      bool     // no known user has signed it: 401
-	hasLongList  bool     // a second one could be nested in it, and three take all memory
+	hasLongList  bool     // a second long list could be nested in it, and three would take all memory
 }
 
 func (c *fuzzCase) String() string {

@@ -835,7 +835,8 @@ func (th *threatWorld) testSlowClientsAreDisconnected(t *testing.T) {
 	}
 }
 
-// maxWaitBesideIdle is just below the 5 s after which a node closes idle connections, and so has room again.
+// maxWaitBesideIdle is just below the 5 s after which a node closes idle connections, and so can
+// accept new connections again.
 const maxWaitBesideIdle = 4500 * time.Millisecond
 
 // checkServesAtConnectionLimit checks that a load balancer and a member are served while unauthenticated

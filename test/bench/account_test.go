@@ -222,7 +222,8 @@ func (s *throughputSide) consume(messages int) float64 {
 	return float64(messages) / time.Since(began).Seconds()
 }
 
-// jetStreamAt returns a client at the node of a leader. At a fixed node, chance would give one cluster a hop more than the other.
+// jetStreamAt returns a client at the node of a leader. With a fixed node, one cluster could by chance have one
+// more network hop than the other.
 func (s *throughputSide) jetStreamAt(leader string) jetstream.JetStream {
 	nc := s.conns[leader]
 	if nc == nil {

@@ -45,7 +45,7 @@ func BenchmarkMove(b *testing.B) {
 	defer nc.Close()
 	old, err := jetstream.New(nc, jetstream.WithDefaultTimeout(stallTimeout))
 	must(b, err)
-	// A quarter each, from small events to the chunks of objects.
+	// Each size gets a quarter of the data, from small events to the chunks of objects.
 	for _, messageBytes := range []int{1 << 10, 8 << 10, 32 << 10, 128 << 10} {
 		name := fmt.Sprint("OF", messageBytes)
 		r.counts[name] = megabytes << 20 / 4 / messageBytes
@@ -89,7 +89,8 @@ func BenchmarkMove(b *testing.B) {
 	out.row("  seconds, nats until it ends", "", "%.1f", median(figures(times[1], returned)))
 }
 
-// fillOldStream stores messages that cannot be compressed. It waits only for every few, which is several times quicker.
+// fillOldStream stores messages that cannot be compressed. It waits for an acknowledgement only after every few
+// messages, which is several times quicker.
 func fillOldStream(b *testing.B, js jetstream.JetStream, name string, count, messageBytes int) {
 	const windowBytes = 4 << 20
 	_, err := js.CreateStream(b.Context(), jetstream.StreamConfig{Name: name})

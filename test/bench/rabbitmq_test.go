@@ -152,7 +152,7 @@ func startAccountQueue(b *testing.B, senders int) broker {
 }
 
 // newStockWorker returns a broker without publish, whose worker takes the messages of a subject with nats.go. Like that of
-// RabbitMQ, the worker is connected to the leader of its queue. Otherwise chance would give one cluster a hop more.
+// RabbitMQ, the worker is connected to the leader of its queue. Otherwise one cluster could by chance have one more network hop.
 func newStockWorker(b *testing.B, connect func(node int) jetstream.JetStream, stream, subject string) broker {
 	byNode := map[string]jetstream.JetStream{"n1": connect(1), "n2": connect(2), "n3": connect(3)}
 	const name = bus.SharedConsumerPrefix + "jobs"
@@ -260,7 +260,8 @@ log.console = true
 log.file = false
 cluster_formation.peer_discovery_backend = classic_config
 `
-	// erlangTLSConfig encrypts the traffic between the nodes. They do not verify each other, which only a handshake would cost.
+	// erlangTLSConfig encrypts the traffic between the nodes. They do not verify each other, which would only
+	// make the handshake slower.
 	erlangTLSConfig = `[{server, [{certfile, %q}, {keyfile, %q}]}, {client, [{verify, verify_none}]}].
 `
 )

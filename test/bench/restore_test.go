@@ -34,7 +34,7 @@ func BenchmarkRestore(b *testing.B) {
 	must(b, err)
 	rounds := sized(3, 1)
 	r := newRestoreBench(b, megabytes)
-	// A quarter each, from small events to the chunks of objects.
+	// Each size gets a quarter of the data, from small events to the chunks of objects.
 	for _, messageBytes := range []int{1 << 10, 8 << 10, 32 << 10, 128 << 10} {
 		r.fill(fmt.Sprint("OF", messageBytes), megabytes<<20/4/messageBytes, messageBytes)
 	}

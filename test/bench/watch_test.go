@@ -114,7 +114,8 @@ func startWatchedSide(b *testing.B, bin string, user *team.Person) *watchedSide 
 	return &watchedSide{w, newThroughputSide(b, w.Cluster, user)}
 }
 
-// fill keeps streams and consumers in memory, because creating them on disk takes many minutes. Their figures are the same.
+// fill creates the account's streams and consumers. It keeps streams and consumers in memory, because creating them on disk takes
+// many minutes. Their figures are the same.
 func (s *watchedSide) fill(b *testing.B, streams, consumersEach, replicas int) {
 	const creators = 10
 	errs := make([]error, creators)

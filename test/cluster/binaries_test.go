@@ -52,8 +52,8 @@ func serverModuleFile(t *testing.T, version string) string {
 	return string(text)
 }
 
-// make test-race runs this test first and alone, so that the programs are ready. Without the detector in them, it would
-// pass whatever they do.
+// make test-race runs this test first and alone, so that the programs are ready. If they lacked the race detector, that
+// target would pass whatever races they have.
 func TestProgramsHaveTheRaceDetector(t *testing.T) {
 	tier.Slow(t, tier.Race)
 	for _, p := range programs {

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// What one member does, or has done, leaves the others their room, their workers and their consumers.
+// What one member does, or has done, does not disturb the room, the workers or the consumers of the other members.
 func TestNeighbours(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -45,7 +45,8 @@ func testOddTimeZone(t *testing.T, w *world) {
 	w.remove(t, "zones", other)
 }
 
-// The removal ends the waiting pulls of a queue. Leaving again and again afterwards ends none.
+// Removing a member ends the waiting pulls of a queue. If that former member then leaves again and
+// again, no further pull ends.
 func testRepeatedLeave(t *testing.T, w *world) {
 	w.addRoom(t, "left")
 	former, admin := w.addMember("former", "left", bus.Writer), w.connect(t, 1, w.Admin)
@@ -96,7 +97,7 @@ func testQuotaAfterLeaving(t *testing.T, w *world) {
 	}
 }
 
-// The new key goes on at the cursor of the old one, and nothing of the old one is left.
+// The new key resumes at the old key's cursor, and nothing of the old key is left.
 func testForwarderAfterRotation(t *testing.T, w *world) {
 	w.addRoom(t, "mailed")
 	old, rotated := w.addMember("mailer", "mailed", bus.Reader), team.NewPerson(t, "mailer")

@@ -121,7 +121,8 @@ func (m *oddMember) publish(c *client) {
 	_ = c.nc.PublishMsg(msg)
 }
 
-// acknowledge reports on jobs that the queue has not delivered. Any writer may take and finish the others.
+// acknowledge reports on jobs that the queue has not delivered. Delivered jobs are left out, because any writer may
+// take and finish them.
 func (m *oddMember) acknowledge(c *client) {
 	consumer := m.pick(sharedRoom+"~shared-work", sharedRoom+"~shared-"+fmt.Sprint(m.random.IntN(500)), m.Key().NKey()+"~a")
 	seq := m.pick("0", "100000000", "9223372036854775807", "18446744073709551615", "99999999999999999999")
@@ -187,7 +188,7 @@ func (w *world) runOddHook(ctx context.Context, random *rand.Rand, writes, reads
 	}
 }
 
-// roomRoutes returns the routes of the API that concern a room. A member who is to stay one does not leave.
+// roomRoutes returns the routes of the API that concern a room. It includes the route for leaving only if mayLeave is set.
 func roomRoutes(t *testing.T, w *world, mayLeave bool) (routes []string) {
 	var doc struct {
 		Paths map[string]map[string]json.RawMessage

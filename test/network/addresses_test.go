@@ -74,7 +74,8 @@ func TestUpgradeClientFirst(t *testing.T) {
 	m.mustFail("too old for WebSocket", "room", "pub", "chat", "hello", "--nats-url", w.webSocketURL(1))
 }
 
-// profile save takes the install guide's addresses, also the one for IPv6, and refuses that without brackets.
+// profile save takes the install guide's addresses, also the one for IPv6, and refuses the IPv6
+// address without brackets.
 func TestInstallGuideWithIPv6(t *testing.T) {
 	t.Parallel()
 	home := t.TempDir()

@@ -150,7 +150,7 @@ func (c fileCI) checkInvites(t *testing.T) {
 	c.run(t, 1, "--prune-invites", "--yes")
 	c.enrol(t, line.Invite, "web-2")
 
-	// A withdrawal by hand is undone with another token, for the same invite.
+	// After an invite is withdrawn by hand, apply gives the same invite a new token.
 	c.must(t, "invite", "withdraw", line.Invite.ID, "--yes")
 	c.run(t, 0, "ubi_"+line.Invite.ID, "--yes --secrets-out -", narrower...)
 	if _, err := c.SDK(t, team.NewPerson(t, "thief")).Enroll(t.Context(), line.Invite.Token, ""); bus.CodeOf(err) != bus.Unauthenticated {

@@ -481,7 +481,8 @@ func (r *planRun) compare(p prediction, before, after facts, isReplanned bool) {
 		if before[fact] != after[fact] {
 			r.counts[kind+map[bool]string{true: " ends", false: " changes"}[kind == "token"]]++
 		}
-		// The API does not show who is kept out of a group's room or account by hand, so a plan may name more than they get.
+		// The API does not show who is kept out of a group's room or account by hand, so a plan may name more
+		// access than such a user gets.
 		isHeldBack := p.byGroups[fact] && outcome != "" && kind != "role" && r.isHeldBackByHand(fact)
 		isRestored := p.byGroups[fact] && isReplanned
 		switch {

@@ -126,7 +126,8 @@ func (r *applyRun) replaceKey(s seatName) {
 		return r.Store.Enroll(ctx, p)
 	})
 	r.keys[s.user] = next
-	if m := r.membership(seatName{"fleet", hostName}); s.user == hostName && m.Role != "" { // narrowed to what the invite gives
+	// The reclaim has narrowed the host's topics to what the invite gives.
+	if m := r.membership(seatName{"fleet", hostName}); s.user == hostName && m.Role != "" {
 		r.limits[seatName{"fleet", hostName}] = subscribePattern(m)
 	}
 }
@@ -201,7 +202,8 @@ func (r *applyRun) apply(seatName) {
 	}
 }
 
-// noteTopics records what an entry that was applied to the membership was says about its topics.
+// noteTopics records what an applied entry says about a membership's topics. was is the membership before
+// the entry was applied.
 func (r *applyRun) noteTopics(s seatName, was bus.Membership, topics string) {
 	switch isLimited := r.limits[s] != ""; {
 	case topics == "all topics" && isLimited:

@@ -92,7 +92,7 @@ func TestDamageMatrix(t *testing.T) {
 	testDamageMatrix(t, 25)
 }
 
-// The same holds in 50 cases.
+// What TestDamageMatrix checks also holds in 50 cases.
 func TestDamageMatrixInFiftyCases(t *testing.T) {
 	tier.Soak(t)
 	testDamageMatrix(t, 50)

@@ -31,7 +31,7 @@ func (w *damageWorld) ownFile(node int, path ...string) string {
 	return filepath.Join(w.StoreDir(node), "jetstream", "_unibus", filepath.Join(path...))
 }
 
-// forgeLedger makes the check of a node remember what has never been, so that it calls a healthy replica damaged.
+// forgeLedger makes the check of a node remember a state that never existed, so that it calls a healthy replica damaged.
 func (w *damageWorld) forgeLedger(node int, name string, forge func(ledger map[string]any)) {
 	t := w.t
 	t.Helper()
@@ -190,7 +190,8 @@ func TestWrongVerdictsAreHarmless(t *testing.T) {
 			}
 		}, "its replica of _meta_ was suspected"},
 		"running_on_three": {func(w *damageWorld) {
-			// The checks run seconds apart. The first verdict alone would replace its replica, and leave one unsuspected.
+			// The checks of the nodes run seconds apart, so pause the services. Otherwise the first verdict would replace
+			// its replica at once, and that replica would not be suspected together with the others.
 			for _, i := range w.Nodes() {
 				w.Pause(i, cluster.Membership)
 				w.suspectBlock(i, matrixRoom)

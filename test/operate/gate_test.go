@@ -138,7 +138,7 @@ func TestGate(t *testing.T) {
 		}
 		t.Run(f.name, func(t *testing.T) {
 			f.plant(t)
-			r := gate(t, f.inventory, "8s") // it waits for all of it, and one check must fit
+			r := gate(t, f.inventory, "8s") // the gate waits for the whole timeout, in which one check must fit
 			if r.Code != 3 || !strings.Contains(r.Stderr, "the gate stays closed") || !strings.Contains(r.Stderr, f.want) {
 				t.Errorf("exit %d, want 3 and %q\n%s%s", r.Code, f.want, r.Stdout, r.Stderr)
 			}

@@ -27,7 +27,7 @@ func (r *localRunner) shell(line string) (output string, err error) {
 	return string(out), err
 }
 
-// follow repeats a command until it suggests one that matches a pattern, and runs that one.
+// follow repeats a command until it suggests a next command that matches a pattern, and runs the suggested command.
 func (r *localRunner) follow(command, pattern, more string) {
 	r.t.Helper()
 	suggested := ""

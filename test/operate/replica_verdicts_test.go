@@ -210,8 +210,8 @@ func TestOverdueReplica(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	must(t, w.CLI("room", "create", "ops", "--durable", "--retention", retention.String()))
-	// A server checks the age of a stream's very first message at once. Its timer stops when the last message has expired,
-	// and the next one starts it anew for a whole retention, however old that message is.
+	// A server checks the age of a stream's very first message at once. Its timer stops when the last message has expired, and
+	// the next message starts the timer anew for a whole retention, however old that message is.
 	must(t, team.RetryCommand(func() cluster.Result { return w.CLI("pub", "ops", "very first") }))
 	cluster.Hold(t, retention+10*time.Second, "the timers to stop", w.checkNothingDamaged)
 	_, leader, err := w.replicaOn(t, 1, "ops")

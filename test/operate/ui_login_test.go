@@ -112,7 +112,7 @@ func (l *loginSuite) checkPlantedCache() {
 	hers := l.visit(s.link, "alice")
 	defer hers.Close()
 	for _, address := range kept {
-		old := l.visit(address, "Somebody was here before.") // or this browser would prove nothing
+		old := l.visit(address, "Somebody was here before.") // if the old page did not load, this browser would prove nothing
 		if got := old.Eval(`new Promise(done => { const c = new BroadcastChannel("session"); c.onmessage = () => done("the session"); c.postMessage({ask: true}); setTimeout(done, 1000, "nothing"); })`); got != "nothing" {
 			l.t.Errorf("the page at %s gets %v", address, got)
 		}

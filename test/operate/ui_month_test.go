@@ -284,7 +284,7 @@ func (m *monthSuite) checkFiringAlerts() string {
 	m.page.WaitForText(10*time.Second, "Acknowledged by alice")
 	m.Join("alerts", m.bob, bus.Writer)
 	m.bobPage.WaitForText(20*time.Second, "Acknowledged by alice")
-	m.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 alerts")).querySelector(".btn").click()`) // right after he has come
+	m.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 alerts")).querySelector(".btn").click()`) // right after bob has joined
 	m.page.WaitForText(10*time.Second, "Acknowledged by bob")
 	m.openRoom("databases")
 	m.screenshot(m.page, "rooms", 860)

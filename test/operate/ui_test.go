@@ -285,7 +285,7 @@ func (u *uiSuite) checkTemporaryMembership(t *testing.T) {
 	u.alicePage.Press("Enter")
 	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writer until/.test(document.querySelector('#about').innerText)")
 	u.alicePage.WaitForText(time.Second, "carol is a member until")
-	u.alicePage.Click("#in-" + u.users["carol"].Key().NKey()) // another role keeps the end
+	u.alicePage.Click("#in-" + u.users["carol"].Key().NKey()) // changing the role keeps the expiry
 	u.alicePage.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
 	u.alicePage.Click("dialog .main")
 	u.alicePage.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reader until/.test(document.querySelector('#about').innerText)")
@@ -323,7 +323,8 @@ func (u *uiSuite) checkMarkupEscaped(t *testing.T) {
 		}
 	}
 	u.alicePage.WaitForText(10*time.Second, "invoice\ufffdfdp.exe \ufffd]0;gone\ufffd")
-	u.alicePage.Wait(15*time.Second, fmt.Sprintf("[...document.querySelectorAll('#said article')].filter(a => a.innerText.includes(%q)).length == 2", text)) // also as the name of a file
+	// The text also appears as the name of a file.
+	u.alicePage.Wait(15*time.Second, fmt.Sprintf("[...document.querySelectorAll('#said article')].filter(a => a.innerText.includes(%q)).length == 2", text))
 	shown(u.alicePage, "#said")
 	u.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": text})
 	shown(u.alicePage, "#title")

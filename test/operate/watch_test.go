@@ -299,7 +299,7 @@ func checkHealthyAccount(t *testing.T, duration, restartInterval time.Duration) 
 			t.Log(err)
 		}
 		for _, item := range found {
-			if !strings.HasPrefix(item, string(bus.AttentionStreamUnavailable)) { // that is true of a long election
+			if !strings.HasPrefix(item, string(bus.AttentionStreamUnavailable)) { // a stream really is unavailable during a long election
 				t.Errorf("%s: status lists %s", time.Since(began).Round(time.Second), item)
 			}
 		}

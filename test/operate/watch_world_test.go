@@ -124,7 +124,7 @@ func (p *watchedProgram) repeat(interval time.Duration, do func(ctx context.Cont
 	return stop
 }
 
-// keepPublishing drops the messages that fail.
+// keepPublishing publishes at each interval until stop is called. It does not repeat a message that fails.
 func (p *watchedProgram) keepPublishing(subject string, interval time.Duration) (stop func()) {
 	return p.repeat(interval, func(ctx context.Context) { _, _ = p.js.Publish(ctx, subject, []byte(secretPayload)) })
 }
@@ -193,7 +193,7 @@ func (p *watchedProgram) startLongJobs() {
 // accountIncidentAlerts are those that startIncidents raises.
 var accountIncidentAlerts = []string{"UnibusAppConsumerStalled", "UnibusAppStreamNearLimit", "UnibusAppStreamFull", "UnibusAppAccountReserved", "UnibusAppConsumerLosing"}
 
-// startIncidents needs an account with disk=100MB.
+// startIncidents starts the faults that raise accountIncidentAlerts. It needs an account with disk=100MB.
 func (p *watchedProgram) startIncidents() (end func()) {
 	p.t.Helper()
 	p.addStream(jetstream.StreamConfig{Name: "STUCK", MaxBytes: 28 << 20}, 5)

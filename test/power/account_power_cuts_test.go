@@ -31,7 +31,8 @@ var accountRounds = []round{
 	{nodes: 3, snapshot: bySize},
 }
 
-// mostServers is how many must take a snapshot in a round. One whose catch-up was interrupted may take none for minutes.
+// mostServers is how many servers must take a snapshot in a round. A server whose catch-up was interrupted may
+// take none for minutes.
 const mostServers = 2
 
 // Programs use streams of every kind in two application accounts, and nodes lose power. Nothing that was confirmed is lost, every
@@ -42,7 +43,7 @@ func TestPowerCutsInAccounts(t *testing.T) {
 	playInAccounts(t, accountRounds[:5])
 }
 
-// The same holds in 30 rounds.
+// What TestPowerCutsInAccounts checks also holds in 30 rounds.
 func TestThirtyPowerCutsInAccounts(t *testing.T) {
 	tier.Soak(t)
 	playInAccounts(t, slices.Concat(slices.Repeat(accountRounds, 3), accountRounds[:2], []round{{nodes: 3, snapshot: byTimer, isIdle: true}}))
@@ -126,7 +127,8 @@ func (w *world) addEveryKind() {
 	w.addActivity("logins", w.newLogins("busy"))
 }
 
-// prepareAccounts causes the snapshots of a round, which have messages. If the round is idle, it then empties the streams.
+// prepareAccounts makes the servers take a round's snapshots while the streams have messages. If the round is
+// idle, it then empties the streams.
 func (w *world) prepareAccounts(r round) {
 	w.t.Helper()
 	room := w.activities["emptied"].(emptiedRoom)
@@ -161,7 +163,7 @@ func (w *world) prepareAccounts(r round) {
 		finish()
 	}
 	if r.isIdle {
-		w.waitChecked() // so that the checks have seen the messages that go
+		w.waitChecked() // so that the checks have seen the messages before they are removed
 	}
 	forEach(w, grown, func(ctx context.Context, p program, _ *rand.Rand) error {
 		if _, isEmptier := p.(emptier); isEmptier && r.isIdle {

@@ -49,7 +49,7 @@ type appMessage struct {
 	ttl                 time.Duration
 	sentAt, confirmedAt time.Time
 	sentBefore          int64 // appStream.sent before this message
-	mayBeGone           bool  // something that nobody has confirmed may have removed it
+	mayBeGone           bool  // a request without a confirmation may have removed it
 }
 
 // addStream creates a stream, which stores the subjects that begin with its name unless it is a mirror.
@@ -126,7 +126,7 @@ func (s *appStream) publish(ctx context.Context, subject string, data []byte, he
 	return nil
 }
 
-// advance notes the sequence number of a confirmed write, which no earlier one may have had.
+// advance notes the sequence number of a confirmed write, which no earlier write may have had.
 func (s *appStream) advance(seq uint64) error {
 	if seq <= s.last {
 		return fmt.Errorf("a write got the sequence number %d, and %d was confirmed before", seq, s.last)
@@ -270,7 +270,7 @@ func (s *appStream) findLoss(got map[uint64]*jetstream.RawStreamMsg, limits jets
 	return nil
 }
 
-// lifetime returns 0 for a message that does not expire.
+// lifetime returns how long a message is kept, or 0 if it does not expire.
 func (m appMessage) lifetime(limits jetstream.StreamConfig) time.Duration {
 	if m.ttl > 0 && limits.AllowMsgTTL {
 		return m.ttl

@@ -29,7 +29,8 @@ func TestEmptiedAccountStreamsSurvivePowerCut(t *testing.T) {
 	w.wantRecovery()
 }
 
-// The same holds in the middle of an upgrade, while the cluster has this release's programs and the level of the last.
+// What TestEmptiedAccountStreamsSurvivePowerCut checks also holds in the middle of an upgrade, while the cluster has
+// this release's programs and the level of the last release.
 func TestEmptiedAccountStreamsSurviveAtLevel9(t *testing.T) {
 	tier.Long(t, tier.Area("upgrades"))
 	t.Parallel()
@@ -155,7 +156,7 @@ func (w *world) addEmptiedKinds(attempt int) (all []emptier, busy []*appQueue) {
 		w.newQueue(shop, named("PACKED", packed), "worker"),
 		w.newQueue(shop, named("NEWS", jetstream.StreamConfig{Retention: jetstream.InterestPolicy}), "reader"),
 	}
-	queue.FirstSeq = 500 // so that the number of its namesake would be wrong for it
+	queue.FirstSeq = 500 // so that the last sequence of shop's stream JOBS would be wrong for this one
 	return []emptier{
 		busy[0], busy[1], busy[2],
 		w.newQueue(depot, named("JOBS", queue), "worker"),

@@ -28,9 +28,9 @@ type machines struct {
 	isOff      map[int]bool // the test has stopped the node
 	isHalted   map[int]bool // the node has stopped its server
 	halts      int          // how often a node has done so, apart from endsMarked and waitsEnded
-	endsMarked int          // how often all replicas of a stream of an account lacked its end, so that one node had to restart
-	waitsEnded map[int]int  // how many starts of a replica without a leader a node has ended with a restart
-	atCut      string       // has copies of the disks as power cuts have left them
+	endsMarked int          // how often all replicas of an account's stream lacked its last sequence, so that a node had to restart
+	waitsEnded map[int]int  // by node: restarts that ended the wait of a replica without a leader
+	atCut      string       // the directory with copies of the disks as power cuts have left them
 }
 
 func startMachines(t *testing.T, o cluster.Options) *machines {
@@ -80,7 +80,7 @@ func (m *machines) keepEvidence(l *cluster.Layout) {
 func (m *machines) cutPower(nodes ...int) {
 	m.t.Helper()
 	for _, i := range nodes {
-		m.freeze(i) // or the services would see their disk fail, which no power cut lets them
+		m.freeze(i) // otherwise the services would see their disk fail, which a real power cut does not allow
 	}
 	for _, i := range nodes {
 		check(m.t, m.disks[i].CutPower())

@@ -65,8 +65,8 @@ func TestPowerCut(t *testing.T) {
 	w.finish(1)
 }
 
-// The same holds in ten rounds of all kinds, in which nonces and messages expire within seconds, and in make soak in
-// twenty more. UNIBUS_POWER_SEED chooses other orders, nodes, times and data.
+// What TestPowerCut checks also holds in ten rounds of all kinds, in which nonces and messages expire within seconds.
+// make soak runs twenty more. UNIBUS_POWER_SEED chooses other orders, nodes, times and data.
 func TestPowerCutsA(t *testing.T) {
 	tier.Long(t)
 	playTenRounds(t, 1)
@@ -120,7 +120,7 @@ func (w *world) play(r round, streams ...string) {
 		}
 	}
 	if r.isIdle {
-		w.waitChecked() // so that the checks have seen the messages that go
+		w.waitChecked() // so that the checks have seen the messages before they are removed
 		check(w.t, emptied.empty(w.timeout()))
 		w.waitEmpty(streams...)
 	}
@@ -140,7 +140,8 @@ func (w *world) cutAndVerify(r round, nodes []int) {
 	w.t.Helper()
 	stop, finish := func() {}, func() {}
 	if r.isIdle {
-		// Within 5 s the journal has that a block was deleted. The block that replaces it can take 30 s.
+		// Within 5 s the file system's journal records that a block was deleted. The block that
+		// replaces it can take 30 s to reach the disk.
 		w.runFor(between(w.random, 6*time.Second, 8*time.Second))
 	} else {
 		stop, finish = w.startLoad(usualPause)

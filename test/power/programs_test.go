@@ -39,7 +39,7 @@ type program interface {
 	tryWrite(ctx context.Context) error
 }
 
-// emptier is a program whose stream can become empty. Some have nothing to do for that but wait.
+// emptier is a program whose stream can become empty. Some only have to wait until their messages expire.
 type emptier interface {
 	program
 	empty(ctx context.Context, random *rand.Rand) error
@@ -60,7 +60,7 @@ func newAccountWorld(t *testing.T, o cluster.Options, seed uint64) *world {
 		w.mustConfirm(func(context.Context) (err error) {
 			nc, err = nats.Connect(w.URLs(w.NATSURL), nats.Nkey(user.Key().NKey(), user.Sign), nats.Token("APP_"+account), nats.RootCAs(w.CA()),
 				nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.PingInterval(2*time.Second),
-				nats.ReconnectBufSize(-1), // or a request that was given up could follow its repetition
+				nats.ReconnectBufSize(-1), // otherwise a request that was given up could arrive after its repetition
 				nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 			return err
 		})

@@ -45,7 +45,8 @@ func (m *machines) revertDisks(snapshots map[int]cluster.DiskSnapshot) {
 }
 
 // One node returns to an old snapshot of its disk. Nothing is lost, no revoked user returns, and no job is skipped. Each node
-// has its turn, so that in the end only such nodes lead. The others have what it lacks in their logs, or no longer.
+// has its turn, so that in the end only reverted nodes lead. What a node lacks is sometimes still in the logs of the other
+// nodes, and sometimes not.
 func TestOldSnapshotOfOneNode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

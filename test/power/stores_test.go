@@ -56,7 +56,8 @@ func (m *machines) replicas(ctx context.Context, node int) (map[string]replicaSt
 	return states, err
 }
 
-// compareReplicas returns an error unless all nodes have the same rooms, files and other streams. A reader asks only one of them.
+// compareReplicas returns an error unless all nodes have the same rooms, files and other streams. A normal read would not show a
+// difference, because it asks only one node.
 func (m *machines) compareReplicas(ctx context.Context, others ...string) error {
 	var all []map[string]replicaState
 	for _, i := range m.Nodes() {

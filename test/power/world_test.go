@@ -310,7 +310,7 @@ func confirm(ctx context.Context, call func(context.Context) error) error {
 		defer cancel()
 		err := call(limited)
 		if err != nil {
-			cluster.Wait(ctx, 500*time.Millisecond) // or the users would keep the processors from the starting nodes
+			cluster.Wait(ctx, 500*time.Millisecond) // otherwise the users would take the processors from the starting nodes
 		}
 		return err
 	})

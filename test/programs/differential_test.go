@@ -71,8 +71,8 @@ func TestDifferentialWithoutQuorum(t *testing.T) {
 	d.compare("two minutes without a quorum")
 }
 
-// Programs come back although the only remaining server has reloaded its configuration while they tried to log in. A server
-// handles no other request of the system account during a reload that came as such a request, so that differs from a signal.
+// Programs come back although the only remaining server has reloaded its configuration while they tried to log in. A server handles
+// no other request of the system account during a reload that came as such a request, so it differs from a reload by a signal.
 func TestDifferentialReloadWithoutQuorum(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

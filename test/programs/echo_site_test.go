@@ -242,7 +242,8 @@ func (s *site) dialSystem(node int) (*nats.Conn, error) {
 	return s.Dial(node, key, nats.NoReconnect())
 }
 
-// dropConnections closes the account's connections to a node without a word, as a network does, and returns their number.
+// dropConnections closes the account's connections to a node without an error, as a network failure does, and
+// returns their number.
 func (s *site) dropConnections(node int) int {
 	s.t.Helper()
 	ids := s.listConnections(node)

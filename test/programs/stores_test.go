@@ -45,8 +45,8 @@ func TestStores(t *testing.T) {
 	wantObject(cli, "results", "reversed", photo)
 }
 
-// waitForReplicas waits until every node has all messages of a stream. Any replica may answer a read of a bucket, so an earlier
-// one could miss the last write.
+// waitForReplicas waits until every node has all messages of a stream. Any replica may answer a read of a bucket, so a read
+// before that could miss the last write.
 func (a *account) waitForReplicas(stream string) {
 	a.t.Helper()
 	js := a.jetStream()

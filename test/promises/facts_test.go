@@ -55,8 +55,8 @@ func (r release) isLeftToVerify() bool {
 	return r.level > stream.Level7 && r != releases[len(releases)-1]
 }
 
-// requireFullUnlessNewest leaves a costly comparison with an older release to make verify. The newest release has passed
-// it, and every commit is compared with that one.
+// requireFullUnlessNewest leaves a costly comparison with an older release to make verify. The newest release has passed that
+// comparison, and every commit is compared with the newest release.
 func (r release) requireFullUnlessNewest(t *testing.T) {
 	t.Helper()
 	if r != releases[len(releases)-1] && os.Getenv("UNIBUS_FORMER") == "" {

@@ -33,7 +33,7 @@ func runFormerTests(t *testing.T, r release) {
 	r.requireFullUnlessNewest(t)
 	tree := r.tree(t)
 	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
-	var atItsLevel []controls.Edit // they write its records
+	var atItsLevel []controls.Edit // today's programs must write the records of the release's level
 	if r.level < stream.NewestLevel {
 		atItsLevel = append(atItsLevel, controls.Edit{
 			File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level),

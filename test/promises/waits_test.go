@@ -46,7 +46,8 @@ var waitForPeers = controls.Edit{
 `,
 }
 
-// waitOutLease lets a change wait out the lease of a killed service, so that the removal that the test times does not.
+// waitOutLease lets a change wait out the lease of a killed service, so that the removal that the
+// test times need not wait for it.
 var waitOutLease = controls.Edit{
 	File: "test/api/hooks_test.go",
 	Old:  "\th.readAll(t, dir, writes.Secret)\n",

@@ -34,8 +34,8 @@ esac
 echo $kind $number >>done`
 
 // Six workers go through rolling deploys, kills, pauses and a dead node, in a job room that keeps filling up. Every confirmed job is
-// then done or has one dead letter, no healthy job has one, and no job has overlapped with itself within a worker or after its worker
-// had ended. The commands keep the accounts, in files.
+// then done or has one dead letter, no healthy job has a dead letter, and no job has overlapped with itself within a worker or after
+// its worker had ended. The commands record their runs in files.
 func TestWorkersThroughDeploys(t *testing.T) {
 	tier.Long(t, tier.Random)
 	t.Parallel()

@@ -128,8 +128,8 @@ func (w *world) checkFinishedInEveryQueue(t *testing.T) {
 	}
 }
 
-// Three times the room passes behind a job that is never finished, and behind a message that no queue takes. Both stay, although
-// a writer has acknowledged the latter.
+// Jobs of three times the room's size pass through it, behind a job that is never finished and a message that no queue takes.
+// Both stay, although a writer has acknowledged that message.
 func (w *world) checkStuckJob(t *testing.T) {
 	room := w.addRoom("stuck", smallJobRoom)
 	queue := w.addQueue(room, "work")
@@ -186,7 +186,7 @@ func (w *world) checkReservedSpace(t *testing.T) {
 	}
 }
 
-// The command that queue create recommends makes a job room of one that is in use.
+// The command that queue create recommends turns a room that is in use into a job room.
 func (w *world) checkConversion(t *testing.T) {
 	room := w.addRoom("converted", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 10})
 	w.run(w.owner, 0, "unibusctl room set converted --jobs", "queue", "create", "converted", "work")

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A new key clears neither a quota nor a suspicion, and whoever loses topics is told so.
+// A new key resets neither a user's quota nor a suspicion against them, and a user who loses topics is told so.
 func TestNewKeysAndLostTopics(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

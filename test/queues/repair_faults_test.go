@@ -47,8 +47,8 @@ func (w *world) newRepairScene(t *testing.T, id string, keep bus.Retention) *rep
 	return s
 }
 
-// waitForCleanup waits until the finished jobs are removed. A node that restarts before would not know them, and keep them for
-// the ten minutes that the manual states.
+// waitForCleanup waits until the finished jobs are removed. A node that restarts earlier would not know that they are finished,
+// and would keep them for the ten minutes that the manual states.
 func (s *repairScene) waitForCleanup(t *testing.T, keep bus.Retention) {
 	js := s.roomsAccount()
 	cluster.WaitFor(t, time.Minute, "the removal of finished jobs", func() error {

@@ -192,7 +192,7 @@ func (w *world) checkStockRetries(t *testing.T) {
 	}
 }
 
-// A stock worker terminates a job that another one has finished meanwhile, behind a job that is still open.
+// A stock worker terminates a job that another worker has finished meanwhile, behind a job that is still open.
 func (w *world) checkLateTermination(t *testing.T) {
 	room := w.addRoom("late", bus.Retention{})
 	queue := w.addQueue(room, "work")

@@ -406,7 +406,7 @@ func (p *pool) checkBrokenMachine(t *testing.T) {
 	worker.waitForOutput(t, "taking jobs again")
 }
 
-// What history --json prints, pub --lines json reads: a dead letter runs again as its job, and a room can be copied.
+// pub --lines json reads what history --json prints: a dead letter runs again as its job, and a room can be copied.
 func (p *pool) checkRepublishedDeadLetter(t *testing.T) {
 	p.start(`[ -e go ] || exit 65; echo $UNIBUS_TOPIC $(cat) >>done`)
 	publish(t, p.room, "jobs.large", "cat.jpg")

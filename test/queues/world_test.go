@@ -214,7 +214,7 @@ func waitForDeadLetters(t testing.TB, room *sdk.Room, queue string, texts ...str
 		for _, m := range letters {
 			got, byText[string(m.Data)] = append(got, string(m.Data)), m
 		}
-		if len(got) > len(texts) && len(got) > len(byText) { // no wait would cure that
+		if len(got) > len(texts) && len(got) > len(byText) { // a duplicate does not go away by waiting
 			t.Fatalf("a job has got a second dead letter: %.40q", got)
 		}
 		if slices.Sort(got); err == nil && !slices.Equal(got, slices.Sorted(slices.Values(texts))) {

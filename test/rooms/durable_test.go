@@ -60,7 +60,7 @@ func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
 	testDurableRoomFaults(t, 3*time.Minute)
 }
 
-// The same holds for ten minutes.
+// What TestDurableRoomsSurviveNodeFaults checks also holds for ten minutes.
 func TestDurableRoomsSurviveTenMinutesOfFaults(t *testing.T) {
 	tier.Soak(t)
 	cluster.RequireFull(t)

@@ -74,7 +74,8 @@ func (r *roomsWorld) testForwarderDeliversEveryMessage(t *testing.T) {
 		_, err := last.Wait(ctx)
 		return err
 	})
-	// A message that a shell has run also makes the command fail, so no later wait would end.
+	// If a shell had interpreted a message, the command would fail, and all later waits would hang.
+	// So check that first.
 	cluster.WaitFor(t, time.Minute, "the first message, as it was sent", func() error {
 		if len(handled()) == 0 {
 			return errors.New("none is handled")

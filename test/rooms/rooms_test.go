@@ -195,7 +195,8 @@ func (r *roomsWorld) testRecorderRepliesOnlyToOwnInbox(t *testing.T) {
 		// Refused messages get an answer too. This topic is too long.
 		noError(t, mallory.PublishRequest("room.log."+r.mallory.Key().NKey()+"."+strings.Repeat("z", 65), reply, []byte("refused")))
 	}
-	// Three recorders share these messages, so only one that is sent after they are stored follows them all.
+	// Three recorders share these messages. Only a message that is sent after all of them are stored
+	// is sure to come after them.
 	cluster.WaitFor(t, 30*time.Second, "the messages to be stored", func() error {
 		if n := len(r.storedMessages(t, "log")) - before; n < 2*len(elsewhere) {
 			return fmt.Errorf("%d are", n)

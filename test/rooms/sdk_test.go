@@ -456,7 +456,7 @@ func (w *world) testSuspendedClientWaitsForResume(t *testing.T) {
 		t.Fatal(err)
 	}
 	status(sdk.Connected)
-	ctx, cancel = context.WithTimeout(t.Context(), 5*time.Second) // it tries until then, and one refusal must fit
+	ctx, cancel = context.WithTimeout(t.Context(), 5*time.Second) // Dial tries until this timeout, in which one refusal must fit
 	defer cancel()
 	if _, err := sdk.Dial(ctx, sdk.DialConfig{
 		URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig,

@@ -75,7 +75,7 @@ func (w *world) valueIsDeletedByTopic(t *testing.T) {
 	w.waitForValues(t, "diary", "day=1")
 }
 
-// A value replaces that of the sender's former keys on the same topic, and nothing else.
+// A new value replaces the values that the sender's former keys have on the same topic, and nothing else.
 func (w *world) newKeyReplacesValues(t *testing.T) {
 	w.mustRun(t, "room", "create", "status", "--state", "--max-bytes", "1MiB")
 	admin := w.SDK(t, w.Admin)

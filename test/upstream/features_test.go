@@ -61,8 +61,8 @@ func ackSubject(t *testing.T, s *servers) string {
 	return job.Reply()
 }
 
-// Adding the pin needs a restart, and a server that has it still reloads. If this fails, the upgrade guide is wrong, or no
-// certificate can be renewed without a restart.
+// Adding the flag that pins the format of acks needs a restart, and a server that has the flag still reloads. If this
+// fails, the upgrade guide is wrong, or no certificate can be renewed without a restart.
 func TestFeatureFlagsNeedARestart(t *testing.T) {
 	const pin = "feature_flags { js_ack_fc_v2: false }\n"
 	reload := func(before, added string) error {

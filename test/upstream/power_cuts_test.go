@@ -123,8 +123,9 @@ func TestStreamWithoutItsLastTombstoneHasNoLeader(t *testing.T) {
 	}
 }
 
-// The server can forget that it has deleted a message, in all but its index, which a crash makes useless. So the message is back,
-// unless a Raft log deletes it again. The manual says this of streams with one replica. If the test fails, it need not any more.
+// Sometimes only the server's index records that a message was deleted, and a crash makes that index useless. So the
+// message is back, unless a Raft log deletes it again. The manual says this of streams with one replica. If the test
+// fails, the manual need not say so any more.
 func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 	tier.Long(t)
 	for _, c := range []struct {
@@ -147,7 +148,7 @@ func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 				_, err := js.Publish(ctx, "ROOM", make([]byte, 15_000))
 				return err
 			}
-			err = errors.Join( // a line for each block
+			err = errors.Join( // each line fills one block
 				publish(), publish(),
 				publish(), s.DeleteMsg(ctx, c.first), publish(),
 				publish(), s.DeleteMsg(ctx, 3), s.DeleteMsg(ctx, 4),

@@ -120,7 +120,7 @@ func checkDirectGet(t *testing.T) {
 	p.waitForKeys(p.other, "left")
 }
 
-// Only the responder with nothing but its preset cannot be made to write a key.
+// Each responder can be made to write a key, except the one that has nothing but its preset.
 func checkResponders(t *testing.T) {
 	responses := bus.AccountRights{Mode: bus.AccountPatterns, Responses: bus.NewResponses(0, 0), Publish: bus.SubjectPatterns{Deny: []string{"$KV.>"}}}
 	p := startPresetTrial(t, presets("serve:u0"), presets("serve:u1", "write-bucket:other"), responses)
@@ -148,7 +148,8 @@ func checkConsumerCreate(t *testing.T) {
 	p.must(err)
 }
 
-// The server holds a consumer to the filter in the subject of its request. One with several filters has none there.
+// The server holds a consumer to the filter in the subject of its request. A request for a consumer with several
+// filters has no filter in its subject.
 func checkFilters(t *testing.T) {
 	p := startPresetTrial(t, onlyKeys(), presets("read-bucket:own"))
 	nc := p.as("u0").Conn()
@@ -217,7 +218,7 @@ func checkAckSubjects(t *testing.T) {
 	}
 }
 
-// What libraries need to begin also shows the usage of the account, and the subjects of the whole stream.
+// The requests that libraries need in order to start also show the usage of the account, and the subjects of the whole stream.
 func checkAccountInfo(t *testing.T) {
 	p := startPresetTrial(t, presets("consume:ORDERS/worker"))
 	_, err := p.full.Publish(t.Context(), "orders.ann", nil)

@@ -54,7 +54,8 @@ func TestKickClosesAWaitingLogin(t *testing.T) {
 	}
 }
 
-// A server lists an admitted login with its account. Otherwise an auth service could close what another one has admitted.
+// A server lists an admitted login with its account. Otherwise an auth service could close a login that another
+// auth service has admitted.
 func TestAdmittedLoginIsListedWithItsAccount(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -70,9 +71,9 @@ func TestAdmittedLoginIsListedWithItsAccount(t *testing.T) {
 	})
 }
 
-// A reload closes a waiting login that names a user or an nkey. About one with only a token it asks the callout again, and waits for
-// the response. If the reload came as a request, the server handles no kick meanwhile. So the auth service refuses such a login; if
-// this fails, it can close it like any other.
+// A reload closes a waiting login that names a user or an nkey. For a login with only a token it asks the callout again, and waits
+// for the response. If the reload came as a request, the server handles no kick meanwhile. So the auth service refuses such a login;
+// if this fails, it can close it like any other.
 func TestReloadAsksAgainAboutAWaitingLogin(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

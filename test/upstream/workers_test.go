@@ -10,9 +10,9 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// A worker decides by these whether a job is still its own: the server confirms a report of progress, each redelivery counts in
-// the consumer's sequence, and the ack of an earlier delivery finishes the job. If this fails, workers withhold results or
-// repeat jobs.
+// A worker relies on three things to decide whether a job is still its own: the server confirms a report of progress,
+// each redelivery counts in the consumer's sequence, and the ack of an earlier delivery finishes the job. If this
+// fails, workers withhold results or repeat jobs.
 func TestResultsOfEarlierDeliveries(t *testing.T) {
 	nc := start(t, 1, "").connect(t, 0, "bus")
 	js, _ := jetstream.New(nc)

@@ -120,8 +120,8 @@ func TestOnlyWhatDoesMoreIsRepeated(t *testing.T) {
 	}
 }
 
-// In this repository some tests are larger and many are not. If all are, a function that every cluster calls has begun to
-// ask for the size: see sameAtEachSize.
+// In this repository some tests do more at full size, and many do not. If all of them seem to, a function that every
+// cluster calls has begun to ask for the size: see sameAtEachSize.
 func TestSizesOfThisRepository(t *testing.T) {
 	tests, code, err := findTests("../../..")
 	if err != nil {

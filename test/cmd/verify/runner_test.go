@@ -74,7 +74,7 @@ func (s *sample) verify(ctx context.Context, r runner) (output string, err error
 	r.parallel = max(1, r.parallel)
 	r.processors = 2
 	r.commit = func(context.Context) (string, error) {
-		suffix, _ := os.ReadFile(filepath.Join(s.root, "test", "sample", "edited")) // with it a test changes the source
+		suffix, _ := os.ReadFile(filepath.Join(s.root, "test", "sample", "edited")) // a test creates this file to simulate a change of the source
 		return s.commit + string(suffix), nil
 	}
 	r.out = &out
