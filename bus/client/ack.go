@@ -74,7 +74,7 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 			return r.ack, r.err
 		case <-overdue.C:
 			switch now := time.Now(); {
-			case len(a.result) > 0: // both were ready
+			case len(a.result) > 0: // the ack has arrived together with the timer
 			case a.stream == nil && now.Sub(started) >= attemptTimeout:
 				return ack, errAckTimeout
 			case a.stream == nil:

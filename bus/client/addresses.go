@@ -29,8 +29,8 @@ const (
 	// minAddressRefreshDelay is how long a Conn first waits to request the nodes' addresses after a new NATS server has
 	// appeared. It repeats the request at doubling intervals, because the new node's API starts later than its server.
 	minAddressRefreshDelay = 2 * time.Second
-	// addressProbeOdds makes a Conn that knows no node's address ask in one of this many intervals, because the cluster may
-	// have been upgraded to announce them.
+	// addressProbeOdds is for a Conn that knows no node's address. Such a Conn asks for addresses in one of this many
+	// intervals, on average, because the cluster may have been upgraded to announce them.
 	addressProbeOdds = 10
 	// maxNodeURLLength leaves room for the longest host name, a scheme and a port.
 	maxNodeURLLength = 300
@@ -53,8 +53,8 @@ type addressBook struct {
 	header  string // the last bus.NodesHeader
 }
 
-// newAddressBook returns an addressBook for p, or nil if the Client must not change its addresses. That is the case if
-// p is neither stored nor of a Credential, has FixedAddresses set, or has no CA of its own. With the system's CAs anybody can get a trusted
+// newAddressBook returns an addressBook for p, or nil if the Client must not change its addresses. That is the case if p is neither a
+// stored profile nor part of a Credential, has FixedAddresses set, or has no CA of its own. With the system's CAs anybody can get a trusted
 // certificate, so a load balancer could redirect the client permanently.
 func newAddressBook(p Profile, log *slog.Logger) *addressBook {
 	isProfile := p.Dir != "" || bus.IsInlineCA(p.CA)
@@ -97,7 +97,7 @@ func (b *addressBook) learn(header string, setAPI func([]string)) {
 		setAPI(next.APIURLs)
 	}
 	b.profile = next
-	if next.Dir == "" { // a Credential
+	if next.Dir == "" { // the profile of a Credential is not stored
 		return
 	}
 	if err := storeNodes(next.Dir, announced); err != nil {

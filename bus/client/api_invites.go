@@ -50,9 +50,9 @@ func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
-// RenewInvite gives a reusable invite a new token and a new end, also if it has ended, and makes the caller its admin. The old
-// token stops working. The invite keeps its hosts, so they can be rebuilt with the new token. The request is not retried; if the
-// response is lost, call it again.
+// RenewInvite gives a reusable invite a new token and a new expiry, also if it has ended, and makes the caller its admin. The
+// old token stops working. The invite keeps its hosts, so they can be rebuilt with the new token. The request is not retried; if
+// the response is lost, call it again.
 func (c *Client) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
 	in := nonZeroParams("expires_in_seconds", r.TTL, "max_uses", r.MaxUses)
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites/"+url.PathEscape(id)+"/renew"), in)
@@ -86,8 +86,8 @@ const maxBusyRounds = 60
 // complete its registration. It is also retried while the nodes are busy, as when a fleet starts behind one address.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	in := nonZeroParams("handle", handle)
-	in["token"] = strings.TrimSpace(token) // it may be the content of a file
-	body, _ := json.Marshal(in)            // two strings
+	in["token"] = strings.TrimSpace(token) // the token may come from a file, with a final line feed
+	body, _ := json.Marshal(in)            // two strings cannot fail to marshal
 	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
 	for round := 0; ; round++ {
 		resp, err := c.send(ctx, r)

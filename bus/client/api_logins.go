@@ -17,7 +17,8 @@ func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user 
 		in["expires_at"] = change.ExpiresAt
 	}
 	done, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
-	// A node of level 9 refuses the field, which has no effect while such a node may run.
+	// A node of level 9 refuses the field temporary. The field has no effect while such a node may run, so repeat
+	// the request without it.
 	if change.Temporary && bus.CodeOf(err) == bus.Invalid && strings.Contains(err.Error(), "has an unknown field") {
 		change.Temporary = false
 		return c.GrantAccount(ctx, account, user, change)

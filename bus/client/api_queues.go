@@ -60,9 +60,10 @@ func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) 
 	return out.Purged, err
 }
 
-// RetryDeadLetters gives dead letters to their queue again, and to no other. Queue.Consume and Queue.Next return each with its
-// original topic, headers, sender and sequence number. It makes as many requests as it takes, and is safe to repeat. With an error
-// it returns what it has done so far. A named job that is delayed, and so has no dead letter, runs now. It needs a cluster of level 9.
+// RetryDeadLetters runs dead letters again, only in the queue in which they have failed. Queue.Consume and Queue.Next return each job
+// with its original topic, headers, sender and sequence number. If a named job has no dead letter but waits for its next attempt, it
+// runs now. RetryDeadLetters makes as many requests as it takes, and is safe to repeat. With an error it returns what it has done so
+// far. It needs a cluster of level 9.
 func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
 }

@@ -52,7 +52,7 @@ func nonZeroParams(pairs ...any) map[string]any {
 		value := pairs[i+1]
 		v := reflect.ValueOf(value)
 		t, isTime := value.(time.Time)
-		isZeroTime := isTime && t.IsZero() // also with a location
+		isZeroTime := isTime && t.IsZero() // a zero time with a location differs from the zero value
 		isEmptySlice := v.Kind() == reflect.Slice && v.Len() == 0
 		if v.IsZero() || isZeroTime || isEmptySlice {
 			continue

@@ -14,8 +14,8 @@ func (c *Client) Issuers(ctx context.Context) ([]bus.IssuerInfo, error) {
 	return out.Issuers, err
 }
 
-// SetIssuer registers an issuer. If one of that name has other settings, it changes them only with replace. The nodes fetch the keys
-// a moment later, unless s has them. Only admins may call it. The request is retried if its response is lost.
+// SetIssuer registers an issuer. If the issuer exists with other settings, they are changed only if replace is true. Unless s
+// contains the keys, the nodes fetch them a moment later. Only admins may call it. The request is retried if its response is lost.
 func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error) {
 	if err := s.Validate(); err != nil { // a private key must not leave this machine
 		return bus.Change{}, err
@@ -48,9 +48,9 @@ func (c *Client) WorkloadLogins(ctx context.Context, user string) ([]bus.Workloa
 	})
 }
 
-// SetWorkloadLogin gives a machine a workload login. If one of that name has another rule, it changes that only with replace, and
-// closes its connections. The result's Workload has the audience. Only admins may call it. The request is retried if its response is
-// lost.
+// SetWorkloadLogin gives a machine a workload login. If the login exists with another rule, the rule is changed only if replace is
+// true, and the login's connections are closed. The result's Workload has the audience. Only admins may call it. The request is
+// retried if its response is lost.
 func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error) {
 	if err := r.Validate(); err != nil {
 		return bus.Change{}, err
@@ -60,8 +60,8 @@ func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, workloadPath(user, name), in)
 }
 
-// RevokeWorkloadLogin ends a workload login, and closes its connections. No token from before works again, even with a new login of
-// that name. Only admins may call it. The request is retried if its response is lost.
+// RevokeWorkloadLogin ends a workload login, and closes its connections. A token that was issued before the revoke never works
+// again, even if a new login gets the same name. Only admins may call it. The request is retried if its response is lost.
 func (c *Client) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, workloadPath(user, name), nil)
 }

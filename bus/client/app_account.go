@@ -20,7 +20,7 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 	}
 	own := []nats.Option{
 		nats.Nkey(cfg.Identity.Key().NKey(), func(nonce []byte) ([]byte, error) {
-			if !bus.IsServerNonce(nonce) { // it could be a request to the API
+			if !bus.IsServerNonce(nonce) { // never sign other text, which could be a request to the API
 				return nil, errNoNonce
 			}
 			return cfg.Identity.Sign(nonce)

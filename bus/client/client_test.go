@@ -702,7 +702,7 @@ func TestContextCancelsRequest(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if took := time.Since(started); took >= readTimeout { // which would end the requests too
+	if took := time.Since(started); took >= readTimeout { // that timeout would end the requests too
 		t.Errorf("it took %s", took)
 	}
 	if _, err := c.SetMember(changeCtx, "r", "a", bus.Writer); !strings.Contains(err.Error(), "may or may not have been carried out") {

@@ -115,7 +115,8 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
 	config, err := c.tlsConfig()
 	if err != nil {
-		// New has read the CA before, so the fault may pass, as a lack of file descriptors does. A *bus.Error would be final.
+		// New has read the CA successfully, so this failure may be temporary, such as a lack of file descriptors. Return a
+		// plain error, because a *bus.Error would end the retries.
 		return nil, errors.New(err.Error())
 	}
 	conn, err := c.routes.dialTLS(ctx, address, config)

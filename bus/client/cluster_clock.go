@@ -9,7 +9,7 @@ import (
 const clockResolution = time.Second
 
 // clusterClock estimates the time of the cluster from its responses, so that machines whose clocks differ agree on when a live
-// request expires. It corrects the local clock only by as much as that is certainly wrong. It is safe for concurrent use.
+// request expires. It corrects the local time only by the amount by which it is certainly wrong. It is safe for concurrent use.
 type clusterClock struct {
 	mu         sync.Mutex
 	offset     time.Duration // the cluster's time minus the local one
@@ -23,7 +23,7 @@ func (c *clusterClock) record(date, sent, received time.Time) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if received.Sub(sent) < clockResolution { // a slow response proves too little to replace what is known
+	if received.Sub(sent) < clockResolution { // only a fast response is exact enough to replace the known offset
 		c.offset = 0
 	}
 	least := date.Sub(received)
@@ -37,7 +37,7 @@ func (c *clusterClock) convert(now time.Time, maxAge time.Duration) (_ time.Time
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	age := now.Sub(c.measuredAt)
-	wasClockSet := (now.Round(0).Sub(c.measuredAt) - age).Abs() > clockResolution // or the machine was suspended
+	wasClockSet := (now.Round(0).Sub(c.measuredAt) - age).Abs() > clockResolution // a suspension of the machine looks the same
 	if c.measuredAt.IsZero() || wasClockSet {
 		return now, false
 	}

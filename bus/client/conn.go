@@ -36,7 +36,7 @@ const (
 	drainTimeout    = 30 * time.Second
 	// handoverOverlap is how long the old subscriptions stay once the new ones are in place. A server first selects the
 	// subscriptions of a message and then delivers it, and no flush waits for that. A message that a busy server has
-	// selected only for the old subscription is lost if that ends too soon.
+	// selected only for the old subscription is lost if that subscription ends too soon.
 	handoverOverlap = 100 * time.Millisecond
 	// reconnectHintDelay is how long a Conn waits after a server tells it to reconnect, so that several hints about one
 	// change cause only one reconnect. reconnectHintJitter spreads out the reconnects of a room's clients, which may

@@ -151,7 +151,8 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 }
 
 // isSuspended reports whether the user is suspended. A suspended user may still connect, and may subscribe to every notice subject
-// except bus.NoticeAdmitted. A user whose default account has limits may be denied all of them, and is not suspended.
+// except bus.NoticeAdmitted. A user whose nkey leads to a default account with limited rights may be denied every notice subject,
+// without being suspended.
 func (c *Conn) isSuspended(nc *nats.Conn) bool {
 	return c.isNoticeDenied(nc, bus.NoticeAdmitted) && !c.isNoticeDenied(nc, bus.NoticeAdded)
 }

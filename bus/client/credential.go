@@ -90,7 +90,7 @@ func readCertificates(ca string) (der []byte, err error) {
 			der = append(der, block.Bytes...)
 		}
 	}
-	if der == nil { // it would mean the system's CAs
+	if der == nil { // a credential without certificates would trust the system's CAs
 		return nil, bus.E(bus.Invalid, "%.200s holds no certificate", ca)
 	}
 	return der, nil

@@ -14,7 +14,7 @@ import (
 // CredentialVariable is the environment variable that holds a Credential.
 const CredentialVariable = "UNIBUS_CREDENTIAL"
 
-// OpenCredential returns the Credential that stands in for a profile, or nil if there is none, and OpenProfile applies.
+// OpenCredential returns the Credential that stands in for a profile, or nil if there is none. In that case, call OpenProfile.
 //
 // name, which defaults to $UNIBUS_PROFILE, may be the path of a pipe or file with a credential, or - for stdin. Without name,
 // $UNIBUS_CREDENTIAL holds the credential itself, or such a path. It is an error to set both variables, because each might be
@@ -48,8 +48,8 @@ func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*
 	return parseCredentialFrom(name, text)
 }
 
-// isPath reports whether the value of CredentialVariable names a file. Errors repeat a path, so it must not be some other
-// secret with a slash in it.
+// isPath reports whether the value of CredentialVariable names a file. Error messages repeat a path, so another secret
+// with a slash in it must not be taken for one.
 func isPath(value string) bool {
 	if !strings.ContainsAny(value, `/\`) {
 		return value == "-"
@@ -68,7 +68,7 @@ func isCredentialFile(name string) bool {
 }
 
 func readCredentialFile(path string, stdin io.Reader) ([]byte, error) {
-	const limit = 4 * maxCredentialSize // as UTF-16, with line breaks
+	const limit = 4 * maxCredentialSize // room for the text as UTF-16, with line breaks
 	if path == "-" || path == "/dev/stdin" {
 		return io.ReadAll(io.LimitReader(stdin, limit))
 	}

@@ -184,7 +184,7 @@ func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
 	d.subscribe(SubscribeOptions{From: FromStart(), OnGap: d.onGap})
 	for i, event := range append(want, "fire") {
 		d.expect(event)
-		// Beyond the burst each request takes a second, so a check at the end would wait for minutes.
+		// Beyond the burst each request takes a second, so check now: a check at the end would wait for minutes.
 		if n := v.keyRequests.Load() - before; n > 5*keyRequestBurst {
 			t.Fatalf("%d key requests for %d invalid messages", n, i+1)
 		}

@@ -57,7 +57,7 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 	}
 	k := d.keys.keys
 	if err != nil {
-		isFinal := d.isPlainRoom || !mayDecryptLater(err) // otherwise it is tried again
+		isFinal := d.isPlainRoom || !mayDecryptLater(err) // a message whose failure is not final is tried again
 		if bus.CodeOf(err) != bus.Unavailable && isFinal {
 			k.raiseAlert(d.keys.id, sender, err)
 		}

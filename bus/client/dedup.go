@@ -65,7 +65,7 @@ func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, 
 	}
 	if len(d.newer) >= minDedupEntries && !moving {
 		d.newer, d.older = d.older[:0], d.newer
-		if cap(d.newer) > 2*minDedupEntries { // it has grown during a move
+		if cap(d.newer) > 2*minDedupEntries { // it has grown during a move to another connection
 			d.newer = nil
 		}
 		if d.index != nil {

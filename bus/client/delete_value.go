@@ -9,8 +9,8 @@ import (
 // DeleteValue deletes the value of a topic in a state room. Each sender has a value of their own, so it deletes all of them, the
 // oldest first: no older value becomes the current one, also if the call fails halfway. A value that is published meanwhile stays.
 //
-// Only owners and admins may delete the values of others, as with DeleteMessage. For another caller, a topic that has such a
-// value keeps its current one, and the error is bus.Forbidden. The caller must be a member who may read the topic.
+// Only owners and admins may delete the values of others, as with DeleteMessage. For another caller, a topic in which somebody
+// else has a value keeps its current value, and the error is bus.Forbidden. The caller must be a member who may read the topic.
 //
 // deleted has the result for each message that was deleted, also after an error. It is empty if the topic has no value.
 func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (deleted []bus.Change, err error) {
@@ -23,7 +23,7 @@ func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (
 		switch bus.CodeOf(err) {
 		case "":
 			deleted = append(deleted, change)
-		case bus.NotFound: // its sender has replaced it, unless the caller has lost the room
+		case bus.NotFound: // the sender has replaced this value, or the caller has lost the room
 			if _, err := c.LastMessage(ctx, id, topic); bus.CodeOf(err) == bus.NotFound {
 				return deleted, err
 			}

@@ -65,7 +65,7 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.path, err)
 	}
-	req.Header.Set(bus.DigestCheckHeader, bus.DigestCheckClient) // see run
+	req.Header.Set(bus.DigestCheckHeader, bus.DigestCheckClient) // download.run checks the digest
 	if d.received > 0 {
 		req.Header.Set("Range", "bytes="+strconv.FormatInt(d.received, 10)+"-")
 	}

@@ -103,7 +103,8 @@ func (k *Keys) updateTrust(f func(*Trust)) error {
 // nowInSeconds returns the current time with the precision of the trust store.
 func (k *Keys) nowInSeconds() time.Time { return k.cfg.Now().UTC().Truncate(time.Second) }
 
-// maxCachedKeyNumber bounds the memory for private keys. Their numbers come from envelopes, which an attacker can write.
+// maxCachedKeyNumber bounds the memory for cached private keys. The number of a key comes from an
+// envelope, which an attacker can write.
 const maxCachedKeyNumber = 1024
 
 func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {

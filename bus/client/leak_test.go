@@ -225,7 +225,7 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 		},
 		"refused": func(w *flakyBus) {
 			w.refuse.Store(true)
-			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second) // a handshake and its refusal must fit
+			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second) // long enough for a handshake and its refusal
 			defer cancel()
 			_, err := Dial(ctx, DialConfig{URLs: []string{w.url}, TLS: w.trust, Identity: newIdentity(w.t)})
 			w.checkCode("dial", err, bus.Unauthenticated)

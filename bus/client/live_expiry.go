@@ -23,16 +23,16 @@ const (
 // requestExpiry says until when a live request may be run.
 type requestExpiry struct {
 	at        time.Time // on the cluster's clock; zero if the requester has not said it
-	notBefore time.Time // when the request was sent at the earliest, as far as this process can tell
+	notBefore time.Time // the earliest time at which the request can have been sent, as far as this process can tell
 }
 
-// formatExpiry returns the bus.ExpiresHeader of a request that is awaited until deadline. The request is valid for at least
-// the time by which two corrected clocks can still differ.
+// formatExpiry returns the bus.ExpiresHeader for a request whose sender waits until deadline. The request is valid for at
+// least the time by which two corrected clocks can still differ.
 func (c *Conn) formatExpiry(deadline time.Time) string {
 	nodes := c.cfg.API.cluster
 	now, isFresh := nodes.clock.convert(nodes.now(), requesterClockAge)
 	if !isFresh {
-		notify(c.refreshSignal) // its request reads the clock for the next time
+		notify(c.refreshSignal) // the refresh makes an API request, which reads the clock for later requests
 	}
 	return now.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
 }
@@ -51,8 +51,8 @@ func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 }
 
 // CheckRequest returns a bus.Unavailable error if the live request m has expired, because its requester has stopped waiting. Such
-// a request must not be run. SubscribeRequests checks each request before it calls the handler, so call CheckRequest only for one
-// that has waited since.
+// a request must not be run. SubscribeRequests checks each request before it calls the handler, so call CheckRequest only for a
+// request that has waited since then.
 //
 // A request of another NATS client expires at its bus.ExpiresHeader, or after a minute. A request that seems expired is checked
 // against the cluster's clock, which can take 2 s.
@@ -76,7 +76,7 @@ func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
 	if !isFresh && (local.After(t) || now.After(t)) {
 		ctx, cancel := context.WithTimeout(ctx, clockReadTimeout)
 		defer cancel()
-		_, _ = c.Me(ctx) // only the Date of the response counts
+		_, _ = c.Me(ctx) // called only to read the cluster's clock from the response
 		now, isFresh = nodes.clock.convert(nodes.now(), responderClockAge)
 		return !isFresh || now.After(t)
 	}
@@ -89,7 +89,7 @@ type pauseDetector struct {
 	once sync.Once
 
 	mu       sync.Mutex
-	awakeAt  time.Time // these are wall-clock times, which go on during a suspension
+	awakeAt  time.Time // all three are wall-clock times, because that clock keeps running during a suspension
 	pausedAt time.Time // when the last pause began
 	wokeAt   time.Time // when it ended
 }
@@ -106,7 +106,7 @@ func (p *pauseDetector) start(ctx context.Context) {
 	})
 }
 
-// earliestArrival notes that the process runs, and returns since when a message that it reads now may have been waiting.
+// earliestArrival notes that the process runs, and returns the earliest time at which a message that it reads now can have arrived.
 func (p *pauseDetector) earliestArrival(now time.Time) time.Time {
 	now = now.Round(0)
 	p.mu.Lock()

@@ -31,7 +31,7 @@ func TestClusterClock(t *testing.T) {
 	}
 }
 
-// What arrives right after a pause counts as old as the pause, and nothing else does.
+// A message that arrives right after a pause counts as having waited since the pause began. No other message does.
 func TestPauseDetector(t *testing.T) {
 	start := time.Now().Round(0)
 	var p pauseDetector

@@ -137,7 +137,7 @@ func errEncryptedRequests(room bus.RoomID) error {
 	return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 }
 
-// hintFinishUpgrade begins with status, because a client cannot tell an unfinished upgrade from one that has not begun.
+// hintFinishUpgrade suggests cluster status first, because a client cannot tell an unfinished upgrade from one that has not begun.
 const hintFinishUpgrade = "unibusctl cluster status; an admin finishes an upgrade with: unibusctl cluster rollout finish"
 
 func errNoLiveRequests() error {

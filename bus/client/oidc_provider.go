@@ -187,7 +187,8 @@ func oauthErrorCode(err error) string {
 }
 
 // needsScopes reports whether Entra ID has refused a refresh that names no scopes, as it does if the sign-in had a scope of the
-// client's own API. Other providers get none, as RFC 6749 allows, because they may refuse a scope that they have not granted.
+// client's own API. A refresh at any other provider names no scopes, as RFC 6749 allows, because they may refuse a scope that
+// they have not granted.
 func needsScopes(err error) bool {
 	e, ok := errors.AsType[*oauth2.RetrieveError](err)
 	return ok && strings.HasPrefix(e.ErrorDescription, "AADSTS90009:")

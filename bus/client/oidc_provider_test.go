@@ -215,7 +215,7 @@ func TestRefreshUsesTheProxy(t *testing.T) {
 	}
 }
 
-// Only a provider that asks for them gets the scopes with a refresh. After any other refusal the token is not presented again.
+// A refresh names the scopes only if the provider asks for them. After any other refusal the token is not presented again.
 func TestRefreshSendsScopesOnDemand(t *testing.T) {
 	const scopes = "openid offline_access api://unibus/sign-in"
 	for description, want := range map[string]string{

@@ -91,8 +91,9 @@ func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 // once.
 func (f *PublishFuture) Done() <-chan struct{} { return f.done }
 
-// WasAlreadyStored reports whether the room had a message with this OutgoingMessage.ID, and so has stored nothing. Wait returns the
-// sequence number of that message. It is false until Done is closed, and for a message without an ID.
+// WasAlreadyStored reports whether the room already had a message with this OutgoingMessage.ID, and so has not stored
+// another. Wait then returns the sequence number of the earlier message. WasAlreadyStored is false until Done is
+// closed, and for a message without an ID.
 func (f *PublishFuture) WasAlreadyStored() bool {
 	select {
 	case <-f.done:

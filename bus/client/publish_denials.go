@@ -103,9 +103,9 @@ func (d *publishDenials) reset() {
 	d.setLast(nil)
 }
 
-// waitForReports returns the denied subjects, which mu guards, or nil if there are none. nats.go delivers permission errors
-// asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the value of
-// d.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
+// waitForReports returns the denied subjects, or nil if there are none. The caller must hold mu to read the map. nats.go delivers
+// permission errors asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the
+// value of d.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
 func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
 	for {
 		newest := nc.LastError()

@@ -40,8 +40,8 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 	}
 }
 
-// publishRetry is what the attempts to store one message in a durable room have shown so far. Except for awaitAck, an
-// error of its methods is the final result of the publish.
+// publishRetry is the state of the attempts to store one message in a durable room. An error from any of its methods
+// but awaitAck is the final result of the publish.
 type publishRetry struct {
 	room    *Room
 	message *nats.Msg
@@ -116,7 +116,7 @@ func (p *publishRetry) handleMissingAck(ctx context.Context, err error) error {
 // noteFailure records why an attempt has failed, also for a caller whose Wait ends before the publish does.
 func (p *publishRetry) noteFailure(ctx context.Context, why error) {
 	p.failure = why
-	if !errors.Is(why, ctx.Err()) { // the end of ctx gives no reason
+	if !errors.Is(why, ctx.Err()) { // the end of ctx does not explain why the attempts have failed
 		p.future.lastErr.Store(&why)
 	}
 }

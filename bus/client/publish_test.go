@@ -121,7 +121,7 @@ func TestUnconfirmedPublishReportsCause(t *testing.T) {
 			t.Fatal(err)
 		}
 		timeout := time.Second
-		if name == "leaderless" { // a refusal must fit
+		if name == "leaderless" { // allow time for a refusal
 			timeout = 5 * time.Second
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -480,7 +480,7 @@ func TestPublishWaitsForTheKey(t *testing.T) {
 	defer c.Close()
 	room, err := c.Room(t.Context(), "ops")
 	requireNoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // a request for the keys must fit
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // long enough for a request for the keys
 	defer cancel()
 	_, err = room.Publish(ctx, "x", nil)
 	if requireError(t, err, bus.Unavailable, "is not there yet"); !errors.Is(err, context.DeadlineExceeded) {
@@ -500,7 +500,8 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 	const patience = 10 * time.Minute // the race detector watches each of those bytes
 	subject := bus.RoomSubject("ops", newIdentity(t).Key(), "x")
 	body := string(bytes.Repeat([]byte("x"), size))
-	// The server sends one message with each PONG. Behind all of them at once, a PONG could be so late that the client reconnects.
+	// The server sends one message with each PONG. If it sent all messages at once, a PONG behind them could be so
+	// late that the client reconnects.
 	var sent atomic.Uint64
 	var sid atomic.Pointer[string]
 	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {

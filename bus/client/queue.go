@@ -62,7 +62,7 @@ type QueueInfo struct {
 	OldestAt    *time.Time `json:"oldest_at"`    // when the oldest of them was stored; nil if there is none
 	InProgress  int        `json:"in_progress"`  // jobs that a worker has, or whose retry is not due yet
 	IdleWorkers int        `json:"idle_workers"` // open requests for jobs
-	DeadLetters int        `json:"dead_letters"` // those that nobody has retried or discarded
+	DeadLetters int        `json:"dead_letters"` // dead letters that nobody has retried or discarded
 	LostJobs    uint64     `json:"lost_jobs"`    // unfinished jobs that the room's retention has removed
 	LostAt      *time.Time `json:"lost_at"`      // when that last happened; nil: never
 
@@ -103,8 +103,8 @@ func (q *Queue) learnSettings(c jetstream.ConsumerConfig) {
 	})
 }
 
-// isAwaited reports whether a queue may be waiting for the result of a job. The servers do not say which jobs above the
-// oldest unfinished one are done.
+// isAwaited reports whether a queue may be waiting for the result of a job. It cannot be certain, because the servers
+// do not say which of the jobs after the oldest unfinished one are done.
 func isAwaited(info *jetstream.ConsumerInfo, seq uint64) bool {
 	return info.NumAckPending > 0 && seq > info.AckFloor.Stream && seq <= info.Delivered.Stream
 }
@@ -247,7 +247,7 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 	if err := r.checkHasQueues(ctx); err != nil {
 		return nil, err
 	}
-	// The nodes hide the queues from such a member, which would look like a room without any.
+	// The nodes hide the queues from a member who is limited to some topics. Without this error, the room would seem to have none.
 	if !r.conn.isTopicAllowed(ctx, r.id, func(p *bus.TopicPermissions) bool { return p == nil }) {
 		return nil, bus.E(bus.Forbidden, "the queues of room %s are only for members who have all its topics", r.id).
 			WithHint("unibusctl room members %s", r.id)
@@ -301,7 +301,8 @@ func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, erro
 		err = q.explain(err)
 		switch {
 		case bus.CodeOf(err) == bus.NotFound:
-			// A server that is starting denies a consumer that it has not loaded yet. The names come from the cluster's leader.
+			// A server that is starting reports a consumer as missing until it has loaded it. So check the list of names, which
+			// comes from the cluster's leader.
 			if names, namesErr := q.room.consumerNames(ctx); !slices.Contains(names, bus.SharedConsumerPrefix+q.name) {
 				return nil, cmp.Or(q.explain(namesErr), err)
 			}
@@ -353,7 +354,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	}
 	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
 	info.DeadLetters = subjects.Total
-	onlyRetriesWait := info.Waiting > 0 && info.OldestAt == nil // a client does not see their filter
+	onlyRetriesWait := info.Waiting > 0 && info.OldestAt == nil // a client cannot see the filter for retries, and so finds no oldest job
 	needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused || onlyRetriesWait
 	if err == nil && needsNodes {
 		return q.withStatus(ctx, info)
@@ -361,7 +362,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	return info, q.explain(err)
 }
 
-// withStatus adds what the nodes know, and nats-server does not.
+// withStatus completes info with the figures that only the membership services know.
 func (q *Queue) withStatus(ctx context.Context, info QueueInfo) (QueueInfo, error) {
 	status, err := q.room.conn.cfg.API.QueueStatus(ctx, q.room.id, q.name)
 	if bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has no such route

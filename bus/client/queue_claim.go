@@ -9,14 +9,16 @@ import (
 	"unibus.internal/bus"
 )
 
-// The servers take a result from any delivery of a job, however old. A late Nak would start the job beside the worker that has
+// The servers accept a result from any delivery of a job, however old. A late Nak would start the job beside the worker that has
 // it now, and a late Term would make a dead letter of a job that has succeeded. So a worker keeps track of whether a job is still
-// its own: it is if the servers have confirmed its progress within every ack wait. An Ack is never late, because the work is done.
+// its own: that is certain as long as the servers have confirmed a report of progress within every ack wait. An Ack is never late,
+// because the work is done.
 
 const (
 	// minAckWait is the shortest ack wait that a queue can have.
 	minAckWait = time.Second
-	// lateCheckInterval is how often a worker that waits for the redelivery of a job asks whether another one has finished it.
+	// lateCheckInterval is how often a worker that waits for the redelivery of a job asks whether another worker
+	// has finished the job.
 	lateCheckInterval = time.Minute
 )
 
@@ -57,8 +59,8 @@ type claim struct {
 	stopProgress func() // returns when no further report of progress is sent
 
 	mu          sync.Mutex
-	delivery    delivery      // the newest one
-	confirmedAt time.Time     // the ack wait has last begun at this time or later
+	delivery    delivery      // the newest delivery of the job
+	confirmedAt time.Time     // the earliest time at which the current ack wait can have begun
 	silence     time.Duration // the longest time for which the ack wait may have run in this delivery
 	result      result
 	sentAt      time.Time // when the result was first sent in this delivery
@@ -76,7 +78,7 @@ func newClaim(w *worker, job *Job) *claim {
 	var reports sync.WaitGroup
 	reports.Go(func() {
 		for sleep(ctx, progressInterval(w.queue.lastSettings().ackWait)) {
-			reports.Go(func() { c.reportProgress(ctx) }) // one that gets no response must not delay the next
+			reports.Go(func() { c.reportProgress(ctx) }) // a report that gets no response must not delay the next
 		}
 	})
 	c.stopProgress = func() {
@@ -101,7 +103,7 @@ func elapsedSince(t time.Time) time.Duration {
 func (c *claim) reportProgress(ctx context.Context) {
 	sentAt := time.Now()
 	if c.worker.queue.sendAck(ctx, c.newestDelivery().ackSubject, "+WPI") != nil {
-		return // the next one may arrive
+		return // the next report may get through
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,7 +113,7 @@ func (c *claim) reportProgress(ctx context.Context) {
 	}
 }
 
-// longestSilence needs mu.
+// longestSilence returns the longest time for which the servers may have had no report of progress. The caller holds mu.
 func (c *claim) longestSilence() time.Duration { return max(c.silence, elapsedSince(c.confirmedAt)) }
 
 func (c *claim) newestDelivery() delivery {
@@ -126,16 +128,16 @@ func (c *claim) mayBeRedelivered() bool {
 	return c.longestSilence() >= minAckWait
 }
 
-// absorb takes a further delivery of the job, and reports whether the handler need not run for it.
+// absorb handles a redelivery of the job that this worker has already. It returns true if the handler need not run again.
 func (c *claim) absorb(d delivery) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.result.kind == resultNak: // this is the retry
+	case c.result.kind == resultNak: // this delivery is the retry that the Nak has asked for
 		c.isClosed = true
 		return false
 	case c.isClosed:
-		return c.isReported && d.count > c.delivery.count // otherwise the queue is a new one
+		return c.isReported && d.count > c.delivery.count // a count that has not risen means that the queue was created anew
 	}
 	c.delivery = d
 	c.confirmedAt = d.notBefore
@@ -145,10 +147,10 @@ func (c *claim) absorb(d delivery) bool {
 	return true
 }
 
-// setResult returns false if the claim is closed, and so reports nothing.
+// setResult records the result that is to be reported. It returns false if the claim is closed, in which case nothing is reported.
 func (c *claim) setResult(r result) bool {
 	if r.kind == resultNak {
-		c.stopProgress() // it would replace the delay
+		c.stopProgress() // a later report of progress would replace the delay of the Nak
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,13 +189,14 @@ func (c *claim) isCertainlyOwn(ackWait time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	wasNakSent := c.result.kind == resultNak && !c.sentAt.IsZero()
-	if wasNakSent && elapsedSince(c.sentAt) >= c.result.delay { // only its confirmation may have been lost
+	if wasNakSent && elapsedSince(c.sentAt) >= c.result.delay { // the Nak may have arrived, and only its confirmation been lost
 		return false
 	}
 	return c.longestSilence() < ackWait
 }
 
-// checkStanding asks the servers only if the job may have been redelivered. With standingUnknown it returns their error.
+// checkStanding finds out whether the job still belongs to this worker. It asks the servers only if the job may have
+// been redelivered. If they cannot be asked, it returns standingUnknown and the error.
 func (c *claim) checkStanding(ctx context.Context) (standing, error) {
 	if c.isCertainlyOwn(minAckWait) {
 		return standingOwn, nil
@@ -260,7 +263,7 @@ func (c *claim) attemptReport(ctx context.Context) (again bool, err error) {
 	}
 	if r.kind == resultNak && c.worker.running.Err() != nil {
 		select {
-		case <-c.worker.fetchEnded: // otherwise our own request could get the job, and use up another delivery
+		case <-c.worker.fetchEnded: // wait for the pull to end, or it could get the job back and use up another delivery
 		case <-ctx.Done():
 		}
 	}
@@ -304,7 +307,8 @@ func (c *claim) diagnose(ctx context.Context, failure error) (again bool, err er
 	return true, failure
 }
 
-// refuseLate returns the error for a result that comes too late. A Term is kept for the case that the job comes back.
+// refuseLate returns the error for a result that comes too late. A Term is kept, and reported if the job is
+// redelivered to this worker.
 func (c *claim) refuseLate(r result, s standing) error {
 	if r.kind == resultNak || s == standingFinished {
 		c.close(false)
@@ -324,7 +328,7 @@ func (c *claim) reportKept(ctx context.Context) error {
 			again = !c.isClosed
 			c.mu.Unlock()
 			wait = lateCheckInterval
-			stopped = c.worker.fetchEnded // then the job cannot come back
+			stopped = c.worker.fetchEnded // once the worker stops pulling, the job cannot come back to it
 			err = nil                     // the job is another worker's, or is redelivered
 		}
 		if !again {

@@ -47,9 +47,9 @@ type Job struct {
 // delivery is one transfer of a job to a worker.
 type delivery struct {
 	ackSubject string
-	count      int       // of the job's deliveries, with this one
+	count      int       // how often the job has been delivered, including this time
 	number     uint64    // among all deliveries of the queue
-	notBefore  time.Time // when the server has sent it, at the earliest
+	notBefore  time.Time // the earliest time at which the server can have sent it
 }
 
 // newJob converts a JetStream delivery to a Job. It returns nil if m is not a message of the queue's room.
@@ -71,8 +71,8 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 	return job
 }
 
-// unwrapRetry returns the job that a retry of a queue stands for, or else m. Anybody can set these headers, so only the nodes are
-// believed.
+// unwrapRetry returns the original job if m is the retry of one of queue's dead letters, and otherwise m. Anybody can set the
+// headers of a retry, so they count only in a message from the nodes.
 func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
 	if m.Sender != bus.SystemKey() || !TopicMatches(bus.RetryTopics(queue), m.Topic) {
 		return m, false
@@ -94,12 +94,13 @@ func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
 }
 
 // Context returns the context for the work on the job. In Queue.Consume it ends when the handler returns, or
-// ConsumeOptions.Grace after the worker was stopped; the handler should then call Nak. A stop does not end it in the job's last
-// delivery, because Nak would make a dead letter. For a job of Queue.Next it never ends.
+// ConsumeOptions.Grace after the worker was stopped; the handler should then call Nak. In the job's last delivery, stopping the
+// worker does not end the context, because Nak would make a dead letter. The context of a job from Queue.Next never ends.
 func (j *Job) Context() context.Context { return j.ctx }
 
 // IsLastDelivery reports whether the job has reached QueueConfig.MaxDeliver, so that it becomes a dead letter unless it succeeds
-// now. It asks for the limit, which an owner may have changed. With an error it answers from the last known one.
+// now. It asks the servers for the limit, which an owner may have changed. If that fails, it returns the error, and isLast is
+// based on the last known limit.
 func (j *Job) IsLastDelivery(ctx context.Context) (isLast bool, err error) {
 	d := j.delivery
 	if j.claim != nil {
@@ -168,7 +169,7 @@ func (j *Job) finish(ctx context.Context, r result) error {
 // sendAck makes one attempt to send an ack of any kind, and waits for its confirmation.
 func (q *Queue) sendAck(ctx context.Context, subject, body string) error {
 	c := q.room.conn
-	if status := c.Status(); status != Connected { // a buffered one could arrive when the job is another worker's
+	if status := c.Status(); status != Connected { // a buffered ack could arrive when another worker has the job
 		return errors.New("the connection is " + string(status))
 	}
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)

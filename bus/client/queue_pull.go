@@ -21,9 +21,10 @@ const (
 	pullGrace  = time.Second
 	// minPullInterval paces the requests to a queue that lets them expire at once.
 	minPullInterval = 100 * time.Millisecond
-	// maxPullDelay limits the backoff after failed requests, which a worker adds to a failover.
+	// maxPullDelay limits the backoff after failed requests, because that delay adds to the time that a worker loses in a failover.
 	maxPullDelay = 3 * time.Second
-	// stallAfter is how long requests must keep failing before that is reported. It hides the change of a leader.
+	// stallAfter is how long requests must keep failing before that is reported. It is long enough that the change
+	// of a leader is not reported.
 	stallAfter = 2 * time.Second
 	// pullDrainTimeout limits the wait for jobs that are on their way when a request is withdrawn.
 	pullDrainTimeout = 500 * time.Millisecond
@@ -103,7 +104,7 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 	}
 	f.backOff(ctx, began, state.changed)
 	if errors.As(err, new(pullRefusal)) {
-		return q.checkExists(ctx) // which also learns the new limits
+		return q.checkExists(ctx) // this also reads the queue's new limits
 	}
 	return q.diagnose(ctx)
 }
@@ -201,7 +202,7 @@ func drainPull(ctx context.Context, nc *nats.Conn, sub *nats.Subscription) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pullDrainTimeout)
 	defer cancel()
 	if sub.Drain() == nil {
-		_ = nc.FlushWithContext(ctx) // otherwise the ack wait hands them back
+		_ = nc.FlushWithContext(ctx) // if this fails, the jobs return to the queue after the ack wait
 	}
 }
 

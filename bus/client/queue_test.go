@@ -10,8 +10,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A server that is starting may deny that a queue exists. That ends a worker only if the cluster's list of names agrees. The server
-// is scripted, because a real one does so only for a moment.
+// A server that is starting may report an existing queue as missing. That ends a worker only if the cluster's list of names agrees.
+// The server is scripted, because a real one does so only for a moment.
 func TestMissingQueueNeedsProof(t *testing.T) {
 	t.Parallel()
 	var inboxes inboxes

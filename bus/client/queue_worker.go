@@ -128,7 +128,7 @@ type worker struct {
 	claims map[jobID]*claim
 }
 
-// jobID identifies a job. A room whose stream was lost uses its sequence numbers again.
+// jobID identifies a job. The sequence number alone would not, because a room whose stream was lost uses its numbers again.
 type jobID struct {
 	seq      uint64
 	storedAt int64
@@ -194,10 +194,10 @@ func (w *worker) handle(c, previous *claim) {
 	defer func() { <-w.busy }()
 	defer c.endHandling()
 	if previous != nil {
-		<-previous.handled // its handler may go on after Nak
+		<-previous.handled // the handler of the earlier delivery may still run after its Nak
 	}
 	job := c.job
-	if s, _ := c.checkStanding(w.reporting); s == standingLate || s == standingFinished { // this process was paused as it arrived
+	if s, _ := c.checkStanding(w.reporting); s == standingLate || s == standingFinished { // this process was paused while the job arrived
 		return
 	}
 	if w.running.Err() != nil && !job.mayBeLastDelivery(w.reporting) {
@@ -224,7 +224,7 @@ func (w *worker) forget(c *claim) {
 			delete(w.claims, idOf(c.job))
 		}
 	}
-	if c.mayBeRedelivered() { // the redelivery can have crossed the result
+	if c.mayBeRedelivered() { // a redelivery may have been sent before the result arrived
 		time.AfterFunc(pullExpiry+pullGrace, remove)
 		return
 	}

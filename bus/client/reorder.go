@@ -22,7 +22,7 @@ const (
 	maxSessions = 8
 	maxHeld     = 1024
 	maxSkipped  = 4096
-	// maxSessionLength and orderNumberBits bound the parts of an order header, so that counting on cannot overflow.
+	// maxSessionLength and orderNumberBits bound the parts of an order header, so that later numbers cannot overflow.
 	maxSessionLength = 64
 	orderNumberBits  = 62
 )
@@ -175,7 +175,7 @@ func (r *reorderer) add(m Message, now time.Time) {
 		r.stats.Duplicates++
 		return
 	}
-	if other, held := r.held.values[m.Seq]; held { // from before an older state of the room was restored
+	if other, held := r.held.values[m.Seq]; held { // the held message dates from before a restore of the room
 		r.skipTo(other.session, other.n)
 	}
 	if order.n > s.next {

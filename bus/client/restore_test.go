@@ -123,7 +123,7 @@ func (rr *restorableRoom) open() (*Room, chan error) {
 	return room, told
 }
 
-// A cursor moves back only if a message that is newer than it has a number that it has passed.
+// A cursor moves back only if a message that was stored after the cursor's time has a sequence number that the cursor has passed.
 func TestRewindCursor(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	minute := func(n int) time.Time { return start.Add(time.Duration(n) * time.Minute) }

@@ -97,8 +97,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 			}
 		}
 		if err == nil && from.at.IsZero() && endsBefore(page, from.seq-1) {
-			// Large messages or a slow node cut a page short. Compared with the time of its last message, those between it
-			// and the cursor would look like the new messages of a restored room.
+			// Large messages or a slow node can cut a page short. The time of the page's last message must not be used
+			// then: the messages between it and the cursor are newer, and would look like those of a restored room.
 			var newestAt time.Time
 			newestAt, err = r.room.checkSeqReached(ctx, from.seq-1)
 			s.lastStoredAt = cmp.Or(newestAt, time.Now())
@@ -119,7 +119,8 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		}
 		s.nextSeq = last + 1
 		s.recordEarlier(page)
-		if endsBefore(page, last) && !s.isLimited() { // a replica that lags would cause the same mistake
+		// A replica that lags leaves out the newest messages, which would later look like those of a restored room.
+		if endsBefore(page, last) && !s.isLimited() {
 			s.recordStoredAt(time.Now())
 		}
 	}
@@ -176,8 +177,8 @@ func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 const (
 	// maxFetchBackoffRounds limits the delay between attempts to fetch missing messages to 1.6 s.
 	maxFetchBackoffRounds = 4
-	// maxRefusedBackoffRounds lets it grow to maxReconnectDelay after a refusal: the user may no longer be a member, and the
-	// audit log records each refused read.
+	// maxRefusedBackoffRounds lets that delay grow to maxReconnectDelay after a refusal: the user may no longer be a member,
+	// and the audit log records each refused read.
 	maxRefusedBackoffRounds = 10
 )
 
@@ -229,7 +230,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		}
 		held := s.expireHeld()
 		interval := gapCheckInterval
-		if s.isLimited() { // no announcement tells of a missed message
+		if s.isLimited() { // a limited member gets no announcement that would reveal a missed message
 			interval /= 3
 		}
 		stats := s.stats
@@ -247,7 +248,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			fetchAll = true
 			retry = nil
 		case <-r.feed.ready:
-		case <-r.sub.filtersChanged: // the feed has lacked the new topics since the change
+		case <-r.sub.filtersChanged: // the feed has missed messages on the new topics since the change
 			fetchAll = true
 		case <-state.changed:
 		case <-retry:
