@@ -99,8 +99,8 @@ type ClusterNode struct {
 type NodeRates struct {
 	At       time.Time     `json:"at"`
 	Plain    float64       `json:"plain"`    // of all plain rooms, a period or two earlier; only one node reports it
-	Durable  float64       `json:"durable"`  // stored by the durable rooms that it leads
-	Rooms    []MessageRate `json:"rooms"`    // the 20 busiest of those
+	Durable  float64       `json:"durable"`  // stored by the durable rooms that this node leads
+	Rooms    []MessageRate `json:"rooms"`    // the 20 busiest of these durable rooms
 	Accounts []MessageRate `json:"accounts"` // sent to this node in each application account, with JetStream calls and acks
 }
 

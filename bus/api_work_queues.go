@@ -2,21 +2,21 @@ package bus
 
 import "time"
 
-// QueueStatus is the backlog of a work queue. nats-server counts the jobs that it has delivered and that are unfinished. The
-// nodes tell them apart by what the workers report, so Returned, Running and Delayed can be wrong for a moment.
+// QueueStatus is the backlog of a work queue. nats-server has one count for all jobs that are delivered and unfinished. The
+// nodes divide that count by what the workers report, so Returned, Running and Delayed can be wrong for a moment.
 type QueueStatus struct {
 	Room   RoomID `json:"room"`
 	Name   string `json:"name"`
 	Paused bool   `json:"paused"`
 
 	Waiting  uint64     `json:"waiting"`   // jobs that a worker could take now
-	Returned int        `json:"returned"`  // those of them that a worker has handed back or abandoned
+	Returned int        `json:"returned"`  // waiting jobs that a worker has handed back or abandoned
 	OldestAt *time.Time `json:"oldest_at"` // when the oldest waiting job was stored; null if there is none
 	Running  int        `json:"running"`   // jobs that a worker has
 	Delayed  int        `json:"delayed"`   // jobs that have failed, and whose retry is not due yet
 
 	IdleWorkers int `json:"idle_workers"` // open requests for jobs
-	DeadLetters int `json:"dead_letters"` // those that nobody has retried or discarded
+	DeadLetters int `json:"dead_letters"` // dead letters that nobody has retried or discarded
 
 	// AtMaxPending is true if new jobs wait because as many are running or delayed as the queue allows.
 	AtMaxPending bool `json:"at_max_pending,omitempty"`
@@ -101,8 +101,8 @@ func (s DeadLetterSelection) Validate() error {
 	return nil
 }
 
-// DeadLetterResult says what a retry or a discard has done. A job that it does not name has no dead letter, or somebody has
-// dealt with that before.
+// DeadLetterResult says what a retry or a discard has done. A job that is in none of the lists has no dead letter, or its
+// dead letter was retried or discarded before.
 type DeadLetterResult struct {
 	Done []uint64 `json:"done"` // the jobs that this call has retried or discarded
 	// Undelayed jobs were named in a retry while they waited for their next attempt, which is now due.
@@ -112,7 +112,7 @@ type DeadLetterResult struct {
 	// Refused jobs cannot be retried: their payload is lost, or somebody has deleted them.
 	Refused []SkippedJob `json:"refused"`
 
-	// If After is not 0, time was short: repeat the request with these two values.
+	// If After is not 0, the request ran out of time. Repeat it with these two values in DeadLetterSelection.
 	After   uint64 `json:"after"`
 	Through uint64 `json:"through"`
 }

@@ -14,12 +14,12 @@ const (
 	// BackupInboxPrefix gets the responses and snapshots of backups, restores and repairs.
 	BackupInboxPrefix = "_INBOX.unibus-backup"
 
-	// CheckInboxPrefix gets the stored messages with which replicas are compared. The server checks a deny against the stored subject
-	// of such a message, so under _INBOX no deny could keep it from a subscription to _INBOX.>.
+	// CheckInboxPrefix gets the stored messages with which replicas are compared. It is not below _INBOX, because the server checks a
+	// deny against the stored subject of such a message. No deny could then keep the message from a subscription to _INBOX.>.
 	CheckInboxPrefix = "_INBOX_unibus.check"
 )
 
-// maxAddedDenyBytes limits the denies that keep patterns to their length, because a credential must fit into one NATS message.
+// maxAddedDenyBytes limits the total size of what lengthDenies returns, because a credential must fit into one NATS message.
 const maxAddedDenyBytes = 32 << 10
 
 // CredentialPermissions returns the permissions that the auth service gives a connection with these rights. They are those of
@@ -70,7 +70,7 @@ func (p SubjectPatterns) lengthDenies() (added []string) {
 	return added
 }
 
-// ownTrafficDenies returns those subjects of unibus that p could read.
+// ownTrafficDenies returns the subjects on which unibus itself moves an account's data, and that p would let a user read.
 func (p SubjectPatterns) ownTrafficDenies() (added []string) {
 	const restoreUploads = "$JS.SNAPSHOT.RESTORE.>"
 	reaches := func(pattern, subjects string) bool { return wildcard.Overlaps(widestSubscription(pattern), subjects) }
@@ -82,14 +82,15 @@ func (p SubjectPatterns) ownTrafficDenies() (added []string) {
 	return added
 }
 
-// deniesLeakOf reports whether p denies a subject that one of other's patterns leaks. So to remove an allowed pattern can widen
-// access: with a.b.* goes the deny of a.b.*.>, which has kept a.b.c.d from leaking through a.*.
+// deniesLeakOf reports whether p denies a subject that a pattern of other leaks: see PatternLeak. This is how the removal of an
+// allowed pattern can widen access. A credential that allows a.b.* denies a.b.*.>, and without that deny a.b.c.d leaks through a.*.
 func (p SubjectPermissions) deniesLeakOf(other SubjectPermissions) bool {
 	_, subjects := other.firstLeakInto(p.Subscribe.inAnyQueue().Deny)
 	return len(subjects) > 0
 }
 
-// firstLeakInto returns a leak that delivers subjects which match one of patterns, and those subjects. They are nil if none does.
+// firstLeakInto returns the first leak of p that delivers subjects which match one of patterns, and these subjects. subjects is
+// nil if there is no such leak.
 func (p SubjectPermissions) firstLeakInto(patterns []string) (_ PatternLeak, subjects []string) {
 	denied := p.Subscribe.inAnyQueue().Deny
 	isDelivered := func(subjects string) bool { return !coverTogether(denied, subjects) }

@@ -62,11 +62,11 @@ func TestCredentialPermissions(t *testing.T) {
 	}
 }
 
-// The largest grant gives a credential that fits into a message many times, and what its denies leave open is a leak.
+// The credential of the largest grant is far smaller than a message, and whatever its denies leave open is reported as a leak.
 func TestCredentialStaysSmall(t *testing.T) {
 	rights := subscribing("*.*"+strings.Repeat(".*", 58)+".z", "")
 	var p SubjectPermissions
-	for _, count := range []int{100, 1400} { // without the limit, the second would take minutes
+	for _, count := range []int{100, 1400} { // without the limit on denies, 1400 patterns would take minutes
 		for n := len(rights.Subscribe.Allow); n <= count; n++ {
 			rights.Subscribe.Allow = append(rights.Subscribe.Allow, fmt.Sprintf("p%d.*", n))
 		}
@@ -107,8 +107,8 @@ func randomRights(r *rand.Rand) AccountRights {
 	return AccountRights{Mode: AccountPatterns, Subscribe: SubjectPatterns{Allow: randomPatterns(r, 4), Deny: randomPatterns(r, 1)}}
 }
 
-// canReceive reports whether nats-server 2.15.3 accepts a subscription that receives subject. A * makes no more acceptable than the
-// subject's own token, so it tries only the subject and its beginnings.
+// canReceive reports whether nats-server 2.15.3 accepts a subscription that receives subject. A subscription with * is never
+// accepted where the subject's own token is refused, so it tries only the subject and its prefixes.
 func canReceive(p SubjectPatterns, subject string) bool {
 	matches := func(list []string, text string) bool {
 		return slices.ContainsFunc(list, func(pattern string) bool { return wildcard.Matches(pattern, text) })
@@ -147,7 +147,8 @@ func TestCredentialDeliversWhatIsNamed(t *testing.T) {
 	}
 }
 
-// Includes says yes only if nothing more is delivered, and always does so for a further deny or another order.
+// Includes is true only if the other rights deliver nothing more. It is always true if they only add a deny, or
+// list the same patterns in another order.
 func TestIncludesFollowsDelivery(t *testing.T) {
 	if before, after := subscribing("a.* a.a.> a.b.*", ""), subscribing("a.* a.a.>", ""); before.Includes(after) {
 		t.Errorf("%s includes %s, which also receives a.b.c.d", before, after)

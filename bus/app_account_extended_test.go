@@ -125,7 +125,7 @@ func FuzzParseRights(f *testing.F) {
 	})
 }
 
-// The words are also what the digest of a session covers, so different rights must have different ones.
+// The digest of a session covers the words for its rights, so different rights must have different words.
 func TestExtendedRightsInWords(t *testing.T) {
 	for text, want := range map[string]string{
 		"preset read-bucket:a, preset call:b": "preset read-bucket:a call:b, default inbox (can read everybody's replies)",
@@ -194,7 +194,7 @@ func TestIncludesExtendedRights(t *testing.T) {
 		{"responses 2/2m", "responses unlimited/1m", false},
 		{"sub a.>", "sub a.b q", true},
 		{"sub a q", "sub a", false},
-		{"sub a, sub a q", "sub a", false}, // that may join every queue group
+		{"sub a, sub a q", "sub a", false}, // the plain pattern alone may join every queue group
 		{"sub a", "sub a, sub a q", true},
 	} {
 		if got := rightsOfText(t, c.wider).Includes(rightsOfText(t, c.other)); got != c.want {
@@ -218,7 +218,7 @@ func TestIntersectExtendedRights(t *testing.T) {
 	}
 }
 
-// With a.b.* goes its deny of a.b.*.>, which has kept a.b.x.y from leaking through a.*.
+// When an intersection drops a.b.*, the deny of a.b.*.> goes with it. That deny has kept a.b.x.y from leaking through a.*.
 func TestIntersectLeaksNothingNew(t *testing.T) {
 	a, b := rightsOf(t, "sub a.*", "sub a.b.*", "sub a.c.d.>"), rightsOf(t, "sub a.*", "sub a.c.d.>", "sub z")
 	const leaked = "/a.b.x.y"
@@ -339,7 +339,8 @@ func loginWith(presets int) (login func()) {
 	}
 }
 
-// The work of a login grows no faster than the number of presets. Allocations stand for it, because they do not depend on the machine.
+// The work of a login grows no faster than the number of presets. The test measures the work in allocations, because they do not
+// depend on the machine.
 func TestLoginWithPresetsStaysCheap(t *testing.T) {
 	const mostForEachPreset = 250
 	for _, presets := range []int{4, MaxPresets} {

@@ -20,8 +20,8 @@ const MaxAppFigures = 1000
 // AppCoverage says how old and how complete figures are. Each node reads its own server about every ten seconds.
 type AppCoverage struct {
 	MeasuredAt time.Time `json:"measured_at,omitzero" doc:"when the oldest of the current figures was read; absent before the first reading"`
-	// Missing names the nodes without current figures: they are down, have just started, or run an earlier release. What only
-	// they have is listed as unavailable if it was seen before.
+	// Missing names the nodes without current figures: they are down, have just started, or run an earlier release. A stream
+	// or consumer that only these nodes have is listed as unavailable, if it was seen before.
 	Missing []string `json:"missing"`
 	// Incomplete names the accounts with more streams or consumers, or larger settings, than a node reads.
 	Incomplete []AppAccount `json:"incomplete"`
@@ -30,7 +30,7 @@ type AppCoverage struct {
 // AppStreamList lists streams of application accounts, the worst first.
 type AppStreamList struct {
 	Streams []AppStreamInfo `json:"streams"`
-	Total   int             `json:"total"` // number of those that the query selects, before Offset and Limit
+	Total   int             `json:"total"` // number of streams that the query selects, before Offset and Limit
 	AppCoverage
 
 	History []AppStreamSample `json:"history,omitempty" doc:"of all streams together, if the query names only an account; last_seq counts new messages"`
@@ -39,7 +39,7 @@ type AppStreamList struct {
 // AppConsumerList lists consumers of application accounts, the worst first.
 type AppConsumerList struct {
 	Consumers []AppConsumerInfo `json:"consumers"`
-	Total     int               `json:"total"` // number of those that the query selects, before Offset and Limit
+	Total     int               `json:"total"` // number of consumers that the query selects, before Offset and Limit
 	AppCoverage
 }
 

@@ -53,8 +53,9 @@ func ValidateAccountAccess(list []AccountAccess) error {
 	return nil
 }
 
-// AccountGrant is the part of a user's record that lets them connect to one application account. For each account a user has
-// at most two: the one of their single sign-on groups, and their own, from an admin or an invite, which overrules or limits it.
+// AccountGrant is the part of a user's record that lets them connect to one application account. A user has at most two grants
+// for an account: one from their single sign-on groups, and their own, from an admin or an invite. Their own grant overrules or
+// limits the grant of the groups.
 type AccountGrant struct {
 	AccountAccess
 	ExpiresAt *time.Time `json:"expires_at,omitempty"`
@@ -65,17 +66,18 @@ type AccountGrant struct {
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
 
 	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so that a later
-	// one keeps its limits. If RevokedBy is set, no group and no invite gives the account again. From storage level 10 on, a grant
-	// that expires keeps the RevokedBy of the one that it replaces, which applies again at the expiry.
+	// grant starts from its limits. If RevokedBy is set, no group and no invite gives the account again. From storage level 10 on,
+	// a temporary grant that replaces a revoked grant keeps its RevokedBy, and the revoke applies again at the expiry.
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	RevokedBy string     `json:"revoked_by,omitempty"`
 
-	// LimitsGroup marks a user's own grant that gives nothing by itself: they have what both it and their groups allow. It stays
-	// while no group gives the account, so nobody sheds their limits by leaving one. It is stored from level 10 on.
+	// LimitsGroup marks a user's own grant that gives nothing by itself: the user has what both this grant and
+	// their groups allow. The grant stays while no group gives the account, so nobody sheds their limits by
+	// leaving a group. It is stored from level 10 on.
 	LimitsGroup bool `json:"limits_group,omitempty"`
 
-	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. After an exception to a revoke it is the
-	// revoked grant, with EndedAt. It is stored from level 10 on.
+	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. If this grant is a temporary exception
+	// to a revoke, Afterwards is the revoked grant, with EndedAt set. It is stored from level 10 on.
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`
 }
 
@@ -150,8 +152,9 @@ func (u User) GroupGrant(account AppAccount) (AccountGrant, bool) {
 	return AccountGrant{}, false
 }
 
-// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry. For a
-// limited member of a group it is the group's grant with those limits, their expiry and LimitsGroup.
+// GrantFor returns the grant by which u may use an account at now. It does not consider the user's own status and expiry. If
+// u's own grant limits that of their groups, the result is the groups' grant within these limits, with the expiry of the
+// limits, and with LimitsGroup set.
 func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, ok bool) {
 	own, hasOwn := u.OwnGrant(account, now)
 	isOwnValid := hasOwn && own.IsValidAt(now)
@@ -211,23 +214,26 @@ func (u User) validateLogins() error {
 // GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
 // is. For a user without a grant that means: permanently, and with the rights that they had last, or else in full.
 //
-// From storage level 10 on, a member of a group is only limited, and still loses the account with the group, unless the request
-// gives more than the group does, or names an expiry without Temporary. No expiry lifts a revoke or a limit.
+// From storage level 10 on, a request for a user who has the account through a group only limits what the group gives, so the
+// user still loses the account with the group. They get an independent grant only if the request gives more than the group
+// does, or names an expiry without Temporary. No expiry lifts a revoke or a limit.
 type GrantChange struct {
 	Rights    *AccountRights
 	Expires   bool       // set the expiry to ExpiresAt
 	ExpiresAt *time.Time // nil: permanently
 	Default   bool       // make it the user's default account: see User.DefaultAccount
 
-	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list takes the place
-	// of that direction's, and a deny list is added. Presets, responses and an inbox replace the present ones if Rights has any.
+	// Amend applies the patterns of Rights to the user's present rights instead of replacing them: an allow list replaces the
+	// present allow list of its direction, and a deny list is added to the present denies. Presets, responses and an inbox
+	// replace the present ones if Rights has any.
 	Amend bool
 
 	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.
 	MaxConnections *ConnectionLimit
 
-	// Temporary makes the named rights and limit an exception until ExpiresAt. A grant that they exceed then applies again, where
-	// it would otherwise be replaced. It has no effect without ExpiresAt, or below storage level 10.
+	// Temporary makes the named rights and limit an exception until ExpiresAt. If they exceed the user's present
+	// grant, that grant applies again afterwards; without Temporary it is replaced. Temporary has no effect without
+	// ExpiresAt, or below storage level 10.
 	Temporary bool
 
 	// FollowGroups returns a user of single sign-on to what their groups give, now and later, which may be nothing. It drops their
@@ -235,8 +241,8 @@ type GrantChange struct {
 	FollowGroups bool
 }
 
-// ChangeRights returns the change that a command makes if it names these rights, which may be nil. Its patterns amend the user's
-// present rights, so that no limit goes unnamed, unless dropsEarlier is true.
+// ChangeRights returns the change for a command that names these rights, which may be nil. Unless dropsEarlier is true, the
+// named patterns amend the user's present rights, so that a limit which the command does not mention stays.
 func ChangeRights(named *AccountRights, dropsEarlier bool) GrantChange {
 	return GrantChange{Rights: named, Amend: named != nil && !dropsEarlier}
 }
@@ -312,5 +318,5 @@ func (g NextGrant) String() string {
 type GrantQuery struct {
 	Account AppAccount
 	User    string
-	All     bool // also the last grant of those who no longer have the account
+	All     bool // also the last grant of users who no longer have the account
 }

@@ -29,7 +29,7 @@ func TestAccountRightsInclude(t *testing.T) {
 		{publishing("", "a.>"), publishing("", "a.b"), false},
 		{publishing("a.>", "a.b"), publishing("a.>", ""), false},
 		{publishing("a.>", ""), watch, true},
-		{watch, publishing("", ">"), false}, // that one reads inboxes
+		{watch, publishing("", ">"), false}, // the second may read inboxes
 		{deaf, watch, false},
 		{AccountRights{Mode: "later"}, watch, false},
 	} {

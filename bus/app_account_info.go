@@ -22,10 +22,10 @@ type AppAccountInfo struct {
 	Declared  bool             `json:"declared"`   // a server has it; otherwise only grants are left of it
 	MissingOn []string         `json:"missing_on"` // nodes whose server lacks it, although another has it
 	Limits    AppAccountLimits `json:"limits"`
-	Usage     AppAccountLimits `json:"usage"` // of each limit; its consumers are those of the stream that has the most
-	Users     int              `json:"users"` // number of those with a grant, among the users that the query selects
+	Usage     AppAccountLimits `json:"usage"` // the usage of each limit; Consumers counts those of the stream that has the most
+	Users     int              `json:"users"` // number of users with a grant, among those that the query selects
 	Streams   []AppStream      `json:"streams"`
-	// Reservations is about ten seconds old. It is nil unless every node has reported its part, and with direct access.
+	// Reservations is about ten seconds old. It is nil if a node has not reported its part, and with direct access.
 	Reservations *AppReservations `json:"reservations,omitempty"`
 	// Shares are those from and to this account that any server has.
 	Shares []AppShareInfo `json:"shares,omitempty"`

@@ -39,7 +39,7 @@ func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	candidates := slices.Concat(p.Allow, other.Allow, inQueuesOf(p.Allow, other.Allow), inQueuesOf(other.Allow, p.Allow))
 	both.Allow = withoutRepetitions(candidates)
 	ours, theirs := indexAllowed(p.allowed()), indexAllowed(other.allowed())
-	for { // a plain pattern allows every queue group again once the pattern that named some for it has gone
+	for { // repeat: once a pattern with a queue group is dropped, a plain pattern allows every group again
 		queued := selectWhere(both.Allow, hasQueue)
 		both.Allow = selectWhere(both.Allow, func(pattern string) bool { return ours.admits(pattern, queued) && theirs.admits(pattern, queued) })
 		if len(selectWhere(both.Allow, hasQueue)) == len(queued) {
@@ -52,7 +52,8 @@ func (p SubjectPatterns) intersect(other SubjectPatterns) SubjectPatterns {
 	return both
 }
 
-// inQueuesOf returns the plain patterns with each queue group that a wider pattern in others names.
+// inQueuesOf returns each plain pattern of patterns with a queue group added, once for every wider pattern in
+// others that names a group.
 func inQueuesOf(patterns, others []string) (queued []string) {
 	for _, other := range selectWhere(others, hasQueue) {
 		subject, queue := splitQueue(other)
@@ -65,8 +66,8 @@ func inQueuesOf(patterns, others []string) (queued []string) {
 	return queued
 }
 
-// withoutLeaksOf returns p such that no pattern leaks a denied subject. A pattern that an intersection has dropped takes along the deny
-// that a credential had for it, and that deny may have held back what another pattern leaks.
+// withoutLeaksOf returns p, narrowed until none of its patterns leaks a denied subject. When an intersection drops a pattern, the
+// credential also loses the deny that was added for that pattern, and this deny may have held back the leak of another pattern.
 func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	for {
 		leak, subjects := AccountRights{Mode: AccountPatterns, Subscribe: p}.CredentialPermissions().firstLeakInto(denied)
@@ -77,7 +78,7 @@ func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 			p.Deny = slices.Concat(p.Deny, subjects)
 			continue
 		}
-		p.Allow = selectWhere(p.Allow, func(pattern string) bool { // the deny is too long to be stored
+		p.Allow = selectWhere(p.Allow, func(pattern string) bool { // the deny is too long to store, so drop the pattern that leaks
 			subject, queue := splitQueue(pattern)
 			return subject != leak.Pattern && (queue != "" || !slices.ContainsFunc(p.Allow, hasQueue))
 		})
@@ -87,7 +88,8 @@ func (p SubjectPatterns) withoutLeaksOf(denied []string) SubjectPatterns {
 	}
 }
 
-// withPresets returns r, which has only patterns, with those that make up the private inbox or a whole preset replaced by it.
+// withPresets is given rights r that consist only of patterns. Where these patterns include the private inbox, or all
+// subjects of one of presets, it replaces them with that inbox or preset.
 func (r AccountRights) withPresets(presets []Preset, inbox string) AccountRights {
 	named := r
 	mayPublish, maySubscribe := indexAllowed(r.Publish.Allow), indexAllowed(r.Subscribe.Allow)

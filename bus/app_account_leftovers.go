@@ -12,7 +12,7 @@ type AppAccountLeftovers struct {
 
 	Workloads []string `json:"workload_logins,omitempty" doc:"each as NAME of MACHINE; it ends with that machine's grant"`
 
-	// These give no access by themselves.
+	// Grants and invites that have ended give no access by themselves.
 	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"users who would get their former rights back from a grant that names none"`
 	EndedInvites []string `json:"ended_invites,omitempty" doc:"IDs of reusable invites that would grant it after a renewal"`
 }

@@ -140,12 +140,14 @@ func objectReaderSubjects(store string) (publish, subscribe []string, ok bool) {
 	return streamReaderSubjects("OBJ_" + store), nil, isPlainName(store)
 }
 
-// objectWriterSubjects includes the purge, with which clients remove the chunks of an object that they replace or delete.
+// objectWriterSubjects returns the subjects for writing to an object store. They include the purge, with which clients
+// remove the chunks of an object that they replace or delete.
 func objectWriterSubjects(store string) (publish, subscribe []string, ok bool) {
 	return append(streamReaderSubjects("OBJ_"+store), "$O."+store+".>", "$JS.API.STREAM.PURGE.OBJ_"+store), nil, isPlainName(store)
 }
 
-// responderSubjects allows replies to inboxes, and not Responses, with which a caller could have the reply written into a bucket.
+// responderSubjects returns the subjects for serving requests. It allows replies to inboxes instead of using Responses, because
+// with Responses a caller could name a reply subject that writes into a bucket.
 func responderSubjects(target string) (publish, subscribe []string, ok bool) {
 	subjects, ok := serviceSubjects(target)
 	return []string{anyInbox, importReplies}, append(subjects, "$SRV.PING", "$SRV.INFO", "$SRV.STATS"), ok

@@ -8,9 +8,10 @@ import (
 )
 
 // This file has the queue groups of patterns for subscribing, as in "orders.> workers". To nats-server they are not just narrower
-// patterns: once a subscription matches an allowed one, only the queue groups of those count, whatever a plain pattern allows.
+// patterns. Once a subscription matches an allowed pattern with a queue group, it may join only the groups that such patterns
+// name, whatever a plain pattern allows.
 
-// reservedQueueGroup is the one that the server lets no client join.
+// reservedQueueGroup is the queue group that nats-server lets no client join.
 const reservedQueueGroup = "_sys_"
 
 // splitQueue returns the parts of a pattern. queue is empty if it names no queue group.
@@ -21,7 +22,8 @@ func splitQueue(pattern string) (subject, queue string) {
 
 func hasQueue(pattern string) bool { return strings.Contains(pattern, " ") }
 
-// coversWithQueue is wildcard.Covers for patterns that may name a queue group. One that names none stands for all.
+// coversWithQueue is wildcard.Covers for patterns that may name a queue group. A pattern without a queue group
+// stands for every group.
 func coversWithQueue(pattern, other string) bool {
 	subject, queue := splitQueue(pattern)
 	otherSubject, otherQueue := splitQueue(other)
@@ -86,7 +88,7 @@ func (p SubjectPatterns) keepsOut(filter, queue string, match func(pattern, subj
 // allowIndex is an allow list that is prepared for many questions.
 type allowIndex struct {
 	patterns []string
-	queued   []string // those that name a queue group
+	queued   []string // the patterns that name a queue group
 	has      map[string]bool
 }
 
@@ -103,8 +105,8 @@ func (index allowIndex) covers(pattern string) bool {
 	return index.has[pattern] || anyPatternMatches(index.patterns, pattern, coversWithQueue)
 }
 
-// admits reports whether the list certainly allows every subscription that pattern allows in another list, whose patterns with a
-// queue group are queuedBeside.
+// admits reports whether this list certainly allows every subscription that pattern allows. pattern belongs to another allow
+// list, and queuedBeside has the patterns of that other list that name a queue group.
 func (index allowIndex) admits(pattern string, queuedBeside []string) bool {
 	subject, queue := splitQueue(pattern)
 	if queue != "" && anyPatternMatches(index.queued, pattern, coversWithQueue) {

@@ -44,10 +44,11 @@ func (p SubjectPatterns) equal(other SubjectPatterns) bool {
 // noSubjects returns the patterns that allow nothing.
 func noSubjects() SubjectPatterns { return SubjectPatterns{Deny: []string{">"}} }
 
-// isOpen reports whether p allows all that it does not deny, and that is something.
+// isOpen reports whether p has no allow list and does not deny everything, so that it allows every subject that it does not deny.
 func (p SubjectPatterns) isOpen() bool { return len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") }
 
-// limitedTo returns p with only its own allowed patterns and these, which may be none.
+// limitedTo returns p with implied added to its allow list. If the list is still empty, the result allows nothing,
+// instead of everything.
 func (p SubjectPatterns) limitedTo(implied []string) SubjectPatterns {
 	if p.Allow = withoutRepetitions(slices.Concat(p.Allow, implied)); len(p.Allow) == 0 {
 		return noSubjects()
@@ -154,7 +155,8 @@ func (r AccountRights) validatePatterns() error {
 	return nil
 }
 
-// validateInbox refuses a private inbox beside a pattern that reads the inboxes of others, because no deny can spare just one.
+// validateInbox checks the form of a private inbox, and refuses it beside a pattern that reads the inboxes of others. A deny
+// could not help there, because it cannot cover all inboxes except the user's own.
 func (r AccountRights) validateInbox() error {
 	if r.Inbox == "" {
 		return nil
@@ -192,7 +194,7 @@ func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	switch r.Mode {
 	case AccountFull:
 		return SubjectPatterns{}, SubjectPatterns{}
-	case AccountSubscribeOnly: // JetStream's traffic, and the responses to others
+	case AccountSubscribeOnly: // deny JetStream's traffic, and the responses to other users
 		return noSubjects(), SubjectPatterns{Deny: []string{"$JS.>", "$KV.>", "$O.>", anyInbox}}
 	case AccountPatterns:
 		publish, subscribe = r.Publish, r.Subscribe
@@ -233,15 +235,15 @@ func (r AccountRights) possibleResponses() Responses {
 	return Responses{}
 }
 
-// Equal reports whether r and other have the same mode, and name the same, in any order.
+// Equal reports whether r and other have the same mode, and the same patterns, presets, responses and inbox, in any order.
 func (r AccountRights) Equal(other AccountRights) bool {
 	hasSamePatterns := r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
 		r.Inbox == other.Inbox
 }
 
-// Includes reports whether a credential with r can send and receive everything that one with other can, on any nats-server. If in
-// doubt, it returns false.
+// Includes reports whether a credential with r can send and receive everything that a credential with other can, on any
+// nats-server. If in doubt, it returns false.
 func (r AccountRights) Includes(other AccountRights) bool {
 	if r.Mode == AccountFull || other.Mode == AccountFull { // no pattern lets a user read the traffic of backups
 		return r.Mode == AccountFull

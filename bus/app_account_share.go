@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// ShareKind is the form of a [AppShare].
+// ShareKind is the form of an [AppShare].
 type ShareKind string
 
 // The forms of a share. Each is also the key that names what is shared in a row of the inventory.
@@ -142,7 +142,7 @@ func (s AppShare) Involves(account AppAccount) bool { return s.From == account |
 // Compare orders shares by their rows.
 func (s AppShare) Compare(other AppShare) int { return cmp.Compare(s.String(), other.String()) }
 
-// These leave out what a shell, the inventory or nats-server's configuration would interpret.
+// These patterns exclude the characters that a shell, the inventory or nats-server's configuration would interpret.
 var (
 	shareTokenPattern = regexp.MustCompile(`^[A-Za-z0-9_:/=+~@%,-]+$`)
 	shareNamePattern  = regexp.MustCompile(`^[A-Za-z0-9_:=+~%,-]+$`)

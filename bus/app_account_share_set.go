@@ -41,8 +41,9 @@ func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error 
 	return checkServiceCircles(append(slices.Clone(others), s))
 }
 
-// checkServiceCircles refuses services that nats-server would take for a circle, and then not start. It follows the importer's
-// name for a service through the exporters' names for others, in an order that differs from start to start.
+// checkServiceCircles refuses shared services in which nats-server would find an import cycle, and then not start. The server
+// takes the importer's name for a service, and follows every import whose exporter uses a matching name. It does so in an
+// order that differs from start to start.
 func checkServiceCircles(shares []AppShare) error {
 	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
 	for _, s := range services {
@@ -54,8 +55,9 @@ func checkServiceCircles(shares []AppShare) error {
 	return nil
 }
 
-// followName follows those imports of an account whose exporter calls them as the importer of s calls s. It returns the first that
-// leads to an account that it has left before.
+// followName repeats the server's search for a cycle, from account. It follows each import whose subject at the exporter overlaps
+// the name under which s is imported. isLeft marks the accounts that the search has passed. It returns the first import that leads
+// back to one of them.
 func (s AppShare) followName(services []AppShare, account AppAccount, isLeft map[AppAccount]bool) (again AppShare, isCircle bool) {
 	for _, next := range services {
 		if next.To != account || !wildcard.Overlaps(next.Subject, s.ImportedAs()) {

@@ -13,8 +13,8 @@ import (
 // DefaultInboxTerm is how a grant says that its presets use the default inbox.
 const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 
-// String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>". A session's
-// tags have a digest of it, so other words would make the services of two releases close each other's sessions.
+// String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>". Do not
+// change the wording: a session's tags have a digest of it, so the services of two releases would close each other's sessions.
 func (r AccountRights) String() string {
 	if r.Mode != AccountPatterns {
 		return string(r.Mode)
@@ -75,8 +75,9 @@ func quoteQueued(patterns []string) []string {
 	return quoted
 }
 
-// closedTerms returns a term for each direction that r leaves open, and that next closes without naming an allowed pattern. Nothing
-// else in a list of changed terms would tell.
+// closedTerms returns a term for each direction in which r allows every subject that it does not deny, while next
+// allows only what its presets, responses or inbox imply. next names no allowed pattern there, so a list of changed
+// terms would otherwise not show the loss.
 func (r AccountRights) closedTerms(next AccountRights) (terms []string) {
 	if r.Mode != AccountPatterns || next.Mode != AccountPatterns {
 		return nil

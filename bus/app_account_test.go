@@ -2,7 +2,7 @@ package bus
 
 import "testing"
 
-// No name of an application account leads to an account of unibus, and no account of unibus passes for one.
+// No name of an application account leads to an account of unibus, and no account of unibus passes for an application account.
 func TestAppAccountNames(t *testing.T) {
 	for _, name := range []string{"", "SYS", "Shop", "a.b", "a b", "../x", "*", `a"`, "1a"} {
 		if _, err := ParseAppAccount(name); CodeOf(err) != Invalid {

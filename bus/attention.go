@@ -8,7 +8,8 @@ type Attention struct {
 	AppCoverage
 }
 
-// AttentionItem is one thing that somebody should look at. What contains names that programs have chosen: show it as text.
+// AttentionItem is one thing that somebody should look at. The field What contains names that programs have
+// chosen: show it as text.
 type AttentionItem struct {
 	Kind     AttentionKind `json:"kind"`
 	Urgent   bool          `json:"urgent" doc:"messages are being lost or refused, or a program cannot work"`

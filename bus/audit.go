@@ -47,7 +47,7 @@ type AuditEntry struct {
 	Revision uint64    `json:"revision,omitempty"`
 	Detail   string    `json:"detail,omitempty"` // one short human-readable line
 
-	// Only the entries about a stream have these. See also IsAboutAccount.
+	// Only the entries about a stream have Account and Stream. See also IsAboutAccount.
 	Account AppAccount `json:"app_account,omitempty"`
 	Stream  string     `json:"stream,omitempty"` // a program has chosen the name: show it as text
 }

@@ -12,7 +12,8 @@ const (
 )
 
 // ConnectionEvent stands for the refused logins, or the disconnects, of one user that have the same reason, account and token.
-// The nodes keep these events in memory, for at most a week. The client has chosen Client: show it as text.
+// The nodes keep these events in memory, for at most a week. The field Client is the name that the client has given itself:
+// show it only as text.
 type ConnectionEvent struct {
 	Kind    ConnectionEventKind `json:"kind" doc:"refusal or disconnect"`
 	NKey    string              `json:"nkey,omitempty" doc:"absent if the credential belongs to no user"`
@@ -27,7 +28,7 @@ type ConnectionEvent struct {
 	First time.Time `json:"first"`
 	Last  time.Time `json:"last"`
 
-	// Node, Address and Client are those of the last one.
+	// Node, Address and Client are those of the last refusal or disconnect.
 	Node    string `json:"node"`
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty" doc:"the name that the client has given itself"`

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// No limit includes every limit, and no limit includes none.
+// An absent limit (0) includes every limit, and no limit that is set includes the absent one.
 func TestConnectionLimitIncludes(t *testing.T) {
 	for _, c := range []struct {
 		limit, other ConnectionLimit

@@ -48,7 +48,7 @@ const (
 	nextStatus      = "unibusctl status"
 )
 
-// accessReasons has the reasons that both refuse a login and end a connection.
+// accessReasons has the reasons that can both refuse a login and end a connection.
 func accessReasons() map[string]Explanation {
 	return map[string]Explanation{
 		"revoked":   {"the key is revoked, or was replaced", "Stop the program, or give it the key or token of an active user.", ""},

@@ -28,7 +28,7 @@ type Credentials struct {
 	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"webhooks and read tokens"`
 	Invites []InviteInfo     `json:"invites,omitempty"`
 
-	// These have no secret, but whoever made them may have named a repository or keys of their own.
+	// Workload logins and issuers have no secret, but whoever made them may have named a repository or keys of their own.
 	Workloads []WorkloadInfo `json:"workload_logins,omitempty"`
 	Issuers   []IssuerName   `json:"issuers,omitempty"`
 }
@@ -44,19 +44,21 @@ type Consequences struct {
 	// LosesAccess is set if the user could use the bus, and now cannot, or is a member whose last room or grant has gone.
 	LosesAccess bool `json:"loses_access,omitempty"`
 
-	// Ended has what worked before the change and never works again, even if the change is taken back. Its tokens say why.
+	// Ended lists the credentials that worked before the change and never work again, even if the change is undone. Each
+	// token in it says why it has ended.
 	Ended Credentials `json:"ended,omitzero" doc:"what the change ends permanently"`
 
-	// Left has the part of UserAccess.Seen that still works, and gives more than the user has after the change, or will have after
-	// their expiry. It does not depend on what they had, so a repeated revoke lists it again.
+	// Left lists the credentials in UserAccess.Seen that still work, and that give more than the user has after the
+	// change, or will have after their expiry. It does not depend on the user's earlier rights, so a repeated revoke
+	// lists the same credentials again.
 	Left Credentials `json:"left,omitzero" doc:"what the user has made or seen, and still works"`
 
-	// Expiring has what works now, and will end permanently at an expiry that the change gives the user or a grant, or
-	// brings forward.
+	// Expiring lists the credentials that work now, and will end permanently at an expiry of the user or of a grant
+	// that the change sets or brings forward.
 	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the new expiry of the user or of a grant"`
 
-	// LeftIn lists the application accounts in which the user loses rights. What they have set up there goes on, and is not held to
-	// their rights: streams with their schedules and republishing, and push consumers.
+	// LeftIn lists the application accounts in which the user loses rights. What the user has set up there keeps running, whatever
+	// their rights are now: streams with their schedules and republishing, and push consumers.
 	LeftIn []AppAccount `json:"left_in,omitempty" doc:"accounts in which the user loses rights, and what they have set up goes on"`
 }
 
@@ -76,9 +78,9 @@ type GrantDiff struct {
 	Narrows bool `json:"narrows,omitempty"`
 }
 
-// ConsequencesOf returns what it does to a user if before becomes after at the time now. To predict a change, copy before and
-// edit what the change names: User (for a rotation its SignPub), Rooms and Grants. Which tokens and credentials then end follows
-// from that. after.Seen is not read, and after.Tokens only for tokens that are marked as ended.
+// ConsequencesOf returns the consequences of changing a user's access from before to after, at the time now. To predict a
+// change, copy before and edit what the change names: User (for a rotation its SignPub), Rooms and Grants. Which tokens and
+// credentials then end follows from that. after.Seen is not read, and after.Tokens only for tokens that are marked as ended.
 //
 // With a later time as now, the result says what differs then, such as what an expiry will have ended.
 func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
@@ -100,7 +102,7 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	c.LeftIn = step.leftIn()
 	c.Left.Hooks = selectWhere(before.Seen.Hooks, step.leavesHook)
 	if !step.staysAdmin() {
-		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // the others can be resumed
+		c.Left.Keys = selectWhere(before.Seen.Keys, func(u UserInfo) bool { return u.Status != Revoked }) // a suspended or expired key can work again
 		c.Left.Tokens = selectWhere(before.Seen.Tokens, func(t LoginTokenInfo) bool { return t.Ended == "" && !isOver(t.ExpiresAt, now) })
 		c.Left.Invites = selectWhere(before.Seen.Invites, func(i InviteInfo) bool { return step.isOpen(i) && !step.restsOnUser(i) })
 		c.Left.Workloads = selectWhere(before.Seen.Workloads, step.leavesWorkload)
@@ -153,7 +155,8 @@ func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
 		!other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
 }
 
-// tokenEnd asks User.TokenEnd, which also decides each login, about a record with what the API shows.
+// tokenEnd returns why t does not work at now, or "". It asks User.TokenEnd, which also decides each login, so that
+// the two cannot disagree.
 func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
 	token := LoginToken{Account: t.Account, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: t.Ended}
 	return a.record(now).TokenEnd(token, now)
@@ -196,7 +199,8 @@ func (s userStep) endsKey() bool {
 	return hadKey && (s.replacesKey() || s.after.User.Status == Revoked)
 }
 
-// stays reports whether whoever had the user's key keeps access, with no end in sight. A replaced key may have been stolen.
+// stays reports whether whoever had the user's key before the change keeps access, without an expiry. That is not so if the
+// key is replaced, because the old key may have been stolen.
 func (s userStep) stays() bool {
 	return s.after.isActive(s.now) && s.after.User.FixedExpiry() == nil && !s.replacesKey()
 }
@@ -236,7 +240,8 @@ func (s userStep) endedWorkloads() (ended []WorkloadInfo) {
 	return ended
 }
 
-// leavesWorkload reports whether w, which the user has created, goes on. It may be their own, which outlasts a new key.
+// leavesWorkload reports whether the workload login w, which the user has created, is left behind. The user's own login
+// counts only if their key is replaced, because it keeps working with the new key.
 func (s userStep) leavesWorkload(w WorkloadInfo) bool {
 	isOwn := w.NKey == s.before.User.SignPub.NKey()
 	return w.Ended == "" && (!isOwn || s.replacesKey())
@@ -273,7 +278,7 @@ func (s userStep) leftIn() (accounts []AppAccount) {
 	for _, g := range s.before.validGrants(s.now) {
 		keepsRights := slices.ContainsFunc(kept, func(k GrantInfo) bool { return k.Account == g.Account && k.Includes(g.AccountRights) })
 		losesRights := isRevoked || isStopped || s.expiresSooner() || !keepsRights
-		if losesRights && g.Mode != AccountSubscribeOnly { // who cannot publish sets nothing up
+		if losesRights && g.Mode != AccountSubscribeOnly { // a user who cannot publish cannot have set anything up
 			accounts = append(accounts, g.Account)
 		}
 	}
@@ -291,7 +296,8 @@ func (s userStep) endsHook(h HookInfo) bool {
 	return h.Reads && s.isWorking(h) && readsAll(s.before) && !readsAll(s.after)
 }
 
-// leavesHook reports whether h goes on to give what the user loses. A read token ends with their access, but not with their key.
+// leavesHook reports whether the hook h still gives access that the user loses. A read token ends when the user loses the room,
+// but keeps working when their key is replaced.
 func (s userStep) leavesHook(h HookInfo) bool {
 	if h.Reads {
 		return s.isWorking(h) && s.replacesKey() && !s.endsHook(h)
@@ -305,7 +311,8 @@ func (s userStep) isOpen(i InviteInfo) bool {
 	return i.Status == InviteOpen && i.Dead == "" && s.now.Before(i.ExpiresAt)
 }
 
-// restsOnUser is false for a reusable invite that another admin has taken over, with the same token.
+// restsOnUser reports whether invite i depends on the user's rights. A reusable invite that another admin has taken
+// over does not, although it still has the token that the user knows.
 func (s userStep) restsOnUser(i InviteInfo) bool { return i.CreatedBy == s.before.User.SignPub.NKey() }
 
 func (s userStep) endsInvite(i InviteInfo) bool {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// An exception takes nothing away, and what follows it counts.
+// A temporary exception takes nothing away, and the grant that follows it counts in the consequences.
 func TestConsequencesOfAnException(t *testing.T) {
 	now := time.Now()
 	subscribeOnly, full := AccountRights{Mode: AccountSubscribeOnly}, AccountRights{Mode: AccountFull}

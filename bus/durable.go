@@ -165,8 +165,8 @@ type Retention struct {
 	State bool `json:"state,omitempty"`
 
 	// Jobs makes the room a job room, which never drops an unfinished job. It removes a job when every queue that takes
-	// it has finished it, and rejects new messages when it is full. A durable room can become one, for good. It requires
-	// storage level 9.
+	// it has finished it, and rejects new messages when it is full. A durable room can become a job room, and cannot
+	// change back. It requires storage level 9.
 	Jobs bool `json:"jobs,omitempty"`
 }
 

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// IssuerName is the name under which an admin has registered an issuer. The URL cannot serve as one, because many Kubernetes
-// clusters have the same.
+// IssuerName is the name under which an admin has registered an issuer. The issuer's URL cannot serve as its name, because
+// many Kubernetes clusters have the same URL.
 type IssuerName string
 
 // ParseIssuerName accepts the names that ParseHandle accepts.
@@ -71,7 +71,7 @@ func (i Issuer) HasSettings(s IssuerSettings) bool {
 	if i.URL != s.URL || i.CA != s.CA || i.Pasted != (s.Keys != "") {
 		return false
 	}
-	keys, _ := ParseIssuerKeys([]byte(s.Keys)) // a pasted issuer has a key, and so differs from an unreadable set
+	keys, _ := ParseIssuerKeys([]byte(s.Keys)) // after an error keys is empty, and so differs from the issuer's pasted keys
 	return !i.Pasted || i.HasKeys(keys)
 }
 
@@ -120,7 +120,7 @@ type IssuerInfo struct {
 	Issuer
 	Logins int `json:"workload_logins" doc:"the number of its workload logins that have not ended"`
 
-	// Only the membership services know these, so they are absent with --direct.
+	// Only the membership services know how the last fetch went, so they are absent with --direct.
 	FetchedAt  *time.Time `json:"fetched_at,omitempty" doc:"the last successful fetch that the node knows of"`
 	FetchError string     `json:"fetch_error,omitempty" doc:"why the last fetch has failed; the former keys stay"`
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// The limits of an issuer's keys. Anybody can make a node verify a signature, so a key may not be slow.
+// The limits of an issuer's keys. Anybody can make a node verify a signature, so keys that are slow to verify with are refused.
 const (
 	MaxIssuerKeys  = 32
 	maxKeyIDLength = 200
@@ -90,7 +90,7 @@ func FormatIssuerKeys(keys []IssuerKey) string {
 			set.Keys = append(set.Keys, jose.JSONWebKey{Key: public, KeyID: k.ID, Algorithm: k.Algorithm})
 		}
 	}
-	text, _ := json.Marshal(set) // ParseIssuerKeys stores only keys that have this form
+	text, _ := json.Marshal(set) // cannot fail for the keys that ParseIssuerKeys returns
 	return string(text)
 }
 

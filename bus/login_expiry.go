@@ -2,7 +2,7 @@ package bus
 
 import "time"
 
-// TokenBound says what ends a login token before its own expiry. A reader must accept values that it does not know.
+// TokenBound says whose expiry ends a login token before the token's own. A reader must accept values that it does not know.
 type TokenBound string
 
 // The expiries on which a login token depends.
@@ -11,8 +11,8 @@ const (
 	TokenBoundByUser  TokenBound = "user"
 )
 
-// FixedExpiry returns the user's expiry, apart from the one that each sign-in at an identity provider moves. It is nil if there
-// is none.
+// FixedExpiry returns the user's expiry, or nil if there is none. It ignores the expiry of single sign-on, which
+// each sign-in extends.
 func (u User) FixedExpiry() *time.Time {
 	if u.Account != nil {
 		return u.Account.Until

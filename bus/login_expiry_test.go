@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// A token ends with the first of its own expiry, its user's, and that of the last grant for its account.
+// A token ends at the earliest of three expiries: its own, its user's, and that of the last grant for its account.
 func TestEarlyTokenEnd(t *testing.T) {
 	now := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
 	in := func(days int) *time.Time {

@@ -36,7 +36,7 @@ const (
 	TokenExpired     TokenEnd = "expired"
 	TokenInterrupted TokenEnd = "access interrupted" // its user was suspended, revoked or expired, or has a new key
 	TokenGrantEnded  TokenEnd = "grant ended"        // its user lost the account
-	TokenNoMachine   TokenEnd = "no machine"         // an admin created it, and its user is no machine any more
+	TokenNoMachine   TokenEnd = "no machine"         // an admin created it for a machine, and its user is no longer a machine
 	TokenRestored    TokenEnd = "restored"           // it comes from a backup, and the operator has not revived it
 )
 
@@ -75,15 +75,15 @@ func GenerateLoginToken() (secret string, t LoginToken) {
 	return secret, LoginToken{ID: id, SHA256: hashLoginToken(secret)}
 }
 
-// hashLoginToken needs no salt or stretching, because the secret is random.
+// hashLoginToken returns the SHA-256 of secret. It needs no salt or stretching, because the secret is random.
 func hashLoginToken(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:])
 }
 
-// LoginTokenID returns the ID in a text that has the form of a login token. That proves nothing.
+// LoginTokenID returns the ID in a text that has the form of a login token. It does not verify the token.
 func LoginTokenID(secret string) (id string, ok bool) {
-	if !strings.HasPrefix(secret, loginTokenPrefix) { // most logins have none
+	if !strings.HasPrefix(secret, loginTokenPrefix) { // spares most logins the regular expression
 		return "", false
 	}
 	match := loginTokenPattern.FindStringSubmatch(secret)
@@ -184,7 +184,8 @@ type LoginTokenInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty"` // absent while the token works
 
-	// EndsAt is set if the token works, but an expiry of what EndsWith names comes before its own: see End.
+	// EndsAt is set if the token works, but will end before its own expiry, because its grant or its user expires.
+	// EndsWith says which of the two. See End.
 	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"only if the grant or the user expires before the token"`
 	EndsWith TokenBound `json:"ends_with,omitempty" doc:"with ends_at: grant or user"`
 

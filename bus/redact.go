@@ -9,8 +9,8 @@ import (
 // secretMark stands in for a secret in a text.
 const secretMark = "[a secret]"
 
-// secretForm is one kind of secret. Its pattern also matches one that is mistyped or cut short, and nothing that unibus makes
-// for other purposes. The first group, if there is one, is not part of the secret.
+// secretForm is one kind of secret. Its pattern also matches a secret that is mistyped or cut short, but no other text that
+// unibus generates. The first group, if there is one, is not part of the secret.
 type secretForm struct {
 	markers []string // a match contains one of them, so that most texts need no regular expression
 	pattern *regexp.Regexp
@@ -66,7 +66,7 @@ func (f secretForm) isIn(text string) bool {
 var userinfoPattern = regexp.MustCompile(`:/(?:/|[^/,\s":]*:)[^/,\s"]*@`)
 
 // ContainsSecret reports whether text contains an nkey seed, a credential, an invite, a login token, a secret of a hook, a
-// private key in the format of PEM or age, or a JSON Web Token. People paste those where the name of a file belongs.
+// private key in the format of PEM or age, or a JSON Web Token. People paste such secrets where the name of a file belongs.
 func ContainsSecret(text string) bool {
 	return slices.ContainsFunc(secretForms, func(f secretForm) bool { return f.isIn(text) })
 }

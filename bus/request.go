@@ -120,7 +120,7 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 		return r, E(Conflict, "room %s is encrypted, and cannot be made durable", r.ID).
 			WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
 	}
-	if !r.Durable && p.Retention != nil { // it has stored nothing, so no size is a shrinking
+	if !r.Durable && p.Retention != nil { // the room has stored nothing yet, so a smaller size deletes nothing
 		r.Retention.MaxBytes = p.Retention.MaxBytes
 	}
 	r.Durable = r.Durable || p.Durable
@@ -161,7 +161,7 @@ type MemberGrant struct {
 
 	// Topics limits the member to some topics. If it is nil, a present or former member keeps the limits that they last
 	// had, unless AllTopics is set, and anybody else gets the whole room. To change only the topics, repeat the member's
-	// Role and ExpiresAt: a membership that ends with a single sign-on group or with another room then still does.
+	// Role and ExpiresAt: a membership that ends with a single sign-on group or with another room then keeps that end.
 	Topics    *TopicPermissions
 	AllTopics bool
 }

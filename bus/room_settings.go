@@ -26,7 +26,7 @@ const (
 // RoomDifference is a setting in which two rooms differ.
 type RoomDifference struct {
 	Setting RoomSetting
-	IsWider bool // with the first room's value, somebody may do or read what they could not with the other's
+	IsWider bool // with the first room's value, somebody may do or read more than with the second room's
 }
 
 // Settings returns the room's settings.

@@ -28,7 +28,7 @@ const maxSecretFileSize = 64 << 10
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
-		failed.Path = RedactSecrets(path) // it may be the secret itself
+		failed.Path = RedactSecrets(path) // somebody may have given the secret itself in place of its path
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
@@ -74,7 +74,8 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 }
 
 // isKubernetesVolume reports whether the file was mounted by Kubernetes, in which case its mode cannot be changed from
-// inside the pod. A file mounted with subPath has no links to tell by. It is recognized as one that the pod has not written.
+// inside the pod. A file that is mounted with subPath lacks the links by which a volume is recognized, so any file that the
+// pod cannot have written counts too.
 func isKubernetesVolume(path string, info fs.FileInfo) bool {
 	isInPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 	isReadOnly := info.Mode().Perm()&0o222 == 0

@@ -101,8 +101,8 @@ type SSOGroup struct {
 	Role Role `json:"role,omitempty" doc:"auditor, or member for none; if absent, it stays unless issuer or client changes"`
 }
 
-// AccountsOf returns the application accounts that these groups grant. If several grant one account, the rights that include the
-// others' count, and otherwise those of the group that the settings list first.
+// AccountsOf returns the application accounts that these groups grant. If several groups grant the same account, the first of
+// them in the settings decides, unless a later group's rights include all that the user has from the earlier ones.
 func (s SSOSettings) AccountsOf(groups []string) (accounts []AccountAccess) {
 	for _, g := range s.Groups {
 		if !slices.Contains(groups, g.Group) {

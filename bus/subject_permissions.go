@@ -39,11 +39,13 @@ type SubjectDecision struct {
 	LeftOut []string `json:"left_out,omitempty"`
 	// Unnamed has the subjects, except for LeftOut, on which an accepted subscription receives more than the allow list names.
 	Unnamed []string `json:"unnamed,omitempty"`
-	// ReceivedThrough is set for a refused subscription if the server accepts this wider one, which gets some of the same messages.
+	// ReceivedThrough is set for a refused subscription. It names a wider subscription, if any, that the server accepts and that
+	// gets some of the same messages.
 	ReceivedThrough string `json:"received_through,omitempty"`
-	// ThroughQueue is set if ReceivedThrough, which may then be the same subject, needs this queue group, and the use names none.
+	// ThroughQueue is the queue group that ReceivedThrough needs, if the use names none. ReceivedThrough may then be the same
+	// subject as that of the use.
 	ThroughQueue string `json:"through_queue,omitempty"`
-	// NewerServersDiffer is set if Allowed is the opposite from nats-server 2.15.4 on.
+	// NewerServersDiffer is set if nats-server 2.15.4 and later decide the opposite of Allowed.
 	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
 }
 
@@ -214,7 +216,7 @@ func (p SubjectPatterns) allowed() []string {
 	return p.Allow
 }
 
-// allowsEndingInStar returns them sorted, because the order of a list has no meaning.
+// allowsEndingInStar returns the allowed patterns that end in *. It sorts them, so that the order of the allow list has no effect.
 func (p SubjectPatterns) allowsEndingInStar() []string {
 	return slices.DeleteFunc(patternSet(p.Allow), func(pattern string) bool { return widestSubscription(pattern) == pattern })
 }
@@ -226,7 +228,8 @@ func (p SubjectPatterns) unnamedSubjects(pattern string) []string {
 }
 
 // selectLonger splits the subjects below pattern by their length, as in a.*.*, a.*.*.* and a.*.*.*.>, and returns the parts for
-// which keep is true, with those at the end joined. keep may tell lengths apart only as far as the patterns in others do.
+// which keep is true. If the longest parts are all kept, it joins them into one pattern that ends in >. keep must give the same
+// result for all lengths that no pattern in others tells apart.
 func selectLonger(pattern string, others []string, keep func(subjects string) bool) (parts []string) {
 	depth := 0
 	for _, other := range others {

@@ -14,7 +14,8 @@ const (
 	MaxWorkloadLogins = 20
 	// MaxWorkloadTokenSize, in bytes, leaves room for the rest of a client's CONNECT in the 4 KB that a server reads.
 	MaxWorkloadTokenSize = 3700
-	// MaxWorkloadTokenLifetime limits how long a stolen token works. Each reconnect may send the same one, so none counts as used.
+	// MaxWorkloadTokenLifetime limits how long a stolen token works. A token cannot be limited to one use, because each reconnect
+	// may send the same token.
 	MaxWorkloadTokenLifetime = 24 * time.Hour
 	// IssuerClockTolerance is how far an issuer's clock may differ from that of the nodes.
 	IssuerClockTolerance = 5 * time.Second
@@ -67,12 +68,13 @@ func (r WorkloadRule) Terms() []string {
 // WorkloadLogin is the part of a machine's record that lets pods or jobs connect as that machine, with their platform's token in
 // place of a secret. It requires storage level 10.
 type WorkloadLogin struct {
-	// ID is in each of its sessions. A changed rule gets a new one, which closes the connections that the former has admitted.
+	// ID is recorded in each session of the login. A changed rule gets a new ID, which closes the connections
+	// that the old rule has admitted.
 	ID   string `json:"id"`
 	Name string `json:"name"`
 	WorkloadRule
 
-	// Audience selects the login. It is stored, because the handle in it can change.
+	// Audience selects the login. It is stored and not derived, because it contains the machine's handle, which can change.
 	Audience string `json:"audience" doc:"the only audience that a token may have"`
 
 	NotBefore time.Time  `json:"not_before" doc:"a token that was issued earlier never works"`
@@ -88,7 +90,7 @@ func (w WorkloadLogin) validate() error {
 	return cmp.Or(id, name, w.Validate())
 }
 
-// ParseWorkloadName accepts the name of a workload login, which is unique among those of its machine.
+// ParseWorkloadName accepts the name of a workload login, which is unique among the logins of its machine.
 func ParseWorkloadName(s string) (string, error) {
 	if !isHandle(s) || resemblesSecret(s) {
 		return "", E(Invalid, "name %s is refused: a workload login's is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(s))
@@ -101,7 +103,7 @@ func (i Issuer) Audience(machine Handle, name string) string {
 	return fmt.Sprintf("unibus://%s/%s/%s", i.Cluster, machine, name)
 }
 
-// IsWorkloadToken reports whether text has the form of a JSON Web Token. That proves nothing.
+// IsWorkloadToken reports whether text has the form of a JSON Web Token. It does not verify the token.
 func IsWorkloadToken(text string) bool {
 	return strings.HasPrefix(text, "ey") && strings.Count(text, ".") == 2
 }

@@ -33,7 +33,7 @@ func ParseClaim(s string) (Claim, error) {
 	return c, c.Validate()
 }
 
-// fixedClaims are checked for every token, or differ in each.
+// fixedClaims are the claims that a rule cannot name: they are checked for every token anyway, or differ in each token.
 var fixedClaims = []string{"iss", "aud", "exp", "iat", "nbf", "jti"}
 
 // Validate checks that a rule can name the claim.
@@ -104,8 +104,8 @@ func (r WorkloadRule) claim(name string) string {
 }
 
 // CheckFor is like Validate, and also refuses a rule that a stranger could satisfy at the issuer with this URL. On GitHub and GitLab
-// anybody gets tokens with any audience, and can take the name of a repository that was renamed or deleted. A server of one's own
-// is recognized by the form of sub.
+// anybody gets tokens with any audience, and can take the name of a repository that was renamed or deleted. A self-hosted GitHub or
+// GitLab is recognized by the form of the claim sub.
 func (r WorkloadRule) CheckFor(issuerURL string) error {
 	if err := r.Validate(); err != nil {
 		return err

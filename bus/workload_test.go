@@ -78,7 +78,7 @@ func TestIssuerKeys(t *testing.T) {
 	}
 }
 
-// An export of pasted keys must be the same keys.
+// Exporting pasted keys and parsing them again gives the same keys.
 func FuzzIssuerKeys(f *testing.F) {
 	f.Add(testKeySet(testJWK("a", `,"alg":"EdDSA"`), testJWK("", "")))
 	f.Fuzz(func(t *testing.T, set []byte) {
@@ -90,7 +90,8 @@ func FuzzIssuerKeys(f *testing.F) {
 	})
 }
 
-// A workload login ends with its grant, but outlasts a suspension and a new key. Its creator leaves it behind.
+// A workload login ends with its grant, but outlasts a suspension and a new key. It is listed as left behind when
+// its creator loses access.
 func TestConsequencesForWorkloads(t *testing.T) {
 	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	login := WorkloadInfo{WorkloadLogin: WorkloadLogin{ID: "1", Name: "k8s", WorkloadRule: WorkloadRule{Account: "shop"}}}

@@ -87,8 +87,8 @@ func (s State) currentKey(k bus.UserKey) bus.User {
 	return keys[len(keys)-1]
 }
 
-// SuccessorOf returns the record that answers for what the key k has done: that of the person's newest key, or of a key that was
-// revoked before it was replaced, as after a theft.
+// SuccessorOf returns the user record that is responsible for what key k has done. Normally that is the record of the person's
+// newest key. If one of their keys was revoked before it was replaced, as after a theft, the search stops at that key.
 func SuccessorOf(s State, k bus.UserKey) bus.User { return s.currentKey(k) }
 
 // isCopiedFrom reports whether a key rotation copied the membership m from former, the user's previous key. A rotation copies

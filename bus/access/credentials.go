@@ -21,11 +21,12 @@ type Credential struct {
 	WorkloadToken string // a platform's token, in place of both
 }
 
-// ReadCredential finds the credential in f. If there is none, or no clear one, reason is a short label for logs and metrics.
+// ReadCredential finds the credential in f. If f has no credential, or an ambiguous one, reason is a short label
+// for logs and metrics.
 //
 // Client libraries differ in the field into which they put the parts of a URL, so all three are searched. Text that has neither
-// the form of a login token nor that of an account's name is ignored, as it was before there were any. So is white
-// space around a field: programs send the whole content of a file, with its final line feed.
+// the form of a login token nor that of an account's name is ignored, as in the releases before login tokens and accounts. So
+// is white space around a field: programs send the whole content of a file, with its final line feed.
 func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	var keyInURL string
 	for _, text := range []string{f.Token, f.Password, f.User} {
@@ -63,8 +64,8 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	return c, ""
 }
 
-// withWorkloadToken finds a platform's token. It counts only if there is no other credential, beside which it was always ignored. It
-// never counts as the user name, which nats-server logs after a refusal.
+// withWorkloadToken returns c with the platform's token that f contains. Call it only if f has no other credential: beside a key or
+// a login token, such a token is ignored. It does not look in the user name, because nats-server logs that field after a refusal.
 func withWorkloadToken(c Credential, f ConnectFields) (_ Credential, reason string) {
 	for _, text := range []string{f.Token, f.Password} {
 		switch text = strings.TrimSpace(text); {

@@ -63,7 +63,8 @@ func (a *Access) ForKey(named bus.AppAccount, now time.Time) (part *Access, reas
 	if named != "" {
 		return a.ForLogin(Login{Account: named}, now)
 	}
-	// Two simultaneous changes can give a user both. Either guess could send a program's messages to the wrong readers.
+	// Two simultaneous changes can give a user both rooms and a default account. It is then unknown where the program
+	// wants to go, and a wrong guess could send its messages to the wrong readers.
 	if a.User.DefaultAccount != "" && len(a.Rooms) > 0 {
 		return nil, "rooms_and_default_account"
 	}
@@ -84,8 +85,9 @@ func (a *Access) endBy(t *time.Time) {
 	}
 }
 
-// rightsDigest stands for the rights in the application account in a session's tags. It is empty for the rooms. Auth services of
-// different releases close each other's sessions unless they compute the same, so it leaves out the denies that minting adds.
+// rightsDigest returns the digest of the rights in the application account, which a session's tags carry. It is empty for a
+// login to the rooms. Auth services of different releases close each other's sessions unless they compute the same digest, so it
+// leaves out the denies that bus.AccountRights.CredentialPermissions adds.
 func (a *Access) rightsDigest() string {
 	if a.rights == nil {
 		return ""
@@ -175,7 +177,7 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 	return infos
 }
 
-// nextGrant returns what u has when their present grant g expires, or nil.
+// nextGrant returns the grant that applies to u once their present grant g has expired, or nil if none does.
 func nextGrant(u bus.User, g bus.AccountGrant) *bus.NextGrant {
 	if g.ExpiresAt == nil {
 		return nil

@@ -117,7 +117,8 @@ func TestRoomsAndDefaultAccountFailClosed(t *testing.T) {
 	}
 }
 
-// The digest in a session's tags is that of level 9. With another, old and new auth services would close each other's connections.
+// The digest in a session's tags is that of level 9. With another digest, old and new auth services would close each
+// other's connections.
 func TestRightsDigestStaysTheSame(t *testing.T) {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"orders.*", "_INBOX.>"}}}
 	if got := (&Access{rights: &rights}).rightsDigest(); got != "44aea0116a9f7f7e1f7dab7a2c6eb16b" {

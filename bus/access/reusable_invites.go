@@ -38,7 +38,8 @@ type ReusableInvite struct {
 	HeldSince     time.Time `json:"held_since"`
 	TakenOverFrom string    `json:"taken_over_from,omitempty"`
 
-	// SeenBy lists the admins who may have been shown the present token. A take-over or renewal stores it, from level 10 on.
+	// SeenBy lists the admins who may have been shown the present token. From level 10 on, the list is stored when another
+	// admin takes the invite over or renews it.
 	SeenBy []string `json:"seen_by,omitempty"`
 
 	// RevokingSince is set while the users of a withdrawn invite are being revoked. If that is interrupted, a node finishes it.

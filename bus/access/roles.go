@@ -6,8 +6,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// RoleOf returns the role that u has now: the one in their record, or else the one that a single sign-on group gives them. group
-// names that group. A role from a group is never stored, so it ends with the group or its setting.
+// RoleOf returns the role that u has now, which comes from their record or else from a single sign-on group. group names that
+// group. A role from a group is never stored, so it ends when the user leaves the group, or the group no longer gives the role.
 func (s State) RoleOf(u bus.User) (role bus.Role, group string) {
 	if u.Role != bus.Member || !u.Kind().UsesSSO() {
 		return u.Role, ""

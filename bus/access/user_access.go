@@ -22,7 +22,7 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 }
 
 // SeenBy returns the machines, login tokens and hooks whose secret user k may know, because they made or saw it with this key or
-// an earlier one. The State lacks most invites, so the result has none.
+// an earlier one. The result lists no invites, because most of them are not part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 	isTheirs := map[string]bool{}
 	for u, _, ok := s.User(k); ok && !isTheirs[u.Key.NKey()]; { // damaged records may form a cycle
@@ -56,7 +56,7 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 			seen.Issuers = append(seen.Issuers, i.Name)
 		}
 	}
-	hooks, _ := s.Hooks(bus.HookQuery{SeenBy: k.NKey()}) // only an unknown handle causes an error, and this is a key
+	hooks, _ := s.Hooks(bus.HookQuery{SeenBy: k.NKey()}) // SeenBy is a key, and only an unknown handle causes an error
 	for _, h := range hooks {
 		room, _, _ := s.Room(h.Room)
 		isKnown := slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isTheirs[secret.SeenBy] })
@@ -67,8 +67,8 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 	return seen
 }
 
-// creatorOfKey returns who registered u's key. No record says whether they also generated it. A user's own rotation changes
-// nothing here, because whoever had the former key can have made it.
+// creatorOfKey returns who registered u's key. No record says whether they also generated it. If the user has replaced their
+// key themselves, it returns who registered the former key, because anybody who had that key could have made the replacement.
 func (s State) creatorOfKey(u bus.User) string {
 	for seen := map[bus.UserKey]bool{}; IsSelfRotated(u) && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
 		seen[u.Key] = true

@@ -12,7 +12,8 @@ import (
 
 // This file reads issuers and workload logins, and decides about a token whose signature and claims are verified.
 
-// issuerKeyPrefix has no dot, so that one compare-and-set covers issuers and users: no login is created for a removed issuer.
+// issuerKeyPrefix begins the keys of issuers in the users bucket. It has no dot, so that one compare-and-set covers both
+// issuers and users. That keeps a workload login from being created for an issuer that was just removed.
 const issuerKeyPrefix = "issuer-"
 
 // IssuerRecordKey returns the key of an issuer's record in the users bucket.
@@ -69,8 +70,8 @@ func workloadInfos(u bus.User, now time.Time) (infos []bus.WorkloadInfo) {
 	return infos
 }
 
-// hasHandle is false for a replaced key, and for a new one that has not taken over. Their records have copies of the workload
-// logins, which no revoke reaches.
+// hasHandle reports whether u is the record that holds its handle. It is false for a replaced key, and for a new key that has
+// not taken over yet. The records of such keys have copies of the workload logins, and a revoke does not end these copies.
 func (s State) hasHandle(u bus.User) bool { return s.handleRank(u) >= 2 }
 
 // WorkloadByAudience returns the workload login that an audience selects, which may have ended, and its machine.
@@ -101,7 +102,8 @@ func (w WorkloadSession) tag() string {
 	return fmt.Sprintf("%s%s:%d:%d:%s", workloadTagPrefix, w.ID, w.IssuedAt, w.Seconds, w.Instance)
 }
 
-// readWorkloadTag reads what follows workloadTagPrefix. An unreadable time becomes the oldest one, which closes the connection.
+// readWorkloadTag reads what follows workloadTagPrefix. An unreadable time counts as the oldest possible time, so the
+// connection is closed.
 func readWorkloadTag(text string) (w WorkloadSession) {
 	var issuedAt, seconds string
 	w.ID, text, _ = strings.Cut(text, ":")
@@ -118,7 +120,7 @@ func refuseWorkload(u bus.User, login Login, now time.Time) (reason string) {
 	switch {
 	case !ok || w.Account != login.Account || u.WorkloadEnd(w, now) != "":
 		return "workload_ended"
-	case u.Status == bus.Suspended: // it only waits, without any right, and is asked again after the resume
+	case u.Status == bus.Suspended: // the connection waits without rights, and is checked again after the resume
 		return ""
 	case time.Unix(login.Workload.IssuedAt, 0).Before(u.OldestWorkloadToken(w)):
 		return "workload_outdated"

@@ -50,7 +50,8 @@ func (s leftoverSet) of(account bus.AppAccount) *bus.AppAccountLeftovers {
 	return s[account]
 }
 
-// addInvite counts an invite as open until it is withdrawn or has expired. That it has no uses left, or no creator, may change.
+// addInvite counts an invite as open until it is withdrawn or has expired. An invite that has no uses left, or whose creator
+// has lost their rights, still counts as open, because it may work again later.
 func (s leftoverSet) addInvite(state access.State, invite access.ReusableInvite) {
 	for _, given := range invite.Accounts {
 		left := s.of(given.Account)
@@ -62,7 +63,8 @@ func (s leftoverSet) addInvite(state access.State, invite access.ReusableInvite)
 	}
 }
 
-// addUser needs the groups to be in s already. It leaves out their members, whose grants end with the group's.
+// addUser adds the grants, login tokens and default account of u to s. The groups must have been added before. A
+// grant that comes from a group is left out, because it ends when the group loses the account.
 func (s leftoverSet) addUser(state access.State, u bus.User) {
 	for _, g := range access.GrantInfos(u, state.Now, true) {
 		switch left := s.of(g.Account); {
@@ -77,7 +79,7 @@ func (s leftoverSet) addUser(state access.State, u bus.User) {
 			s.of(t.Account).Tokens = append(s.of(t.Account).Tokens, t.ID)
 		}
 	}
-	if u.DefaultAccount != "" && u.Status != bus.Revoked { // no command changes that of a revoked user, and it gives no access
+	if u.DefaultAccount != "" && u.Status != bus.Revoked { // a revoked user's default account gives no access, and no command can change it
 		s.of(u.DefaultAccount).Defaults = append(s.of(u.DefaultAccount).Defaults, u.Handle)
 	}
 }

@@ -56,13 +56,13 @@ func errNoAccountsListed() error {
 const serversTimeout = 500 * time.Millisecond
 
 // checkAccountDeclared returns an error if a user is to get an account that a running server lacks. That catches a misspelt name.
-// It also keeps programs out of a new account until the last server has it, which would not learn of earlier subscriptions.
-// A grant that the user has already may always change.
+// It also keeps programs out of a new account until every server has it, because a server does not learn of the subscriptions
+// that were made before it got the account. A grant that the user has already may always change.
 func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount, k bus.UserKey) error {
 	state := l.View.State()
 	u, _, err := state.Find(k.NKey())
 	if _, holds := u.GrantFor(account, state.Now); err != nil || holds || l.View.Level() < stream.Level9 {
-		return err // the Store explains the level
+		return err // nil if the level is too low: the Store refuses that, and says why
 	}
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return err

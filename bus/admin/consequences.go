@@ -67,8 +67,8 @@ func (l *Live) recordChange(
 	})
 }
 
-// changedRecords returns the user's record before and after a change. It prefers those that the write was based on, because the
-// two states may also show another admin's change.
+// changedRecords returns the user's record before and after a change. It prefers the records in res, because the states was and
+// is may also differ by another admin's change.
 func changedRecords(was, is access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
 	if res.NewUser.Handle != "" {
 		return res.OldUser, res.NewUser, true
@@ -83,8 +83,8 @@ func changedRecords(was, is access.State, entry bus.AuditEntry, res change.Resul
 	return oldUser, newUser, ok
 }
 
-// listsSeen reports whether the result of a change names what the user has made or seen. That describes other users, so members do
-// not get it about themselves.
+// listsSeen reports whether the result of a change names what the user has made or seen. That list describes other users, so a
+// member who changes their own record does not get it.
 func (l *Live) listsSeen(action string, oldUser, newUser bus.User, already bool) bool {
 	switch action {
 	case UserSet:
@@ -96,11 +96,11 @@ func (l *Live) listsSeen(action string, oldUser, newUser bus.User, already bool)
 	return action != AccountGrant && action != TokenRevoke
 }
 
-// seenBy returns what user k has made or seen in state. If account is not empty, it returns only what leads there.
+// seenBy returns what user k has made or seen in state. If account is not empty, it returns only the credentials for that account.
 func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, account bus.AppAccount) bus.Credentials {
 	seen := access.SeenBy(state, k)
-	// The change is made, so a failure must not become its error. Only invites that work once can be missing, which end with
-	// their creator's rights and so are never left behind.
+	// The change is already made, so an error here must not fail it. After an error only single-use invites are missing.
+	// These end with their creator's rights, and so are never left behind.
 	seen.Invites, _ = l.Store.InvitesSeenBy(ctx, state, k)
 	if account == "" {
 		return seen
@@ -127,7 +127,7 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequen
 			continue
 		}
 		words[1] = g.String()
-		// The terms repeat two words for each pattern, so only those about other things are used.
+		// The list of terms would name each pattern a second time, so the patterns are taken out of g first.
 		g.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
 		for _, d := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{g}}, now).Grants {
 			words = append(words, d.Added...)
@@ -145,7 +145,8 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequen
 	return text
 }
 
-// withEndedTokens adds the IDs of the tokens that a change has ended to the detail of its outcome, unless that names them.
+// withEndedTokens returns the detail of an audit entry with the IDs of the tokens that the change has ended, unless the
+// detail names them already.
 func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 	var ids []string
 	for _, t := range tokens {
@@ -159,7 +160,8 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 	return strings.TrimPrefix(detail+"; ended tokens "+strings.Join(ids, " "), "; ")
 }
 
-// describeExpiredGrants returns what u has in these accounts at now, when a grant for each has expired, and which tokens that has ended.
+// describeExpiredGrants returns the audit detail for the expiry of u's grants for these accounts: what u still has there at now, and
+// which tokens the expiry has ended.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
 	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
 	var ended []bus.LoginTokenInfo

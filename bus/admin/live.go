@@ -186,7 +186,7 @@ func (l *Live) Record(
 	return l.record(ctx, action, &entry, do)
 }
 
-// record implements Record. do may replace entry.Detail, so that the outcome says what has become of the request.
+// record implements Record. do may replace entry.Detail, so that the outcome entry can describe the result instead of the request.
 func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry, do func() (bus.Change, error)) (bus.Change, error) {
 	e := *entry
 	e.At = l.timestamp()

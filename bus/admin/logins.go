@@ -46,7 +46,8 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 		words = append(words, "follow groups")
 	}
 	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
-		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !c.FollowGroups { // that also clears up after a removed account
+		// FollowGroups must also work for an account that was removed.
+		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !c.FollowGroups {
 			return change.Result{}, err
 		}
 		return l.Store.GrantAccount(ctx, account, k, c)

@@ -188,7 +188,7 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		if next.ReservedBytes() > room.ReservedBytes() {
 			if becomesDurable {
 				room.Retention = next.Retention
-				room.Retention.Jobs = false // the stream cannot go back if the record is not written
+				room.Retention.Jobs = false // the stream of a job room cannot be changed back, and the write of the record may still fail
 			}
 			room.Retention.MaxBytes = next.Retention.MaxBytes
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {

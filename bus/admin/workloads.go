@@ -36,7 +36,7 @@ func (l *Live) Issuers(context.Context) ([]bus.IssuerInfo, error) {
 	return issuers, nil
 }
 
-// SetIssuer registers an issuer. If one of that name has other settings, it changes them only with replace.
+// SetIssuer registers an issuer. If the issuer exists with other settings, they are changed only if replace is true.
 func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error) {
 	if err := s.Validate(); err != nil {
 		return bus.Change{}, err
@@ -72,7 +72,8 @@ func (l *Live) WorkloadLogins(_ context.Context, user string) ([]bus.WorkloadInf
 	return slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool { return w.NKey != u.Key.NKey() }), err
 }
 
-// SetWorkloadLogin gives a machine a workload login. If one of that name has another rule, it changes that only with replace.
+// SetWorkloadLogin gives a machine a workload login. If the login exists with another rule, the rule is changed
+// only if replace is true.
 func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error) {
 	if err := r.Validate(); err != nil {
 		return bus.Change{}, err
@@ -92,8 +93,8 @@ func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, r bus.Wo
 	return c, err
 }
 
-// RevokeWorkloadLogin ends a workload login, and closes its connections. It takes the machine's newest key, to which a rotation
-// has copied the login.
+// RevokeWorkloadLogin ends a workload login, and closes its connections. It changes the record of the machine's newest key,
+// because a rotation copies the login to that record.
 func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
 	for {
 		u, _, err := l.View.State().Find(user)

@@ -161,8 +161,9 @@ func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	return e
 }
 
-// longDetailActions lists the actions whose outcome records whole grants, or lists of tokens. No reader of any release limits the
-// length of a text. A member can make only user.rotate succeed, three times a day, so these entries let nobody fill a stream.
+// longDetailActions lists the actions whose outcome records whole grants, or lists of tokens. No reader of any
+// release limits the length of a text. Of these actions a member may perform only user.rotate, three times a day,
+// so no member can fill a stream with long entries.
 var longDetailActions = []string{
 	"account.grant", "account.revoke", "invite.create", "sso.set", "user.set", "user.suspend", "user.revoke", "user.rotate",
 	"issuer.set", "issuer.keys", "workload.set",

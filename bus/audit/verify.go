@@ -214,7 +214,7 @@ func (v *verifier) chain(name string) *chain {
 // linkBlock adds block b to the chain c, and reports findings if it does not follow the previous block. It returns false
 // for a duplicate or out-of-order block, whose content the caller must then ignore.
 func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], here blockRef) bool {
-	if v.isFile && b.N == 1 && c.head.N > 0 && here.Seq > c.head.Seq { // the stream had dropped all of its blocks
+	if v.isFile && b.N == 1 && c.head.N > 0 && here.Seq > c.head.Seq { // the chain begins anew, after the stream had dropped all its blocks
 		v.checkUncovered(b.Instance, c)
 		*c = chain{restartSeq: here.Seq}
 	}

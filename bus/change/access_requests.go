@@ -32,7 +32,7 @@ func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessReq
 			last := requests[len(requests)-1]
 			repeated := r
 			repeated.At = last.At
-			isRetry := repeated == last && state.Now.Sub(last.At) < requestRetryWindow // after a lost response
+			isRetry := repeated == last && state.Now.Sub(last.At) < requestRetryWindow // a client repeats its request after a lost response
 			if isRetry && !joinedRoomSince(state, k, last) && access.IsRequestValid(state, k, last) {
 				return false, nil
 			}

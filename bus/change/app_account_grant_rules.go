@@ -19,7 +19,8 @@ import (
 // maxGrantsInSequence bounds the grants that follow each other in one account. Each takes space in the user's record.
 const maxGrantsInSequence = 4
 
-// extendedRightsNeed begins the refusal of rights that a service of level 9 would take for their plain patterns, which may allow more.
+// extendedRightsNeed begins the error that refuses extended rights below level 10. A service of level 9 would read only their plain
+// patterns, which may allow more.
 const extendedRightsNeed = "presets, responses, private inboxes, queue groups and {handle} in a grant need"
 
 // grantAccount returns u with the grant that the admin by asks for.
@@ -133,15 +134,16 @@ func followGroups(state access.State, u bus.User, by string) bus.User {
 	return c.SetGroupGrants(u, sso.AccountsOf(u.Account.Groups))
 }
 
-// checkGrantsFit returns an error if u has too many grants or patterns. Those of groups have a limit of their own.
+// checkGrantsFit returns an error if u has too many grants or patterns. The grants of groups do not count, because
+// they have a limit of their own.
 func checkGrantsFit(u bus.User) error {
-	const maxStandInLength = 128 // of a pattern that only takes the space of a preset
+	const maxStandInLength = 128 // the length of the dummy pattern that stands for a preset in the check
 	var own []bus.AccountAccess
 	for _, g := range u.AccountGrants() {
 		if g.IsByGroup() {
 			continue
 		}
-		if err := g.Validate(); err != nil { // what a command names may contradict what it leaves
+		if err := g.Validate(); err != nil { // the rights that a command names may contradict those that it keeps
 			return bus.E(bus.Conflict, "%s cannot have this grant: %w", u.Handle, err).WithHint("name all rights anew, together with --full")
 		}
 		all := g.AccountAccess // the patterns and presets of later grants take space too
@@ -165,7 +167,8 @@ func checkGrantsFit(u bus.User) error {
 	return nil
 }
 
-// checkHasNoRooms returns an error if u cannot have a default account. Programs for rooms send a bare nkey, and would land in it.
+// checkHasNoRooms returns an error if u is in a room, and so cannot have a default account. Programs for rooms send a bare nkey,
+// and would land in that account.
 func checkHasNoRooms(state access.State, u bus.User) error {
 	a, err := state.Access(u.Key)
 	if err != nil || a == nil || len(a.Rooms) == 0 {
@@ -175,7 +178,7 @@ func checkHasNoRooms(state access.State, u bus.User) error {
 		WithHint("give the program a user of its own, or a login token: unibusctl token create --help")
 }
 
-// hasLostLogin reports whether a connection that was allowed for the record was may have to be closed for the record is.
+// hasLostLogin reports whether the change of a user's record from was to u may require closing one of their connections.
 func hasLostLogin(was, u bus.User, now time.Time) bool {
 	for _, old := range was.ValidGrants(now) {
 		if g, ok := u.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {

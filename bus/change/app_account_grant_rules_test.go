@@ -159,7 +159,7 @@ func groupMember() bus.User {
 	})
 }
 
-// A limit never turns a group's grant into one that stays.
+// A limit of connections never turns a grant from a group into one that outlasts the group.
 func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
 	state, _ := limitedUser(t)
 	u, err := grantAccount(state, "direct", groupMember(), "shop", limitTo(5))
@@ -171,7 +171,8 @@ func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
 	}
 }
 
-// At level 9 nothing is stored that an older service would misread. What needs it to stay safe is refused, and a narrowing is not.
+// At level 9 nothing is stored that an older service would misread. A change that is safe only with the fields of level 10 is
+// refused, but narrowing a grant still works.
 func TestLaterGrantsNeedLevel10(t *testing.T) {
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
 	must := func(u bus.User, err error) bus.User {

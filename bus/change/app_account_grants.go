@@ -24,7 +24,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, k bus.
 		current, _ := u.GrantFor(account, state.Now)
 		next, err := grantAccount(state, s.caller.Name, u, account, c)
 		g, hasAccess := next.GrantFor(account, state.Now)
-		if !hasAccess { // only after a return to the groups
+		if !hasAccess { // the change has returned the user to their groups, which give nothing here
 			return loginChange{next, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, u.Handle), true}, err
 		}
 		what := fmt.Sprintf("granted account %s to %s: %s", account, u.Handle, g.AccountRights)

@@ -103,7 +103,7 @@ func (c *storeCore) ensureCurrent(ctx context.Context) error {
 			return err
 		}
 	}
-	c.allWritersDeduplicate(c.State()) // start the grace period at any change: users are added before members
+	c.allWritersDeduplicate(c.State()) // start the grace period at any change, so that it begins before members are added
 	return nil
 }
 

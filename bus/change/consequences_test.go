@@ -98,7 +98,7 @@ func TestConsequencesAgreeWithTheStore(t *testing.T) {
 			}
 			r.runStep(s)
 			state := r.cluster.State()
-			namesItsTarget := s.op.name == "revoke token" || s.op.name == "create token" // the latter may drop an ended one
+			namesItsTarget := s.op.name == "revoke token" || s.op.name == "create token" // creating a token may drop one that has ended
 			if state.Now.Sub(now) > time.Minute || namesItsTarget || s.op.name == "restore" {
 				continue
 			}
@@ -181,7 +181,7 @@ func (f *fleet) addAdmin(who int) {
 	f.must(errorOf(f.store.PatchUser(f.ctx, f.keys[who], bus.UserPatch{Role: new(bus.Admin)})))
 }
 
-// A machine counts as known to whoever registered its present key, with whichever key of theirs, until another admin replaces it.
+// A machine's key counts as seen by the admin who registered it, under any of that admin's keys, until another admin replaces it.
 func TestMachinesSeenByAnAdmin(t *testing.T) {
 	const ann = 1
 	f := newFleet(t, 1)

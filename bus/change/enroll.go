@@ -56,7 +56,8 @@ func (s *Store) PlanEnrollment(
 	i, _, found := access.InviteByID(state, t.id)
 	u, _, _ := state.User(key)
 	hasToken := subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) == 1
-	// A host has proven itself with its key, and may repeat its enrollment after a restore or a renewal has ended its token.
+	// A host that is enrolled already has proven itself with its key. So it may repeat its enrollment even if a restore or a
+	// renewal has invalidated the invite's token.
 	isHost := isEnrolledBy(u, i.ID) && !isAwaitingHandle(state, u)
 	if !found || (!hasToken && !isHost) {
 		return nil, nil

@@ -147,8 +147,8 @@ func checkEnrolledHost(state access.State, u bus.User) error {
 	return nil
 }
 
-// enrolledUser returns the first record of a key that invite i enrols. It takes nothing from the user whom it replaces except
-// an expiry and the limits of its grants, which no host can shed by being rebuilt.
+// enrolledUser returns the first record of a key that invite i enrols. If the key replaces an absent host, the record
+// inherits only that host's expiry and the limits of its grants, so that no host sheds them by being rebuilt.
 func enrolledUser(state access.State, i access.ReusableInvite, key bus.UserKey, e enrollment) bus.User {
 	now := timestampOf(state)
 	u := bus.User{

@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// forwarderID identifies a forwarder through the key rotations of its user, each of which leaves a record behind.
+// forwarderID identifies a forwarder across the key rotations of its user. Each rotation leaves a record of the forwarder behind.
 type forwarderID struct {
 	person bus.UserKey // their first key
 	room   bus.RoomID
@@ -25,7 +25,8 @@ func checkForwarderLimits(ctx context.Context, s *Store, f bus.Forward) error {
 	return judgeNewForwarderRecord(all, f, u, func(k bus.UserKey) bus.UserKey { return state.Person(k).First })
 }
 
-// judgeNewForwarderRecord decides whether f, whose user is u, may be stored beside all. firstKey returns the first key of a person.
+// judgeNewForwarderRecord decides whether f, whose user is u, may be stored in addition to the existing records, which are all.
+// firstKey returns the first key of a person.
 func judgeNewForwarderRecord(all []bus.ForwardInfo, f bus.Forward, u bus.User, firstKey func(bus.UserKey) bus.UserKey) error {
 	id := forwarderID{firstKey(f.User), f.Room, f.Name}
 	known := map[forwarderID]bool{}
@@ -41,7 +42,8 @@ func judgeNewForwarderRecord(all []bus.ForwardInfo, f bus.Forward, u bus.User, f
 		known[otherID] = true
 	}
 	isFull := len(known) >= bus.MaxForwards || ownForwarders >= bus.ForwardsPerUser
-	// Nobody can delete a record, so a user could otherwise fill the bucket by moving their forwarders from key to key.
+	// Nobody can delete a forwarder's record. Without a limit for keys that users choose themselves, a user could fill
+	// the bucket by moving their forwarders from key to key.
 	choseOwnKey := access.IsSelfRotated(u) || u.IsReclaimed()
 	switch {
 	case isFull && !known[id]:

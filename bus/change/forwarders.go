@@ -42,14 +42,14 @@ func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64
 		revision = 0
 	}
 	revision, err = a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
-	if former != nil && err == nil { // if this fails, the lists leave the old record out while the new one is in use
+	if former != nil && err == nil { // end the old record; if that fails, lists still omit it while the new one is in use
 		former.Ended = true
 		_, _ = a.Write(ctx, stream.Forwards, forwardKey(former.Forward), former.Forward, former.Revision)
 	}
 	return forwardInfo(s, f, stream.Message{Sequence: revision, At: a.now()}), err
 }
 
-// inheritedForwarder returns the record of a former key of f's user, if that is the one that LoadForwarder has returned with
+// inheritedForwarder returns the record of f under a former key of its user, if LoadForwarder has returned that record with
 // this revision. Otherwise it returns nil.
 func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (*bus.ForwardInfo, error) {
 	if revision == 0 || len(ownKeys(s.State(), f.User)) == 1 {
@@ -62,7 +62,8 @@ func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision u
 	return &stored, nil
 }
 
-// ownKeys returns a user's key and the earlier ones, newest first. It ends at a reclaim, after which a host inherits nothing.
+// ownKeys returns a user's key and the earlier ones, newest first. The list stops at a reclaim, because a rebuilt host
+// inherits nothing from the host that it replaces.
 func ownKeys(state access.State, k bus.UserKey) []bus.UserKey {
 	keys := []bus.UserKey{k}
 	for u, _, _ := state.User(k); u.Rotates != nil; u, _, _ = state.User(*u.Rotates) {

@@ -106,7 +106,7 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 		if i.Archived {
 			r.Status = bus.RoomArchived
 			r.ArchivedAt = timestampOf(state)
-			r.Purged = i.Durable // it holds nothing, and needs no stream
+			r.Purged = i.Durable // an imported room has no messages, and needs no stream
 		}
 		if err := r.Validate(); err != nil {
 			return Result{}, err

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// SetIssuer registers an issuer. If one of that name has other settings, it changes them only with replace. Connections stay, even
-// if the key that signed their token goes.
+// SetIssuer registers an issuer. If the issuer exists with other settings, they are changed only if replace is true. Connections
+// stay open, even if the key that signed their token is removed.
 func (s *Store) SetIssuer(ctx context.Context, name bus.IssuerName, to bus.IssuerSettings, replace bool) (Result, error) {
 	_, err := bus.ParseIssuerName(string(name))
 	if err = cmp.Or(err, to.Validate()); err != nil {
@@ -51,7 +51,7 @@ func withIssuerSettings(state access.State, by string, name bus.IssuerName, to b
 			break
 		}
 	}
-	if old, _ := state.Issuer(name); old.URL == to.URL { // programs go on until the first fetch
+	if old, _ := state.Issuer(name); old.URL == to.URL { // keep the keys, so that programs can log in until the next fetch
 		next.Keys = old.Keys
 	}
 	var err error
@@ -73,13 +73,14 @@ func checkIssuerChange(state access.State, by string, name bus.IssuerName, to bu
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case !exists && len(registered) >= bus.MaxIssuers:
 		return bus.E(bus.Conflict, "the cluster has %d issuers, which is the limit", len(registered)).WithHint("unibusctl issuer list")
-	case exists && old.URL != to.URL: // their claims would mean somebody else at another platform
+	case exists && old.URL != to.URL: // at another platform, the claims of the workload logins would name somebody else
 		return checkIssuerUnused(state, name, "get another URL")
 	}
 	return nil
 }
 
-// checkIssuerUnused returns an error that names the workload logins because of which an issuer cannot do what.
+// checkIssuerUnused returns an error if workload logins still use an issuer. The error names them, and says that
+// the issuer cannot do what, such as "get another URL".
 func checkIssuerUnused(state access.State, name bus.IssuerName, what string) error {
 	const maxNamed = 5
 	var names []string
@@ -98,7 +99,7 @@ func checkIssuerUnused(state access.State, name bus.IssuerName, what string) err
 		WithHint("unibusctl workload list --issuer %s", name)
 }
 
-// RemoveIssuer removes an issuer whose workload logins have all ended, so that a new one of that name inherits none.
+// RemoveIssuer removes an issuer whose workload logins have all ended, so that a new issuer with the same name inherits no login.
 func (s *Store) RemoveIssuer(ctx context.Context, name bus.IssuerName) (Result, error) {
 	return s.updateIssuer(ctx, name, func(state access.State) (issuerChange, error) {
 		all := state.Issuers()
@@ -118,7 +119,7 @@ func (s *Store) RemoveIssuer(ctx context.Context, name bus.IssuerName) (Result, 
 }
 
 // StoreFetchedKeys replaces the keys of an issuer. from is the record with which they were fetched. It returns a bus.Conflict error
-// if an admin has changed that since.
+// if an admin has changed the issuer since.
 func (s *Store) StoreFetchedKeys(ctx context.Context, from bus.Issuer, keys []bus.IssuerKey) (Result, error) {
 	return s.updateIssuer(ctx, from.Name, func(state access.State) (issuerChange, error) {
 		i, _ := state.Issuer(from.Name)
@@ -142,7 +143,8 @@ type issuerChange struct {
 	isAlready bool
 }
 
-// updateIssuer writes the record that decide returns, and confirms it. An unchanged one is written too, to confirm it again.
+// updateIssuer writes the record that decide returns, and confirms it. An unchanged record is written too, so that a
+// repeated command confirms it again.
 func (s *Store) updateIssuer(ctx context.Context, name bus.IssuerName, decide func(access.State) (issuerChange, error)) (Result, error) {
 	key := access.IssuerRecordKey(name)
 	return s.withRetry(ctx, key, func(a *Attempt) (Result, error) {

@@ -49,7 +49,7 @@ func addLoginToken(state access.State, by string, u bus.User, t bus.LoginToken, 
 		}
 	}
 	tokens := slices.Clone(u.LoginTokens())
-	if len(tokens) >= bus.MaxLoginTokens { // the oldest one that has ended makes room
+	if len(tokens) >= bus.MaxLoginTokens { // make room by dropping the oldest token that has ended
 		i := slices.IndexFunc(tokens, func(t bus.LoginToken) bool { return u.TokenEnd(t, state.Now) != "" })
 		if i < 0 {
 			return u, bus.E(bus.Conflict, "%s has %d login tokens, the most a user may have", u.Handle, len(tokens)).
@@ -99,8 +99,9 @@ func TokenNotFoundError(id string) error {
 	return bus.E(bus.NotFound, "no login token %.16s", id).WithHint("unibusctl token list")
 }
 
-// withEndedTokens returns is, the next record of the user was, with the end of each token recorded that does not work for one of
-// the two. An expiry needs no write, so the old record counts too. No later change then makes such a token work again.
+// withEndedTokens is given a user's old record was and their next record u. It returns u with the end recorded of each token
+// that does not work under one of the two records, so that no later change makes the token work again. The old record counts
+// too, because a token may have ended by an expiry, which writes nothing.
 func withEndedTokens(was, u bus.User, now time.Time) bus.User {
 	tokens := slices.Clone(u.LoginTokens())
 	for i, t := range tokens {
@@ -120,7 +121,7 @@ func countValidTokens(u bus.User, now time.Time) (n int) {
 	return n
 }
 
-// revokesLoginToken reports whether a token is revoked in the record is, and had not ended in the record was.
+// revokesLoginToken reports whether a token that had not ended in the old record was is revoked in the new record u.
 func revokesLoginToken(was, u bus.User) bool {
 	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
 		old, existed := was.LoginToken(t.ID)

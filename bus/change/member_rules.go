@@ -29,8 +29,8 @@ type approvedRequest struct {
 
 func (g grantCommand) namesTopics() bool { return g.Topics != nil || g.AllTopics }
 
-// decideGrant returns the membership or invitation that g leads to. isRepeated is true if that is an invitation which the user
-// has already, so that nothing must be written. Room and user must be active.
+// decideGrant returns the membership or invitation that g leads to. isRepeated is true if the user has this invitation
+// already, so that nothing needs to be written. Room and user must be active.
 func decideGrant(state access.State, g grantCommand) (next bus.Membership, isRepeated bool, err error) {
 	by, needsConsent := callerNeedingConsent(state, g.caller, g.user)
 	needsConsent = needsConsent && !g.Asked // the request is the consent
@@ -102,8 +102,9 @@ func applyGrant(state access.State, g grantCommand, old bus.Membership, onlyInvi
 	return m
 }
 
-// Every grant has a role and an expiry, so a client that wants to change something else repeats those that the member has.
-// limitsGroupMember and restatesTerm recognize that. The membership then still ends with its group, or with the other room.
+// Every grant has a role and an expiry, so a client that wants to change something else repeats the member's present role
+// and expiry. limitsGroupMember and restatesTerm recognize such a repetition. A membership that ends with a group or with
+// another room then still does so.
 
 func (g grantCommand) limitsGroupMember(old bus.Membership) bool {
 	return transition.IsByGroup(old) && g.namesTopics() && g.ExpiresAt == nil && g.Role == old.PermanentRole()
@@ -113,8 +114,8 @@ func (g grantCommand) restatesTerm(old bus.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
-// isCoveredBy reports whether the present member old keeps their role in spite of g, a temporary grant. Only an approved
-// request leaves a longer temporary role, because any other grant is meant to change the expiry.
+// isCoveredBy reports whether the present member old keeps their role in spite of g, a temporary grant. A temporary role
+// that outlasts g is kept only if g approves an access request, because any other grant is meant to change the expiry.
 func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
@@ -126,7 +127,7 @@ func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 // checkWidening returns an error if next gives more than old, and the caller may not grant that.
 func checkWidening(state access.State, g grantCommand, old, next bus.Membership) error {
 	gain := transition.Compare(old, next)
-	if g.request.through != "" { // whoever set grant_to has granted the role, and nothing else
+	if g.request.through != "" { // an automatic approval: whoever set grant_to has allowed the temporary role, and nothing else
 		gain.TemporaryRole = false
 	}
 	if gain == (transition.Widening{}) {

@@ -112,7 +112,7 @@ func TestMemberCannotPreventLimits(t *testing.T) {
 	f.must(f.grant(root, "lab", root, many))
 }
 
-// A rotation copies the patterns of archived rooms, which do not count.
+// A rotation copies the patterns of archived rooms too, although these do not count towards the limit.
 func TestRotationIgnoresPatternLimit(t *testing.T) {
 	f := newFleet(t, 1)
 	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Writer, Topics: hostTopics}))

@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// This file has the model's auditors. No other operation looks at the role, so the model shows that it changes no other right.
+// This file has the model's auditors. No other operation looks at the role, so the model shows that being an
+// auditor changes no other right.
 
 // busRoleOf returns the role that a person has now.
 func (m *model) busRoleOf(who int) bus.Role {

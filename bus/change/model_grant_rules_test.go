@@ -141,7 +141,7 @@ func (c grantChange) everHadFrom(from modelTime) (all terms) {
 	return all
 }
 
-// hadPermanently reports whether the former record gives a grant of the person's own at a time, and that has no expiry.
+// hadPermanently reports whether the former record gives a grant of the person's own without an expiry, at the time at.
 func (c grantChange) hadPermanently(at modelTime) bool {
 	g, ok := c.was.GrantFor(shop, *at.time())
 	return ok && !g.IsByGroup() && g.ExpiresAt == nil

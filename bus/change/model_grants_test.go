@@ -400,7 +400,7 @@ func (r *run) requestOf(s step) (req grantRequest, ok bool) {
 			req.until = r.until(s)
 		}
 		req.isDefault = s.n >= 4 && s.room == 0
-		req.isTemporary = req.role != none && s.other != 0 // apply names no exceptions
+		req.isTemporary = req.role != none && s.other != 0 // an access file (apply) names no exceptions
 	case "limit account":
 		req.denies = [...]rightSet{publishCancel, subscribeHR, 0}[s.n%3]
 		if req.denies == 0 {

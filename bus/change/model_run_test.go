@@ -26,8 +26,8 @@ func TestAccessModel(t *testing.T) {
 	exploreSeeds(t, 400, operations, nil)
 }
 
-// The same holds for the operations that concern grants. Among all operations, a run too rarely has a group, a revoke and an
-// expiry for one person.
+// Like TestAccessModel, with only the operations that concern grants. With all operations, a run too rarely has a group, a
+// revoke and an expiry for one person.
 func TestGrantModel(t *testing.T) {
 	var focused []operation
 	for _, name := range []string{

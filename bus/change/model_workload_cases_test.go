@@ -95,7 +95,7 @@ func TestTokenFromBeforeStaysRefused(t *testing.T) {
 	}
 }
 
-// An ended login makes room for a new one only when the time of that one is enough to keep its tokens out.
+// An ended login is dropped to make room for a new login only once the new login's NotBefore keeps the old tokens out.
 func TestEndedWorkloadLoginMakesRoom(t *testing.T) {
 	s := newWorkloadSite(t)
 	for n := 1; n < bus.MaxWorkloadLogins; n++ {
@@ -107,7 +107,7 @@ func TestEndedWorkloadLoginMakesRoom(t *testing.T) {
 	s.must(s.cluster.Store.SetWorkloadLogin(t.Context(), s.machine, "more", s.rule, false))
 }
 
-// No login is left to a new issuer of the same name, or moves to another platform.
+// A new issuer of the same name inherits no workload login, and no login moves to another platform with its issuer's URL.
 func TestIssuerKeepsItsLogins(t *testing.T) {
 	s := newWorkloadSite(t)
 	other := bus.IssuerSettings{URL: "https://token.actions.example"}

@@ -43,9 +43,9 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// isQuotaExempt reports whether replacing oldRecord with newRecord may exceed the bucket quota. That is allowed if
-// the write removes access or completes an operation. Each record can do so only once, so repeated requests cannot fill a
-// bucket.
+// isQuotaExempt reports whether replacing oldRecord with newRecord may exceed the bucket quota. That is allowed if the
+// write removes access or completes an operation. Each record can change in such a way only once, so repeated requests
+// cannot fill a bucket.
 func isQuotaExempt(oldRecord, newRecord any) bool {
 	switch next := newRecord.(type) {
 	case bus.User:

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RenewInvite gives a reusable invite a new token and a new end, and makes the caller its admin. The old token stops working.
-// The invite keeps its ID and so its hosts, which only it can rebuild. It may have ended in any way: the caller decides anew,
-// as for a new invite, and nobody else has the new token.
+// RenewInvite gives a reusable invite a new token and a new expiry, and makes the caller its admin. The old token stops
+// working. The invite keeps its ID, and so its hosts, which no other invite can rebuild. An invite that has ended, in
+// whatever way, can be renewed too: the caller decides anew, as for a new invite, and nobody else has the new token.
 func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
 	token := newInviteToken()
 	token.id = id
@@ -36,7 +36,7 @@ func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal)
 		i.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(r.TTL, bus.DefaultInviteTTL))), i.Until)
 		return true, nil
 	})
-	if err == nil { // nobody joins with the old token after this call has returned: see commitInvite
+	if err == nil { // the barrier keeps anybody from joining with the old token after this call: see commitInvite
 		err = s.core.barrier(ctx)
 	}
 	if err != nil {

@@ -48,7 +48,7 @@ func TestRenewedInviteRebuildsItsHosts(t *testing.T) {
 	}
 }
 
-// What was begun with the old token is not finished with it.
+// A join that has begun with the old token cannot be finished with it after the renewal.
 func TestRenewalStopsJoinsWithTheOldToken(t *testing.T) {
 	f, thief := newFleet(t, 5), bus.RandomPublicKey()
 	host, oldToken := f.addHost("web-1"), f.invite.Token

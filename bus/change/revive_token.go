@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// ReviveLoginToken makes a login token of user k work again that a restore has withheld. It does nothing to a token that works,
-// and returns a bus.Conflict error for one that has ended in any other way.
+// ReviveLoginToken undoes the end of a login token of user k that a restore has withheld. It does nothing to a token that
+// works, and returns a bus.Conflict error for a token that has ended in any other way.
 //
 // It is no method of Store, because only a restore may undo the end of a token.
 func ReviveLoginToken(ctx context.Context, s *Store, k bus.UserKey, id string) error {

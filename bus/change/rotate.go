@@ -121,7 +121,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 // successorRecord returns the initial user record for the key to, which replaces old in a rotation. It copies all of old, so
 // that fields added in the future carry over unless they are cleared here.
 func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
-	u := withEndedWorkloads(old, old, at) // the new key must not revive those that have ended with the old one
+	u := withEndedWorkloads(old, old, at) // the new key must not revive workload logins that ended under the old key
 	u.Key = to
 	u.CreatedAt = at
 	u.CreatedBy = by
@@ -195,7 +195,7 @@ func (a *Attempt) copyMemberships(
 		if keepCopy(state, m.Revision, copied) || (ok && reflect.DeepEqual(target, updated)) {
 			continue
 		}
-		if _, err := a.writeMembership(ctx, updated, cond); err != nil { // a copy adds nothing to the limits of the person
+		if _, err := a.writeMembership(ctx, updated, cond); err != nil { // no check of the pattern limit: a copy adds no patterns
 			return moved, err
 		}
 		moved++

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// InvitesSeenBy returns the invites that are valid in state, and that rest on user k or whose token they may know. If those that
-// work once cannot be read, it returns the reusable ones and an error.
+// InvitesSeenBy returns the invites that are valid in state, and that depend on the rights of user k, or whose token k may know.
+// If the single-use invites cannot be read, it returns the reusable invites and an error.
 func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.UserKey) (seen []bus.InviteInfo, err error) {
 	if u, _, _ := state.User(k); cannotInviteReason(u, state.Now) == "" {
 		seen, err = s.core.listInvites(ctx)
@@ -32,8 +32,8 @@ func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.Use
 	return seen, err
 }
 
-// whoMayKnowToken returns the admins who may have been shown the present token of i. A record from before level 10 does not tell a
-// take-over from a renewal, so both admins that it names count.
+// whoMayKnowToken returns the admins who may have been shown the present token of i. A record from before level 10 does not say
+// whether the second admin has taken the invite over or has renewed its token, so both admins count.
 func whoMayKnowToken(i access.ReusableInvite) []string {
 	switch {
 	case len(i.SeenBy) > 0:

@@ -219,7 +219,7 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 		}
 		current, _ := access.SSO(state)
 		to := withOmittedSettings(to, current.SSOSettings)
-		if err := to.Validate(); err != nil { // again, with what was omitted
+		if err := to.Validate(); err != nil { // validate again, now with the omitted settings filled in
 			return Result{}, err
 		}
 		if err := checkSSOLevel(state, to, current.SSOSettings); err != nil {
@@ -255,8 +255,9 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withOmittedSettings returns the new settings to, with the settings of levels 8 and 9 copied from was if to omits them and the
-// provider is unchanged. A client that does not know these settings therefore cannot erase them.
+// withOmittedSettings returns the new settings to, completed from the stored settings was. If the provider is
+// unchanged, it copies each setting of levels 8 and 9 that the new settings omit. A client that does not know
+// these settings therefore cannot erase them.
 func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
 	sameProvider := to.Issuer == was.Issuer && to.Client == was.Client
 	if to.Previous == nil && sameProvider {

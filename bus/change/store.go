@@ -160,8 +160,8 @@ type Result struct {
 	Kept     bus.UserKey       // set by a revoke: the key by which an admin has replaced the revoked one, and which remains valid
 	lease.Proven
 
-	// OldUser and NewUser are the record that a change of one user has replaced, and the one that it has written. Both are zero
-	// for a new user, a rotation, and every other change.
+	// OldUser and NewUser are a user's record before and after a change of that user. Both are zero for a new user, for a
+	// rotation, and for a change of anything else.
 	OldUser, NewUser bus.User
 
 	started time.Time

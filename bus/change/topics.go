@@ -14,7 +14,8 @@ import (
 func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Membership) error {
 	name := state.NameOf(g.user)
 	changesTopics := g.namesTopics() && !g.Topics.Equal(old.Topics)
-	// A membership has one set of topics, so a temporary grant would change those of the role that outlasts it.
+	// A membership has one set of topics, so a temporary grant with other topics would also change the topics of
+	// the role that outlasts it.
 	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
 	limitsItself := g.caller.Name == g.user.NKey() && changesTopics && countPatterns(next) > 0
 	user, _, _ := state.User(g.user)
@@ -24,7 +25,7 @@ func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Member
 			WithHint("change the permanent role first: give --role and the topics, without --expires")
 	case !g.namesTopics() && next.Topics != nil && next.Role == bus.Owner:
 		return limitedOwnerError(name, old)
-	case limitsItself && user.Role != bus.Admin: // they could use up their patterns, and then nobody else could limit them
+	case limitsItself && user.Role != bus.Admin: // a user could spend their whole quota of patterns, and then nobody else could limit them
 		return bus.E(bus.Forbidden, "you cannot limit yourself to some topics").WithHint("ask another owner of room %s, or an admin", g.room)
 	}
 	if err := access.CheckTopics(state, g.room, next.Role, next.Topics); err != nil {

@@ -377,8 +377,8 @@ func (s *Store) updateUser(
 	})
 }
 
-// disconnectIfDenied closes the user's connections if the user may no longer connect, or has lost a grant or login token since
-// the record was.
+// disconnectIfDenied closes the user's connections if the user may no longer connect, or has lost a grant or login token
+// compared with their old record, was.
 func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, was, u bus.User) (Result, error) {
 	if in, _ := (&access.Access{User: u}).Admitted(a.now()); in && !hasLostLogin(was, u, a.now()) {
 		return res, err

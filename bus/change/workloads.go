@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// SetWorkloadLogin gives machine k a workload login. If one of that name has another rule, it changes that only with replace, and
-// closes the connections that the former has admitted.
+// SetWorkloadLogin gives machine k a workload login. If the login exists with another rule, the rule is changed only if replace
+// is true, and the connections that the old rule has admitted are closed.
 func (s *Store) SetWorkloadLogin(ctx context.Context, k bus.UserKey, name string, r bus.WorkloadRule, replace bool) (Result, error) {
 	_, err := bus.ParseWorkloadName(name)
 	if err = cmp.Or(err, r.Validate()); err != nil {
@@ -48,7 +48,7 @@ func workloadNamed(u bus.User, name string) (bus.WorkloadLogin, bool) {
 	return u.WorkloadLogins()[i], true
 }
 
-// withWorkloadLogin returns u with a new workload login, in place of any of that name. by is the admin who gives it.
+// withWorkloadLogin returns u with a new workload login, which replaces any login with that name. by is the admin who gives it.
 func withWorkloadLogin(state access.State, by string, u bus.User, name string, r bus.WorkloadRule) (bus.User, error) {
 	if err := checkNewWorkloadLogin(state, by, u, r); err != nil {
 		return u, err
@@ -57,14 +57,15 @@ func withWorkloadLogin(state access.State, by string, u bus.User, name string, r
 	now := *timestampOf(state)
 	w := bus.WorkloadLogin{
 		ID: secrets.NewID(), Name: name, WorkloadRule: r, Audience: issuer.Audience(u.Handle, name), CreatedAt: now, CreatedBy: by,
-		// A record need not know of an earlier revoke: it may be from a backup, or have dropped the login for a newer one.
+		// Older tokens are refused even if the record shows no earlier revoke: it may come from a backup, or may have
+		// dropped the revoked login to make room for a newer one.
 		NotBefore: now.Add(-bus.IssuerClockTolerance),
 	}
 	switch old, exists := workloadNamed(withEndedWorkloads(u, u, now), name); {
-	case exists && old.Ended == "": // programs that the new rule admits too go on with their token
+	case exists && old.Ended == "": // programs that also match the new rule may keep using their token
 		w.Audience, w.NotBefore = old.Audience, old.NotBefore
 	case exists:
-		w.Audience = old.Audience // the pods ask for it, whatever their machine is called now
+		w.Audience = old.Audience // the pods request this audience, even if their machine has been renamed
 		w.NotBefore = latestIssueTime(old, w.NotBefore)
 	}
 	if holder, other, isTaken := state.WorkloadByAudience(w.Audience); isTaken && holder.Key != u.Key && holder.WorkloadEnd(other, now) == "" {
@@ -85,7 +86,8 @@ func withWorkloadLogin(state access.State, by string, u bus.User, name string, r
 	return u.WithWorkloadLogins(logins), nil
 }
 
-// latestIssueTime returns the latest time that a token from before the end of w can bear, or atLeast if that is later.
+// latestIssueTime returns the latest time of issue that a token from before the end of w can have, if its issuer's
+// clock is ahead. It returns atLeast if that is later, or if w has not ended.
 func latestIssueTime(w bus.WorkloadLogin, atLeast time.Time) time.Time {
 	if w.EndedAt == nil || w.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
 		return atLeast

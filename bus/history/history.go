@@ -62,7 +62,7 @@ func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
 	}
-	switch { // a room can become a job room, and either side may know that first
+	switch { // a room can become a job room, and its stream or its record may show that first
 	case isForJobs(got):
 		want.Discard = jetstream.DiscardNew
 	case isForJobs(want):
@@ -215,7 +215,7 @@ func findOrCreateStream(
 }
 
 // keepSparse returns want without the limits that would make the stream of a state room or a job room drop messages. A service
-// that lags may still want the former ones.
+// that lags may still ask for the limits that the room had before.
 func keepSparse(want, got jetstream.StreamConfig) jetstream.StreamConfig {
 	if isForJobs(got) {
 		want = forJobs(want)

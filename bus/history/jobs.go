@@ -33,8 +33,9 @@ func forJobs(c jetstream.StreamConfig) jetstream.StreamConfig {
 // maxTailReads limits how often readJobRoom follows a room in which jobs keep failing.
 const maxTailReads = 5
 
-// readJobRoom is Read for a job room. A job that fails during the read is replaced by its dead letter, and a dead letter by its
-// retry. The old message is then gone, and the new one is past the end of the read. So it reads on until the nodes have added nothing.
+// readJobRoom is Read for a job room. A job that fails during the read is replaced by its dead letter, and a dead letter by its retry.
+// The old message is then gone, and the new one is past the end of the read. So readJobRoom also reads what the nodes have added
+// meanwhile, until there is nothing new.
 func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
 	out, err := Read(ctx, nc, room, each)
 	fromNodes := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")

@@ -175,7 +175,8 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 	const down, up = 0, 1 // other statuses mean pending or maintenance
 	switch beat := d.Heartbeat; {
 	case beat.Status != nil && (*beat.Status == down || *beat.Status == up):
-		// Kuma does not report that a monitor has come up during maintenance, so the next change to down is the only sign.
+		// Kuma does not report that a monitor has come up during maintenance, so the next change to down is
+		// the only sign of a new outage.
 		isChange := slices.Contains([]string{"true", "1"}, string(beat.Important))
 		return Alert{
 			ID: "monitor " + d.Monitor.ID.String(), Says: singleLine(d.Monitor.Name + ": " + beat.Msg),

@@ -223,7 +223,7 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 		return
 	}
 	d.rollback = record
-	// Barriers before it may be of services that remember more.
+	// Forget the barriers from before this record: they may come from services that still remembered the lost records.
 	d.barrierSum = 0
 	d.regressedKeys = nil
 	switch {

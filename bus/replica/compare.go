@@ -32,9 +32,9 @@ type Difference struct {
 //
 // Single counts differ even between healthy replicas, because servers report and expire messages at different times. A
 // damaged replica differs permanently: over several reports, the range of its counts does not overlap those of the others.
-// The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages
-// forever: see CompareRecords. A replica may also hold more than the others while its retention has not run yet. The counts
-// of one that is behind prove nothing.
+// The counts of the users bucket are ignored, because a killed server keeps old barrier (synchronization) messages forever:
+// see CompareRecords. A replica may also hold more than the others while its retention has not run yet. The counts of a
+// replica that is behind prove nothing.
 //
 // The caller must pass reports from the same period, at least a second apart, and omit unresponsive nodes. Compare ignores
 // a node with fewer than ReportsPerNode reports. A replica lags if its newest report is behind the oldest reports of two
@@ -137,7 +137,8 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 			continue
 		}
 		absent := uint64(0)
-		// In a state room or a job room this number rises and falls with each write, so those of healthy replicas need not overlap.
+		// In a state room or a job room the number of absent messages rises and falls with each write, so even
+		// healthy replicas can differ in it.
 		if held := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && held > state.Messages {
 			absent = held - state.Messages
 		}
@@ -191,7 +192,7 @@ func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
 	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.absent.overlaps(o.absent)
 }
 
-// hasYetToExpire reports whether the difference from o can consist of messages that have expired, and that only o has removed.
+// hasYetToExpire reports whether s may differ from o only by expired messages, which o has removed and s has not yet.
 func (s replicaSummary) hasYetToExpire(o replicaSummary) bool {
 	if s.messages.high < o.messages.low { // s lacks something
 		return false

@@ -21,7 +21,7 @@ func laggingNodes(cluster *jetstream.ClusterInfo) (nodes []string) {
 	return nodes
 }
 
-// refreshLagging forgets the nodes that have caught up. What they lack from now on, they have lost.
+// refreshLagging forgets the nodes that have caught up. From now on, a message that one of them lacks counts as lost.
 func (r *replicaReader) refreshLagging(ctx context.Context) {
 	if len(r.lagging) == 0 {
 		return
@@ -38,8 +38,9 @@ func (r *replicaReader) refreshLagging(ctx context.Context) {
 	}
 }
 
-// isExplainedByLag reports whether lag explains that only some replicas have the message seq: those that lack it have not come
-// that far, or those that have it have not yet removed it. A gap before a replica's end is a loss, even if it lags.
+// isExplainedByLag reports whether lag explains that only some replicas have the message seq: either the
+// replicas that lack it have not received it yet, or the replicas that have it have not removed it yet. A gap
+// before a replica's end is a loss, even if it lags.
 func (r *replicaReader) isExplainedByLag(seq uint64, has, lacks []*replicaSource) bool {
 	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.node) }
 	hasLost := func(src *replicaSource) bool { return isCurrent(src) || src.head.Sequence > seq }
@@ -53,15 +54,15 @@ func (r *replicaReader) markUnexplained(f finding) {
 	r.unexplained[f] = true
 }
 
-// isPastRetention reports whether a message is older than the stream keeps them, by the leader's clock. Each replica removes
-// such messages by a timer of its own, which can be a whole retention period late.
+// isPastRetention reports whether a message is older than the stream's maximum age, by the leader's clock. Each replica
+// removes such messages by a timer of its own, which can be a whole retention period late.
 func (r *replicaReader) isPastRetention(m stream.Message) bool {
 	isKeptForever := strings.EqualFold(m.Header.Get(jetstream.MsgTTLHeader), "never")
 	return r.maxAge > 0 && r.ageOf(m) > r.maxAge && !isKeptForever
 }
 
-// isPastTTL reports whether a message is older than its own header allows, which has a duration or a number of seconds. Such
-// messages can still be stored: a server that was killed brings back old ones and forgets that they expire.
+// isPastTTL reports whether a message has outlived its TTL header, which is a duration or a number of seconds. Such messages
+// can still be stored: a server that was killed brings back old ones and forgets that they expire.
 func (r *replicaReader) isPastTTL(m stream.Message) bool {
 	ttl := m.Header.Get(jetstream.MsgTTLHeader)
 	if ttl == "" {

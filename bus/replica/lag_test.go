@@ -45,7 +45,8 @@ func TestMergeTellsLagFromLoss(t *testing.T) {
 	}
 }
 
-// A replica may hold more than the others until it has removed what they have. It may hold less only while it is behind.
+// A replica may hold more messages than the others until it has caught up with their removals. It may hold
+// fewer only while it is behind.
 func TestCompareAllowsForLateRemovals(t *testing.T) {
 	state := func(messages, first uint64) sys.ReplicaState {
 		return sys.ReplicaState{Messages: messages, FirstSeq: first, LastSeq: 300}
@@ -84,7 +85,7 @@ func TestCompareAllowsForLateRemovals(t *testing.T) {
 	}
 }
 
-// Replicas remove an expired message at different times, so it is not compared. One that never expires is.
+// Replicas remove an expired message at different times, so it is not compared. A message that never expires is compared.
 func TestExpiredMessagesAreNotCompared(t *testing.T) {
 	leadersNow := time.Unix(1_700_000_000, 0)
 	for _, c := range []struct {

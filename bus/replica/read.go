@@ -32,7 +32,7 @@ const (
 	// idleTimeout is how long a replica may send only heartbeats before the reader concludes that it has no more messages.
 	idleTimeout = 2 * stream.Heartbeat
 	// maxSequences is the maximum number of sequence numbers recorded for each difference between replicas. In a busy stream most
-	// are of messages that were removed between the reads of two replicas, and these must not crowd out a real loss.
+	// numbers belong to messages that were removed between the reads of two replicas, and these must not crowd out a real loss.
 	maxSequences = 100_000
 	// maxGaps is the maximum length of Comparison.Gaps. It exceeds the number of gaps that deleting a room's messages can
 	// cause.
@@ -201,7 +201,7 @@ type replicaReader struct {
 	startedAt  time.Time     // time of the start, by the leader's clock
 	askedAt    time.Time     // the same, by the local clock
 	maxAge     time.Duration // of the stream's messages; 0: they do not expire
-	lagging    []string      // nodes that the leader has called not current each time it was asked
+	lagging    []string      // nodes that the leader has reported as not current in each of its responses
 
 	consumerLimits jetstream.StreamConsumerLimits
 
@@ -286,7 +286,7 @@ func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
 	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
-	if r.consumerLimits.MaxAckPending > 0 { // the server would apply it, and then refuse a consumer without acknowledgements
+	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then refuse a consumer without acks
 		start.MaxAckPending = -1
 	}
 	for began, failed := time.Now(), 0; ; {

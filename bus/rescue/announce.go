@@ -9,7 +9,8 @@ import (
 )
 
 // announceRestore tells the auth services that users are being written, until stop is called. Nothing is stored, so a restore that
-// is killed leaves nothing behind. A lost notice only lets a program be refused, and so is no reason to stop a restore.
+// is killed leaves nothing behind. If a notice is lost, the worst result is that a program's login is refused, so an error does
+// not stop the restore.
 func announceRestore(nc *nats.Conn) (stop func()) {
 	announce := func() { _ = nc.Publish(sys.RestoreNoticeSubject, nil) }
 	announce()

@@ -45,7 +45,7 @@ type RestoreReport struct {
 	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
 	Tokens   []RestoredToken `json:"tokens,omitempty"`
 
-	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty"` // they work in the snapshot, and are restored as ended
+	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty"` // workload logins that work in the snapshot, and are restored as ended
 }
 
 // RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works

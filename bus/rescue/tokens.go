@@ -36,8 +36,8 @@ type RestoredToken struct {
 	KnownTo bus.Handle `json:"known_to,omitempty"`
 }
 
-// WithholdTokens returns a user's record with all login tokens ended that revive does not name, and lists those that worked in it
-// at now. It also ends all workload logins. It returns any other record unchanged.
+// WithholdTokens ends all workload logins in a user's record, and the login tokens that revive does not name. It returns the new
+// record, and the tokens that worked in r at now. A record that is not a user's is returned unchanged.
 func WithholdTokens(r stream.Record, revive TokenChoice, now time.Time) (stream.Record, []RestoredToken) {
 	return withholdTokens(r, revive, nil, now)
 }
@@ -140,7 +140,8 @@ func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, 
 		if isWithheld {
 			here.Ended = ""
 		}
-		// A grant that has ended in between has ended its tokens too, and left no trace on a withheld one.
+		// If the grant has ended since the snapshot, its tokens have ended with it. A withheld token does not show
+		// that, so compare the grants.
 		savedGrant, _ := saved.GrantFor(t.Account, p.now)
 		liveGrant, _ := live.GrantFor(t.Account, p.now)
 		switch {
@@ -165,7 +166,7 @@ func reviveTokens(ctx context.Context, store *change.Store, tokens []revival) er
 	return nil
 }
 
-// reportWiderLogins reports the grants and login tokens of a user that allow more here than in the snapshot.
+// reportWiderLogins reports the grants and login tokens of a user that allow more in the cluster than in the snapshot.
 func reportWiderLogins(saved, live bus.User, now time.Time, add reportFunc) {
 	name := live.Handle
 	for _, here := range live.ValidGrants(now) {

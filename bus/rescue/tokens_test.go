@@ -30,7 +30,7 @@ func shopGrant(mode bus.AccountMode) bus.AccountGrant {
 	return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, GrantedAt: beforeBackup, GrantedBy: "direct"}
 }
 
-// tokenFixture is a backup with an admin, and a machine with tokens. The admin has made the one for the account.
+// tokenFixture is a backup with an admin, and a machine with tokens. The admin has created the token for the account.
 type tokenFixture struct {
 	*recordFixture
 	admin, bot bus.UserKey
@@ -113,7 +113,8 @@ func TestRestoreRevivesTokensOnlyOnRequest(t *testing.T) {
 	}
 }
 
-// A second restore finds the cluster as it has left it. It revives a withheld token, unless something has ended it since.
+// A second restore accepts the cluster as the first has left it. It revives a withheld token, unless something else has
+// ended the token since.
 func TestSecondRestoreRevivesWithheldTokens(t *testing.T) {
 	f := newTokenFixture(t)
 	same := mustPlan(t, f.recordFixture, f.restored(func(*bus.User) {}), RestoreOptions{})

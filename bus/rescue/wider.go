@@ -143,7 +143,7 @@ func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State
 		add(remove, "%s is a member of room %s here, and not in the backup", name, live.Room)
 	case saved.Role.Rank() < live.Role.Rank():
 		next := bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role)
-		if saved.ExpiresAt != nil || transition.IsByGroup(saved) { // that would make the lower role permanent
+		if saved.ExpiresAt != nil || transition.IsByGroup(saved) { // that command would make the lower role permanent
 			next = remove
 		}
 		add(next, "%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)

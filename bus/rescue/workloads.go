@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides what becomes of workload logins in a restore. A backup cannot show that one was revoked later, so each is
-// restored as ended. None has a secret, so an admin or an access file simply creates it again.
+// This file decides what becomes of workload logins in a restore. A backup cannot show that a login was revoked later, so
+// each is restored as ended. A workload login has no secret, so an admin or an access file simply creates it again.
 
 // endWorkloads returns a user's record with all workload logins ended. It returns any other record unchanged.
 func endWorkloads(r stream.Record) stream.Record {

@@ -21,7 +21,7 @@ const (
 	// all earlier ones. A room's owner raises the version with a new epoch, and only when every member's signed encryption
 	// key declares support for it. Until then, senders write version 1.
 	messageVersion = 1
-	prefixSize     = 1 + 8 // version and epoch, with which a file begins too
+	prefixSize     = 1 + 8 // version and epoch; an encrypted file has the same prefix
 	headerSize     = prefixSize + sessionSize + 8 + 8 + chacha20poly1305.NonceSizeX
 	sessionSize    = 16
 

@@ -120,7 +120,7 @@ func typo(program, name, meant string) *Mistake {
 	return &Mistake{Name: name, Problem: name + " is not a setting of " + program + ", did you mean " + meant + "?", IsTypo: true}
 }
 
-// minSimilarity is what remains of a word of five letters in which two are swapped.
+// minSimilarity is the lowest similarity that counts as a typo. It is that of a word of five letters in which two are swapped.
 const minSimilarity = 0.5
 
 // closest returns the variable that most resembles word after its prefix, or "" if none does.

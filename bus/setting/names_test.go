@@ -80,7 +80,7 @@ func TestEveryVariableOfTheProgramsIsKnown(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range CheckEnviron(program, environ) {
-			if m.Name != "UNIBUS_ACCESS" && m.Name != "UNIBUS_AUDIT" { // streams
+			if m.Name != "UNIBUS_ACCESS" && m.Name != "UNIBUS_AUDIT" { // these are names of streams
 				t.Error(m.Problem)
 			}
 		}

@@ -12,8 +12,8 @@ import (
 // commandFlag is the only flag of a service that may hold a secret, as an argument of its command.
 const commandFlag = "stop-server"
 
-// ParseFlags parses the flags of a service, whose defaults may come from variables. It returns an error if one has a secret,
-// which the service might publish as its name or look up as an address. Errors and help go to output without secrets.
+// ParseFlags parses the flags of a service, whose defaults may come from variables. It returns an error if a flag contains a
+// secret, which the service might publish as its name or look up as an address. Errors and help go to output without secrets.
 func ParseFlags(fs *flag.FlagSet, args []string, output io.Writer) error {
 	fs.SetOutput(redactingWriter{output})
 	err := fs.Parse(args)
@@ -25,7 +25,8 @@ func ParseFlags(fs *flag.FlagSet, args []string, output io.Writer) error {
 	return err
 }
 
-// redactingWriter relies on package flag, which writes each message whole.
+// redactingWriter removes secrets from what it writes. No secret is split between two writes, because package flag
+// writes each message whole.
 type redactingWriter struct{ to io.Writer }
 
 func (w redactingWriter) Write(text []byte) (int, error) {
@@ -42,7 +43,7 @@ func LogOptions() *slog.HandlerOptions {
 			text = a.Value.String()
 		case slog.KindAny:
 			if err, ok := a.Value.Any().(error); ok {
-				text = fmt.Sprint(err) // it survives a nil pointer
+				text = fmt.Sprint(err) // unlike err.Error(), this does not panic on a nil pointer
 			}
 		}
 		if redacted := bus.RedactSecrets(text); redacted != text {

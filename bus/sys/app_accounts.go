@@ -30,8 +30,8 @@ func (all AppAccounts) String() string {
 	return strings.Join(words, " ")
 }
 
-// AppAccountsIn returns the accounts that a server's metadata lists, without those that it cannot read. It returns nil only if
-// the configuration is from before level 9.
+// AppAccountsIn returns the accounts that a server's metadata lists, and skips unreadable entries. It returns nil only if the
+// configuration is from before level 9.
 func AppAccountsIn(metadata map[string]string) AppAccounts {
 	list, ok := metadata[AppAccountsKey]
 	if !ok {
@@ -56,7 +56,7 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 }
 
 // RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in account CTRL. The result
-// lacks a node that has not answered within 2 s, and has nil for one whose configuration is from before level 9.
+// lacks a node that has not answered within 2 s, and has nil for a node whose configuration is from before level 9.
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
 	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
 	return accountsOf(servers), err

@@ -26,7 +26,7 @@ func FormatAppShares(shares []bus.AppShare) string {
 	return strings.Join(rows, shareSeparator)
 }
 
-// AppSharesIn returns the shares that a server's metadata lists, without those that it cannot read.
+// AppSharesIn returns the shares that a server's metadata lists, and skips unreadable entries.
 func AppSharesIn(metadata map[string]string) (shares []bus.AppShare) {
 	for row := range strings.SplitSeq(metadata[AppSharesKey], shareSeparator) {
 		if s, err := bus.ParseShare(row); err == nil {

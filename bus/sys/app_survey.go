@@ -64,7 +64,8 @@ func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
 	return list, errors.Join(errs...)
 }
 
-// declaredBy returns the selected accounts of any of the servers. While a change is rolled out, the limits are those of the first.
+// declaredBy returns the selected accounts of any of the servers. While a change is rolled out, the limits are those of the first
+// server by name that has the account.
 func (s AppSurvey) declaredBy(servers map[string]AppAccounts) []bus.AppAccountInfo {
 	nodes := slices.Sorted(maps.Keys(servers))
 	all := AppAccounts{}
@@ -102,7 +103,7 @@ type appJsz struct {
 
 type appReplica struct {
 	Name  string `json:"name"`
-	Group string `json:"stream_raft_group"` // also a stream with one replica has the name of a group
+	Group string `json:"stream_raft_group"` // set even for a stream with one replica
 	State struct {
 		Messages uint64 `json:"messages"`
 		Bytes    uint64 `json:"bytes"`

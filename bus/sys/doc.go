@@ -1,5 +1,5 @@
-// Package sys talks to nats-server itself. It knows the wire formats of the
-// server, and alone the oldest allowed version.
+// Package sys talks to nats-server itself. It knows the wire formats of the server, and is the only package that
+// knows the oldest allowed version.
 //
 // This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
 //

@@ -240,7 +240,7 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// maxExpiryDelay is how late a server that expires messages normally may remove one. It looks every 250 ms at most.
+// maxExpiryDelay is how long an expired message may stay on a healthy server, which looks for such messages at most every 250 ms.
 const maxExpiryDelay = time.Second
 
 // Replicas returns the state of the server's own replicas, by stream name. It is empty unless j was requested with streams.

@@ -181,7 +181,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	token.CreatedBy = "direct"
 	token.Ended = bus.TokenRevoked
 	program.Tokens = &[]bus.LoginToken{token}
-	program.Workloads = &[]bus.WorkloadLogin{{ // a restore keeps only one that has ended as it is
+	program.Workloads = &[]bus.WorkloadLogin{{ // this login has ended, because a restore changes every login that still works
 		ID: "9f86d081884c7d65", Name: "k8s", Audience: "unibus://5e884898da280471/program/k8s", NotBefore: past, CreatedAt: past,
 		CreatedBy: "direct", Ended: bus.TokenRevoked, EndedAt: &past,
 		WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "program"}}},

@@ -1,4 +1,5 @@
-// Package secrets generates the random parts of invites, hooks and login tokens. Their forms are stored and promised.
+// Package secrets generates the random parts of invites, hooks and login tokens. Their formats must not change,
+// because they are stored and documented.
 package secrets
 
 import (

@@ -24,7 +24,7 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 }
 
 // GrantToHost returns host with the accounts of the reusable invite that enrols it. former is the user whose handle it reclaims,
-// or zero. A rebuilt host gets no more than that user had, so that a reclaim does not undo what an admin has narrowed or revoked.
+// or zero. A rebuilt host gets no more than former had, so that a reclaim does not undo what an admin has narrowed or revoked.
 func (c Change) GrantToHost(host bus.User, accounts []bus.AccountAccess, former bus.User) bus.User {
 	for _, given := range accounts {
 		given.AccountRights = given.For(host.Handle)
@@ -41,8 +41,8 @@ func (c Change) GrantToHost(host bus.User, accounts []bus.AccountAccess, former 
 	return host
 }
 
-// inherit returns the grant old, and those that follow it, with no more than the rights given. isDecided is false if neither's
-// rights include the other's, so that an admin has to decide. Such a later grant is left out.
+// inherit returns the grant old, and the grants that follow it, limited to the rights given. isDecided is false if neither old nor
+// given includes the other's rights, so that an admin has to decide. A following grant that is undecided in this way is left out.
 func (c Change) inherit(old bus.AccountGrant, given bus.AccountRights) (_ bus.AccountGrant, isDecided bool) {
 	if old.Afterwards != nil {
 		later, isKept := c.inherit(*old.Afterwards, given)

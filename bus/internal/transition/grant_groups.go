@@ -30,14 +30,15 @@ func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
 	}
 	grants := slices.Clone(withoutOwnGrant(u, account).AccountGrants())
 	for i, g := range grants {
-		if g.Account == account { // a restore takes an unchanged time as proof that no revoke came in between
+		if g.Account == account { // renew the time: a restore takes an unchanged time as proof that no revoke came in between
 			grants[i].GrantedAt = c.At
 		}
 	}
 	return u.WithAccountGrants(grants)
 }
 
-// HoldsGroupsBack reports whether u has a revoke or limits for an account that bind their groups, at now or later.
+// HoldsGroupsBack reports whether u has a revoke or limits that keep them from getting all that their groups may
+// give in an account, at now or later.
 func HoldsGroupsBack(u bus.User, account bus.AppAccount, now time.Time) bool {
 	own, _ := u.OwnGrant(account, now)
 	return slices.ContainsFunc(Sequence(own), func(g bus.AccountGrant) bool {
@@ -61,7 +62,8 @@ func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 	return adopted
 }
 
-// adopt returns the grant own, which may be nil, with group in place of all that it leaves to the groups.
+// adopt returns the user's own grant, changed so that it no longer depends on their groups: wherever it left the
+// rights to the groups, it now has those of group. own may be nil.
 func (c Change) adopt(own *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
 	if own == nil {
 		return group

@@ -14,11 +14,11 @@ import (
 type grantState struct {
 	account bus.AppAccount
 	own     *bus.AccountGrant // their own grant or limits, if valid
-	last    *bus.AccountGrant // the same, also if it has ended
+	last    *bus.AccountGrant // their own grant or limits, even if ended
 	group   *bus.AccountGrant // what their groups give
-	current *bus.AccountGrant // what results from these
+	current *bus.AccountGrant // what the user has as a result of own and group
 
-	revokedBy string // also if a temporary grant sets the revoke aside
+	revokedBy string // who has revoked the account, even if a temporary grant sets that revoke aside
 	usesSSO   bool
 }
 
@@ -47,7 +47,7 @@ func (s grantState) groupExceeds(g bus.AccountGrant) bool {
 	return s.group != nil && s.revokedBy == "" && !covers(g, *s.group)
 }
 
-// start returns the terms that stay unless a command names them.
+// start returns the grant from which a command starts. Its terms stay unless the command names others.
 func (s grantState) start() bus.AccountGrant {
 	if s.current != nil {
 		return *s.current

@@ -10,7 +10,8 @@ import (
 
 // This file applies the rights that a command names to those that a user has.
 
-// amendRights returns have with what named has, so that a limit that nobody names stays.
+// amendRights returns the present rights have, amended by the rights that a command has named. A limit that the
+// command does not name stays.
 func amendRights(have, named bus.AccountRights) bus.AccountRights {
 	if have.Mode != bus.AccountPatterns {
 		publish, subscribe := have.Permissions()
@@ -24,11 +25,11 @@ func amendRights(have, named bus.AccountRights) bus.AccountRights {
 	if namesPresets || named.Inbox != "" {
 		have.Subscribe = withoutBan(have.Subscribe)
 	}
-	if named.Inbox != "" { // it takes the place of the inboxes that the user had
+	if named.Inbox != "" { // a private inbox replaces the inboxes that the user could read before
 		isInbox := func(pattern string) bool { return strings.HasPrefix(pattern, "_INBOX.") }
 		have.Subscribe.Allow = slices.DeleteFunc(slices.Clone(have.Subscribe.Allow), isInbox)
 	}
-	if named.Inbox != "" || named.UsesDefaultInbox() { // subscribe-only has this deny, with which no reply would arrive
+	if named.Inbox != "" || named.UsesDefaultInbox() { // remove the deny of inboxes that subscribe-only has, or no reply would arrive
 		have.Subscribe.Deny = without(have.Subscribe.Deny, "_INBOX.>")
 	}
 	have.Inbox = cmp.Or(named.Inbox, have.Inbox)
@@ -38,7 +39,8 @@ func amendRights(have, named bus.AccountRights) bus.AccountRights {
 	return have
 }
 
-// withoutBan returns p without a deny of everything, which would void a preset, and without the patterns that it has voided.
+// withoutBan removes a deny of everything from p, because it would override the subjects of a preset. It also removes the
+// allowed patterns that this deny has overridden, so that they do not take effect.
 func withoutBan(p bus.SubjectPatterns) bus.SubjectPatterns {
 	if !slices.Contains(p.Deny, ">") {
 		return p
@@ -50,7 +52,7 @@ func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
 	out := bus.SubjectPatterns{Allow: have.Allow, Deny: slices.Clone(have.Deny)}
 	if len(named.Allow) > 0 {
 		out.Allow = named.Allow
-		out.Deny = without(out.Deny, ">") // it would void the list
+		out.Deny = without(out.Deny, ">") // a deny of everything would override the new allow list
 	}
 	for _, pattern := range named.Deny {
 		if !slices.Contains(out.Deny, pattern) {
@@ -64,9 +66,10 @@ func without(patterns []string, unwanted string) []string {
 	return slices.DeleteFunc(slices.Clone(patterns), func(pattern string) bool { return pattern == unwanted })
 }
 
-// takesUnnamed reports whether limits, which have only what commands have named, would take more from a user than wanted does, which
-// is their rights with the same command applied. Presets, responses and an inbox share their direction with its allow list, so a limit
-// that names one of them excludes the others. Such limits have to state the whole rights.
+// takesUnnamed reports whether limits would take rights from a user that no command has named. limits has only what
+// commands have named, and wanted is the user's present rights with the same command applied. The two can differ because
+// presets, responses and an inbox count as part of an allow list, so limits that name one of them exclude the others.
+// Such limits have to state the whole rights.
 func takesUnnamed(limits, wanted bus.AccountRights) bool {
 	return wanted.IsExtended() && !limits.Includes(wanted)
 }

@@ -10,13 +10,13 @@ import (
 // GrantWidening says whether one record of a user gives more in an account than another, at any time.
 type GrantWidening struct {
 	Widens bool
-	Until  *time.Time // when the last such time ends; nil if it does not
+	Until  *time.Time // the end of the last period in which it gives more; nil if that period never ends
 }
 
 // CompareGrants returns what next gives in an account beyond old, from now on. Access that would outlast the user's groups counts
 // as more.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
-	times := []time.Time{now} // between two of them, nothing changes
+	times := []time.Time{now} // the times at which access can change
 	for _, u := range []bus.User{old, next} {
 		own, _ := u.OwnGrant(account, now)
 		for _, g := range Sequence(own) {

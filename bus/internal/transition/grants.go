@@ -9,13 +9,13 @@ import (
 
 // This file has the transitions that an admin's bus.GrantChange names.
 
-// LaterGrantsLevel is the first level at which a grant can limit a group's, or say what follows its expiry. A service of level 9
-// would take limits for a permanent grant, and drop what follows.
+// LaterGrantsLevel is the first level at which a user's own grant can limit that of their groups, or say what follows its
+// expiry. A service of level 9 would take limits for a permanent grant, and drop what follows.
 const LaterGrantsLevel = stream.Level10
 
 // Grant returns u with the rights, the limit of connections and the expiry that asked names for an account. If u has these
-// already, it returns u itself. Below LaterGrantsLevel the result needs that level if its expiry would otherwise widen access,
-// and the caller must then refuse it.
+// already, it returns u itself. If the expiry would otherwise widen access, the result uses the fields of LaterGrantsLevel
+// even below that level, and the caller must then refuse it.
 func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange) bus.User {
 	asked.Temporary = asked.Temporary && asked.ExpiresAt != nil && c.Level >= LaterGrantsLevel
 	if asked.Rights != nil {
@@ -78,13 +78,13 @@ func (c Change) withNamed(from bus.AccountGrant, asked bus.GrantChange) bus.Acco
 	return g
 }
 
-// withAfterwards returns next with what follows its expiry, such that the expiry lifts no revoke and no limit.
+// withAfterwards returns next with the grant that applies after its expiry, chosen so that the expiry lifts no revoke and no limit.
 func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.GrantChange) bus.AccountGrant {
 	if next.ExpiresAt == nil {
 		return next
 	}
 	canStore := c.Level >= LaterGrantsLevel
-	if canStore || s.usesSSO { // without groups, nothing would undo the revoke
+	if canStore || s.usesSSO { // only groups could undo the revoke, so below that level only their users need it
 		next.RevokedBy = s.revokedBy
 	}
 	switch namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil; {
@@ -99,14 +99,16 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 	return next
 }
 
-// exceedsRevoked reports whether the user's access is revoked, and next gives more than they had. The revoked grant must then
-// follow next, or a later grant that names no rights would start from those of a short exception.
+// exceedsRevoked reports whether the user's access is revoked, and next gives more than the revoked grant did. The revoked
+// grant must then be stored to follow next. Otherwise a later command that names no rights would start from the wider rights
+// of next, which were only a short exception.
 func (s grantState) exceedsRevoked(next bus.AccountGrant) bool {
 	return s.own == nil && s.revokedBy != "" && !covers(*s.last, next)
 }
 
-// remainderOf returns what is left of the grant g, and of those that follow it, once next has expired. If isException is true, a
-// grant that next exceeds applies again. Any other ends, but goes on to hold back what it has kept the user's groups from giving.
+// remainderOf returns what is left of the grant g, and of the grants that follow it, once next has expired. If isException is
+// true, a grant that next exceeds applies again. Any other grant ends, but if it gave less than the user's groups do, it stays as
+// a limit on the groups.
 func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
 	if g == nil || g.EndedAt != nil { // an ended grant that follows another one is a revoke, which stays
 		return g
@@ -126,8 +128,8 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 	return left.Afterwards
 }
 
-// limitLater returns the grant g, and those that follow it, with no more than asked names. nil stands for what the groups give.
-// A limit that names no expiry has none.
+// limitLater returns the grant g, and the grants that follow it, limited to what asked names. A nil g stands for what the
+// groups give. Limits for which asked names no expiry are permanent.
 func (c Change) limitLater(s grantState, g *bus.AccountGrant, asked bus.GrantChange) *bus.AccountGrant {
 	limits := c.withNamed(fullGrant(s.account), asked)
 	if from := cmp.Or(g, s.group); from != nil && asked.Rights != nil {

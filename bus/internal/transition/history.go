@@ -22,8 +22,8 @@ func Last(records Records, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) 
 	return bus.Membership{}, false
 }
 
-// Current returns the record from which a transition for user k in room id starts. If k has none, its Status is empty, and it
-// has the removal and the limits of k's former keys, which a new key must not shed.
+// Current returns the record from which a transition for user k in room id starts. If k has no membership there, the result
+// has an empty Status, and carries the removal and the limits of k's former keys, so that nobody sheds them with a new key.
 func Current(records Records, id bus.RoomID, k bus.UserKey) bus.Membership {
 	last, _ := Last(records, id, k)
 	if last.User == k {

@@ -9,7 +9,7 @@ import (
 
 // This file has the transitions that change the role or the term of a present member.
 
-// SetRole changes the current role and leaves the term, so a role that ends with a group or another room still does.
+// SetRole changes the current role and keeps the term. A membership that ends with a group or another room still ends with it.
 func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	isPromoted := m.Role != bus.Owner && role == bus.Owner
 	if isPromoted && c.Level >= stream.Level8 {
@@ -19,8 +19,8 @@ func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	return c.fitTopics(m, role)
 }
 
-// SetPermanentRole replaces both the permanent role and a temporary one. If a group gave the former, it still ends with the
-// group: see Adopt.
+// SetPermanentRole replaces both the permanent role and any temporary role. If the old permanent role came from a group,
+// the new one still ends with that group: see Adopt.
 func (c Change) SetPermanentRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	m.ExpiresAt = nil
 	m.Afterwards = ""
@@ -30,8 +30,8 @@ func (c Change) SetPermanentRole(m bus.Membership, role bus.RoomRole) bus.Member
 	return c.SetRole(m, role)
 }
 
-// SetTemporaryRole puts a role above the permanent one, in place of any other temporary role. It is an on-call shift, unless
-// Approve follows.
+// SetTemporaryRole puts a role above the permanent one, in place of any other temporary role. The role counts as an on-call
+// shift, unless Approve is called next.
 func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time.Time) bus.Membership {
 	m.Afterwards = m.PermanentRole()
 	m.ExpiresAt = &until
@@ -45,21 +45,23 @@ func (c Change) Adopt(m bus.Membership) bus.Membership {
 	return m
 }
 
-// Approve records that m, which was old before, answers the access request made at requestedAt. A user on call who requests
-// more access stays on call.
+// Approve records that the membership m answers the access request made at requestedAt. old is the membership before the
+// approval. A user on call who requests more access stays on call.
 func (c Change) Approve(old, m bus.Membership, requestedAt time.Time) bus.Membership {
 	wasOnCall := old.Status == bus.Present && old.ExpiresAt != nil && !old.IsByRequest()
 	m.Answers = &requestedAt
 	return c.markAssigned(m, wasOnCall)
 }
 
-// DependOn makes a temporary role end when its user leaves the room trusted. If that is empty, it depends on no room.
+// DependOn makes a temporary role end when its user leaves the room with the ID trusted. If trusted is empty, the
+// role depends on no room.
 func (Change) DependOn(m bus.Membership, trusted bus.RoomID) bus.Membership {
 	m.Through = trusted
 	return m
 }
 
-// markAssigned stores whether a temporary role is an on-call shift. Without Answers it is one anyway.
+// markAssigned stores whether a temporary role is an on-call shift. A role without Answers always counts as a
+// shift, and needs no mark.
 func (c Change) markAssigned(m bus.Membership, isShift bool) bus.Membership {
 	m.Assigned = isShift && m.ExpiresAt != nil && m.Answers != nil && c.Level >= stream.Level8
 	return m

@@ -21,8 +21,8 @@ func New(by string, now time.Time, level stream.Level) Change {
 	return Change{By: by, At: now.UTC().Truncate(time.Millisecond), Level: level}
 }
 
-// Add begins a membership, which is permanent if until is nil. Of former, the record that it replaces, it keeps what must
-// outlast a membership.
+// Add begins a membership, which is permanent if until is nil. former is the record that it replaces, from which it keeps
+// what must outlast a membership, such as the topics.
 func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) bus.Membership {
 	former = c.fitTopics(former, role)
 	m := bus.Membership{
@@ -33,7 +33,7 @@ func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) 
 		Adds:    former.Adds,
 		Topics:  former.Topics, TopicsChangedAt: former.TopicsChangedAt,
 	}
-	if m.Topics != nil && former.Status != "" { // the removal may not be confirmed, so wider consumers may still exist
+	if m.Topics != nil && former.Status != "" { // the removal may be unconfirmed, so consumers for more topics may still exist
 		m.TopicsChangedAt = &c.At
 	}
 	if until != nil {
@@ -52,7 +52,8 @@ func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Tim
 	return m
 }
 
-// lastingRemoval returns the RemovedBy of a record that may end by itself. Without it, a group would then add the user again.
+// lastingRemoval returns the RemovedBy that a temporary membership or an invitation takes over from former. Without it, a
+// group would add the removed user again once that record has ended.
 func (c Change) lastingRemoval(former bus.Membership) string {
 	if c.Level < stream.Level8 {
 		return ""

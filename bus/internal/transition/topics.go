@@ -15,7 +15,7 @@ func (c Change) SetTopics(m bus.Membership, topics *bus.TopicPermissions) bus.Me
 	return m
 }
 
-// fitTopics takes the patterns for publishing from a limited member whose role does not allow any.
+// fitTopics removes the patterns for publishing from a limited membership if role may not publish.
 func (c Change) fitTopics(m bus.Membership, role bus.RoomRole) bus.Membership {
 	if m.Topics == nil || role.MayPublish() {
 		return m

@@ -8,13 +8,14 @@ import (
 
 // Widening says in which ways one membership gives more than another. The zero value means in none.
 type Widening struct {
-	PermanentRole bool // it is higher, or there was none
-	TemporaryRole bool // it is higher, lasts longer, or no longer ends with another room
+	PermanentRole bool // the permanent role is higher, or there was none
+	TemporaryRole bool // the temporary role is higher, lasts longer, or no longer ends with another room
 	LeavesGroup   bool // the permanent role no longer ends with a single sign-on group
 	Topics        bool // some topic is no longer excluded
 }
 
-// Compare returns what next gives beyond old. An invitation counts as nothing in old, and as accepted in next.
+// Compare returns what next gives beyond old. If old is an invitation, it gives nothing. If next is an invitation,
+// it counts as accepted.
 func Compare(old, next bus.Membership) Widening {
 	if old.Status != bus.Present {
 		old = bus.Membership{Topics: old.Topics}
