@@ -1,5 +1,5 @@
-// Package appstream reads what each nats-server says about its own replicas of the streams of application accounts. A leader's
-// word about its followers can be wrong, so repairs, rollouts and backups compare these.
+// Package appstream reads what each nats-server says about its own replicas of the streams of application accounts. What a
+// leader reports about its followers can be wrong, so repairs, rollouts and backups compare the servers' own reports.
 package appstream
 
 import (
@@ -20,7 +20,8 @@ type Replica struct {
 	State sys.ReplicaState
 	// Created tells a stream from an earlier one of the same name.
 	Created time.Time
-	// Group names the stream's Raft group, or would with more replicas. All replicas of a stream have the same.
+	// Group names the stream's Raft group, and is set even for a stream with one replica. It is the same in all
+	// replicas of a stream.
 	Group string
 	// OldestAt is the time of the replica's oldest message.
 	OldestAt time.Time
@@ -40,7 +41,7 @@ type jsz struct {
 type streamDetail struct {
 	Name    string    `json:"name"`
 	Created time.Time `json:"created"`
-	Group   string    `json:"stream_raft_group"` // also a stream with one replica has the name of a group
+	Group   string    `json:"stream_raft_group"` // set even for a stream with one replica
 	Config  struct {
 		Retention string `json:"retention"`
 	} `json:"config"`

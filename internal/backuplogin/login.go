@@ -17,9 +17,9 @@ import (
 // Derive computes the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
 // ops or of membership-ctrl.
 //
-// It cannot be that key itself, because nats-server admits the keys of its configuration to their own account without asking the
-// auth service. It is derived, and has no file, because each of the two can already write itself a grant. So there is no further
-// secret to distribute or to lose, and it is replaced together with its parent.
+// The parent key cannot log in there itself, because nats-server admits the keys of its configuration to their own account
+// without asking the auth service. Deriving the key gives away nothing, because both parent keys can already write themselves a
+// grant. So there is no further secret to distribute or to lose, and the key is replaced together with its parent.
 func Derive(parentSeed []byte) (nkeys.KeyPair, error) {
 	_, material, err := nkeys.DecodeSeed(parentSeed)
 	if err != nil {

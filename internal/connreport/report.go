@@ -65,7 +65,7 @@ type Reporter struct {
 
 type refusalKey struct {
 	Login
-	address string // tells apart the clients that are no user
+	address string // tells clients apart whose credential belongs to no user
 }
 
 // NoteRefusal reports one refused login. It never blocks.
@@ -75,7 +75,7 @@ func (r *Reporter) NoteRefusal(refusal Refusal) {
 	}
 	key := refusalKey{Login: refusal.Login}
 	limit := maxRefusals
-	if refusal.User == "" { // anybody can cause these, and they must leave room for those of users
+	if refusal.User == "" { // anybody can cause such refusals, so they must not crowd out those of users
 		key.address = refusal.Address
 		limit = maxRefusals / 10
 	}

@@ -1,5 +1,5 @@
-// Package jsapi has the types of JetStream's API that several packages read or write as raw JSON. Those of nats.go would drop
-// unknown fields or refuse unknown values, and only a few packages may import them (.golangci.yml).
+// Package jsapi has the types of JetStream's API that several packages read or write as raw JSON. The types of nats.go would
+// drop unknown fields or refuse unknown values, and only a few packages may import them (.golangci.yml).
 package jsapi
 
 import "errors"

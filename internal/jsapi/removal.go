@@ -4,8 +4,8 @@ import "time"
 
 // Removal has the settings of a stream that decide which messages the server may remove on its own.
 //
-// The store check keeps them on disk, and takes any difference for a change of the stream. So after an upgrade, a new field
-// would make it overlook missing messages once.
+// The store check keeps these settings on disk, and treats any difference as a change of the stream, which may have removed
+// messages. So the first check after an upgrade that adds a field here could overlook lost messages.
 type Removal struct {
 	MaxAge        time.Duration `json:"max_age"`
 	MaxBytes      int64         `json:"max_bytes"`

@@ -1,5 +1,5 @@
-// Package monitoring reads those pages of nats-server's monitoring port for which [sys.Monitor] has no method. A new method
-// there would be promised for ever.
+// Package monitoring reads those pages of nats-server's monitoring port for which [sys.Monitor] has no method. Package sys
+// is public, so a new method there could never be removed.
 package monitoring
 
 import (

@@ -22,7 +22,7 @@ const (
 	signingDomain = "unibus/v1/probe\x00"
 	// maxAge allows for the clock of an operator's machine, and for a whole run of the doctor.
 	maxAge = 5 * time.Minute
-	// keyHintLength is the part of the signer's key that a name carries, so that one signature check is enough.
+	// keyHintLength is how many characters of the signer's key a name carries, so that Verify needs to check only one signature.
 	keyHintLength = 12
 )
 
@@ -40,7 +40,8 @@ func Name(name string, key nkeys.KeyPair, now time.Time) string {
 	return fmt.Sprintf("%s%s%s:%s:%s", name, separator, public[:keyHintLength], at, base64.RawURLEncoding.EncodeToString(signature))
 }
 
-// NameWithSeed is like Name, for the seed file of ops or of membership-ctrl. The auth service knows their backup logins.
+// NameWithSeed is like Name, for the seed file of ops or of membership-ctrl. It signs with the backup key that is
+// derived from that seed, because the auth service knows that key.
 func NameWithSeed(name, seedFile string, now time.Time) string {
 	key, err := backuplogin.Read(seedFile)
 	if err != nil {

@@ -20,7 +20,8 @@ const (
 	asAnySubject
 )
 
-// match allocates nothing, because some callers ask for each message.
+// match compares pattern with other, whose wildcards it interprets as read says. It allocates nothing, because some
+// callers ask for each message.
 func match(pattern, other string, read reading) bool {
 	for {
 		want, patternRest, patternGoesOn := strings.Cut(pattern, ".")

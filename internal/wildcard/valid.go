@@ -31,8 +31,8 @@ func IsTopicPattern(pattern string) bool {
 	return IsValid(pattern, IsTopicToken) && strings.Count(pattern, ".") < MaxTopicTokens
 }
 
-// IsTopicFilter is like IsTopicPattern, but a final > does not count as a token. Such a filter matches no topic, but the SDK
-// has always accepted it, so consumers and scripts may have one.
+// IsTopicFilter is like IsTopicPattern, but a final > does not count as a token. A filter that is valid only for that reason
+// is too long to match any topic, but the SDK has always accepted it, so consumers and scripts may have one.
 func IsTopicFilter(filter string) bool {
 	return IsValid(filter, IsTopicToken) && strings.Count(strings.TrimSuffix(filter, ".>"), ".") < MaxTopicTokens
 }

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// sequences returns every text of one to most of these tokens.
+// sequences returns every text that consists of these tokens, from one token up to most tokens.
 func sequences(most int, tokens ...string) []string {
 	all := slices.Clone(tokens)
 	if most > 1 {
@@ -87,11 +87,11 @@ func TestValidPatterns(t *testing.T) {
 	}
 }
 
-// The module bus has its own copy of this package, which only its exported functions can reach from here.
+// The module bus has its own copy of this package, which this test can reach only through the exported functions of bus.
 func TestBusAgrees(t *testing.T) {
 	t.Run("matcher", func(t *testing.T) {
 		texts := sequences(3, "a", "b", "*", ">", "a>", "")
-		for _, a := range slices.DeleteFunc(slices.Clone(texts), func(a string) bool { return a == "" }) { // the SDK's default
+		for _, a := range slices.DeleteFunc(slices.Clone(texts), func(a string) bool { return a == "" }) { // "" is the SDK's default filter
 			permissions := &bus.TopicPermissions{Subscribe: []string{a}}
 			for _, b := range texts {
 				var intersection []string

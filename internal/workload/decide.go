@@ -46,24 +46,24 @@ type Verdict struct {
 	Reason string // empty: the token proves Login
 	Detail string // for an admin; it may quote claims
 
-	// Machine and Workload are what the audience selects. Unless IsOwn is set, anybody may have written that.
+	// Machine and Workload are what the token's audience selects. Unless IsOwn is set, anybody may have chosen that audience.
 	Machine  bus.User
 	Workload bus.WorkloadLogin
 
-	// IsOwn is set if the issuer has signed the token, for the repository, project or subject of the rule. On a public platform
-	// anybody gets a signed token with any audience.
+	// IsOwn is set if the issuer has signed the token, for the repository, project or subject of the rule. A signature alone is
+	// not enough: on a public platform anybody gets a signed token with any audience.
 	IsOwn bool
 	Login access.Login // set if IsOwn is
 }
 
-// Decide checks a token against the records at state.Now. It is a pure function. If it finds no reason, access.Access.ForLogin
-// decides the rest, as for any login.
+// Decide checks a token against the records at state.Now. It is a pure function. If it finds no reason to refuse the token,
+// access.Access.ForLogin decides the rest, as for any login.
 func Decide(state access.State, text string) (v Verdict) {
 	t, err := parseToken(text)
 	if err != nil {
 		return v.fail(Malformed, "%v", err)
 	}
-	if len(t.audiences) != 1 { // the other recipient could send it here
+	if len(t.audiences) != 1 { // the service behind another audience could replay the token here
 		return v.fail(NoLogin, "the token has %d audiences, and must have one", len(t.audiences))
 	}
 	var isSelected bool
@@ -123,7 +123,7 @@ func (v Verdict) checkSignature(t token, issuer bus.Issuer) Verdict {
 	return v
 }
 
-// checkClaims needs a token whose signature is verified.
+// checkClaims compares the token's claims with the rule of the workload login. The token's signature must have been verified.
 func (v Verdict) checkClaims(t token) Verdict {
 	owner, hasOwner := v.Workload.OwnerClaim()
 	if v.IsOwn = hasOwner && t.claim(owner.Name) == owner.Value; v.IsOwn {

@@ -104,7 +104,8 @@ func gitHubSite() site {
 	return newSite(bus.Claim{Name: "ref", Value: "refs/heads/main"}, bus.Claim{Name: "repository_id", Value: "74"})
 }
 
-// Each check refuses what it is for, and nothing else. Only a token that the issuer has signed for the rule's owner is its own.
+// Each check refuses what it is for, and nothing else. IsOwn is set only for a token that the issuer has signed
+// for the rule's owner.
 func TestDecide(t *testing.T) {
 	state := gitHubSite().state()
 	valid := claimsOf(nil)

@@ -15,7 +15,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// algorithms has neither "none" nor one with a shared key, for which a public key could be passed off as the secret.
+// algorithms lists the accepted signature algorithms. It lacks "none", and the algorithms with a shared secret, for
+// which an attacker could use the public key as the secret.
 var algorithms = []jose.SignatureAlgorithm{
 	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }
@@ -30,7 +31,8 @@ type token struct {
 	issuedAt, notBefore, expiresAt time.Time
 }
 
-// parseToken returns errors of its own, because those of the libraries may quote the text.
+// parseToken decodes a token without verifying it. It returns errors of its own, because the errors of the
+// libraries may quote the token.
 func parseToken(text string) (t token, err error) {
 	if len(text) > bus.MaxWorkloadTokenSize {
 		return t, fmt.Errorf("the token has %d bytes, and may have at most %d", len(text), bus.MaxWorkloadTokenSize)
@@ -63,7 +65,7 @@ func parseToken(text string) (t token, err error) {
 
 // time returns the zero time for a claim that is missing or no number.
 func (t token) time(name string) time.Time {
-	const maxSeconds = 1 << 40 // far enough to be refused, and no overflow
+	const maxSeconds = 1 << 40 // late enough to be refused, and too small to overflow
 	number, _ := t.claims[name].(json.Number)
 	seconds, err := number.Float64()
 	if err != nil {
@@ -75,7 +77,8 @@ func (t token) time(name string) time.Time {
 // claim returns the text, number or truth value of a claim as text, or "".
 func (t token) claim(name string) string { return findClaim(t.claims, name) }
 
-// findClaim tries each slash in name as the step into an object, because some names contain one.
+// findClaim returns the value of a claim, which may be nested. Some names contain a slash themselves, so it tries
+// each slash in name as the step into a nested object.
 func findClaim(object map[string]any, name string) string {
 	if value, exists := object[name]; exists {
 		return scalarText(value)
