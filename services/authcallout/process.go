@@ -320,8 +320,8 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 	p.enforcer.Resync()
 }
 
-// reportStatus reports to the systemd watchdog from the main loop, so a hanging loop is
-// noticed. It also makes the service decide again if the sweep before that has failed.
+// reportStatus reports to the systemd watchdog from the main loop, so a hanging loop is noticed. It also makes a
+// service with a lease try to join again, if it could not because its sweep had failed.
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL { // handleNodeReport applies any newer report
@@ -425,7 +425,7 @@ func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 	return false, refused
 }
 
-// probeName returns the client name by which every auth service knows a probe from a refused client.
+// probeName returns the client name by which every auth service tells this instance's probe from an ordinary refused client.
 func (p *process) probeName() string {
 	key, err := bus.ReadSeed(filepath.Join(p.cfg.credsDir, busSeedFile))
 	if err != nil {

@@ -28,8 +28,8 @@ func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expir
 	return m.admitToAccount(c, req, a, granted.Account.NATSAccount(), perms, expires)
 }
 
-// admitSuspendedFromApp is admitSuspended for a client that wants an application account. It may subscribe to any subject but the
-// notices of other users, which are all that WAIT carries.
+// admitSuspendedFromApp is admitSuspended for a client that wants an application account. It may subscribe to any subject except
+// the notices of other users. That reveals nothing, because notices are the only messages in account WAIT.
 func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
 	perms, err := encodeAppPermissions(a, bus.SubjectPermissions{
 		Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},
@@ -67,5 +67,5 @@ func (e *Enforcer) watchApps(ctx context.Context) {
 		e.cfg.Log.Error("only sweeps find the connections to application accounts", "err", err)
 	}
 	_ = e.cfg.Control.FlushTimeout(kickTimeout)
-	e.Resync() // for those that have opened before
+	e.Resync() // find the connections that were opened before the subscription
 }

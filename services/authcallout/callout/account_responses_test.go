@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A credential has the responses and queue groups of its grant. That of a suspended user has no responses, which no deny would stop.
+// A credential has the responses and queue groups of its grant. The credential of a suspended user allows no responses, because no
+// deny would stop them.
 func TestResponsesInCredentials(t *testing.T) {
 	s := newKeyFixture(t)
 	c, req := s.validRequest(t)

@@ -39,7 +39,8 @@ func TestAdmitToApp(t *testing.T) {
 	}
 }
 
-// The limit of a user's connections spares those in application accounts, but not those that wait for one.
+// The limit of a user's connections does not count connections in application accounts, but does count those of a
+// suspended user that wait for an account.
 func TestUserLimitSparesAccounts(t *testing.T) {
 	inShop := access.Session{Login: access.Login{Account: "shop"}}
 	waiting := inShop

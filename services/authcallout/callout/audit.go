@@ -12,8 +12,9 @@ type Auditor interface {
 	Note(e bus.AuditEntry)
 }
 
-// doctorName is the name of the connections with which unibusctl checks that an unknown key is refused. Anybody may use it, so it
-// only explains an entry: it takes a proof to leave one out, which a doctor of an earlier release lacks.
+// doctorName is the name of the connections with which unibusctl checks that an unknown key is refused. Anybody may use this
+// name, so it only adds an explanation to the audit entry. The entry is omitted only for a probe with a proof, which the doctor
+// of an earlier release does not send.
 const doctorName = "unibus doctor"
 
 // auditDecision writes an audit log entry for the decision to admit or deny a client who has proven who they are. It

@@ -11,13 +11,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file admits backups and restores to application accounts. Their keys come from the configuration and belong to no user, so
-// that a restore can log in to a cluster that has no users yet. No record can end such a session, and so it needs no hold.
+// This file admits backups and restores to application accounts. Their keys come from the configuration and belong
+// to no user, so that a restore can log in to a cluster that has no users yet. No change of a record can end such a
+// session, so its login needs no hold.
 
 // BackupKeys are the public nkeys with which unibusctl copies the streams of application accounts.
 type BackupKeys struct {
-	Snapshot []string // may read them; the nodes have such a key for their nightly backups
-	Restore  []string // may also restore them; only the operator has such a key
+	Snapshot []string // may read the streams; the nodes have such a key for their nightly backups
+	Restore  []string // may also restore streams; only the operator has such a key
 }
 
 func (k BackupKeys) has(nkey string) bool {
@@ -43,7 +44,7 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
 		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
 		"$JS.API.STREAM.MSG.GET.*",         // a snapshot lacks the keys of a bucket that are written meanwhile
-		"$JS.API.STREAM.LEADER.STEPDOWN.*", // readers and new replicas get what the leader has, so a damaged one must not lead
+		"$JS.API.STREAM.LEADER.STEPDOWN.*", // readers and new replicas copy from the leader, so a damaged replica must not lead
 	}
 	subscribe := []string{bus.BackupInboxPrefix + ".>"}
 	reason := "backup"
@@ -54,7 +55,8 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		// Only an ephemeral consumer can read a follower's replica, which a comparison of the replicas needs.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
 		subscribe = append(subscribe, bus.CheckInboxPrefix+".>")
-		// A stream may hold messages that its present settings would refuse, and gets those settings once it has them.
+		// A stream may hold messages that its present settings would refuse. So a restore stores the messages first,
+		// and applies those settings afterwards.
 		publish = append(publish, "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*")
 	}
 	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: subscribe}}

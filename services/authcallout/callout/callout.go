@@ -452,7 +452,7 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		mint = s.minter.admitSuspendedFromApp
 	case isApp:
 		mint = s.minter.admitToApp
-		req.account = granted.Account // it may be the default
+		req.account = granted.Account // the client may have named no account, and got its default account
 		c.login = req.describeLogin()
 	case out.suspended:
 		mint = s.minter.admitSuspended

@@ -28,8 +28,9 @@ const (
 	// claimPrefix is the subject prefix, in account CTRL, on which an instance announces (claims) that it is handling
 	// an authorization request. The sender's node name follows the prefix. The payload is the request's reply subject.
 	claimPrefix = "unibus.ask.login."
-	// withdrawalPrefix is like claimPrefix, for a claimed request that the sender will not answer. If claims arrive late, several
-	// instances claim one request, and without this each would leave it to the other to close the login.
+	// withdrawalPrefix is like claimPrefix, for withdrawing the claim to a request that the sender will not answer.
+	// If claims arrive late, several instances claim one request. Without a withdrawal, each would then leave it to
+	// the others to close the login.
 	withdrawalPrefix = "unibus.ask.undecided."
 	// replyPrefix is the prefix of an authorization request's reply subject. It is followed by the sys.PeerID of the
 	// server that sent the request.
@@ -101,7 +102,7 @@ type dispatcher struct {
 	afterFunc      func(time.Duration, func())
 	claimed        recentSet[string]      // reply subjects of requests that others have claimed
 	claimedByOwner recentSet[string]      // the subset claimed by the instance on the server's own node
-	withdrawn      recentSet[string]      // the subset whose claim was withdrawn, once for each such claim
+	withdrawn      recentSet[string]      // the claimed requests whose claim was withdrawn, counted once for each withdrawal
 	admittedConns  recentSet[responseKey] // connections that a server has admitted
 
 	mu             sync.Mutex
@@ -149,7 +150,7 @@ func (s *Service) handleWithdrawal(m *nats.Msg) {
 }
 
 // withdrawClaim tells the other instances that this one will not answer a request. They may then close its login, but do not take
-// the request over: each would admit a user who is over the rate of the first.
+// the request over. Each instance has its own rate limit, so they would otherwise admit a user whom this instance has just limited.
 func (s *Service) withdrawClaim(j authJob) {
 	if j.isClaimed {
 		_ = s.dispatch.publish(withdrawalPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the login may stay open
@@ -173,7 +174,8 @@ func (s *Service) handleRequest(m *nats.Msg) {
 	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.claimRequest(j) })
 }
 
-// mayDecide reports whether this instance may claim requests. It checks the lease too, because Leave comes a moment after its end.
+// mayDecide reports whether this instance may claim requests. It checks the lease too, because Leave is called only a moment after
+// the lease has ended.
 func (s *Service) mayDecide() bool {
 	_, held := s.view.Lease()
 	return held && s.Joined()

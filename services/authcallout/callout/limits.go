@@ -13,8 +13,8 @@ import (
 // replyMargin is the part of Deadline that is kept for the response after a wait for the servers.
 const replyMargin = 200 * time.Millisecond
 
-// replyWithinLimits is like reply, but closes a login for which its account has no place. If that is in doubt, the servers are
-// asked outside the workers, so that the clients of a full account delay nobody else.
+// replyWithinLimits is like reply, but closes the login if it would exceed a limit of connections. If the servers have to be
+// asked about that, the wait happens outside the workers, so that the clients of a full account delay nobody else.
 func (s *Service) replyWithinLimits(ctx context.Context, j authJob, c *authRequest, req Request, release func(), v decision) {
 	login, needsPlace := s.describePlace(c, v)
 	if !needsPlace || s.cfg.Places.TryAdmit(login) {
@@ -26,7 +26,7 @@ func (s *Service) replyWithinLimits(ctx context.Context, j authJob, c *authReque
 		defer cancel()
 		if verdict := s.cfg.Places.Admit(ctx, login); verdict != connlimit.Fits {
 			v.outcome = closeOutcome(string(verdict), nil)
-			req.account = login.Account // it may be the default, and the log must name it
+			req.account = login.Account // the client may have named no account, and the log must name its default account
 			c.login = req.describeLogin()
 		}
 		s.reply(j, c, req, release, v)
@@ -64,7 +64,8 @@ func (t *connTable) freePlace(c *connection) {
 	}
 }
 
-// isInApp reports whether the connection is in an application account. That of a suspended user waits elsewhere.
+// isInApp reports whether the connection is in an application account. The connection of a suspended user is not:
+// it waits in account WAIT.
 func (c *connection) isInApp() bool { return c.Login.Account != "" && !c.Waits }
 
 func (id connID) client() connlimit.Client { return connlimit.Client{Server: id.server.id, ID: id.cid} }

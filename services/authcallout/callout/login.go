@@ -18,14 +18,14 @@ import (
 // Request identifies a user who has proven themselves, by a signature in verifyClient or by a login token in verifyLoginToken.
 type Request struct {
 	User    bus.UserKey
-	account bus.AppAccount // the one that the client has named, or that of its token
+	account bus.AppAccount // the account that the client has named, or that of its token
 	tokenID string         // empty if the client has proven its key
 
 	workload     access.WorkloadSession // zero unless the client has sent a platform's token
 	workloadName string
 }
 
-// credential returns what the client claims. reason is empty unless the client must be denied whatever it can prove.
+// credential returns what the client claims. reason is set if the client must be denied before any verification.
 func (r *authRequest) credential() (_ access.Credential, reason string) {
 	if r.clientKind != "Client" || r.clientType != "nats" {
 		return access.Credential{}, "kind"
@@ -89,8 +89,9 @@ func isUnknownToken(token string, state access.State) bool {
 
 // identify returns who the client is. If it has not proven that, ok is false, and refusal is the outcome of the request.
 //
-// A wrong token is denied from memory, before the rate limit of any user and without a barrier, so that no number of them delays a
-// valid one. That needs a lease: the creation of a token waits for every service that has one.
+// A wrong token is denied from memory, before the rate limit of any user and without a barrier, so that a flood of wrong tokens
+// cannot delay a valid login. This is safe only with a lease, because the creation of a token waits until every service with a
+// lease knows the token.
 func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok bool) {
 	claimed, reason := c.credential()
 	switch {
@@ -136,7 +137,8 @@ func decideLogin(req Request, a *access.Access, err error, now time.Time) (*acce
 	return part, out
 }
 
-// describeLogin names the account and the login token or workload of a client for the audit log. It is empty for the rooms and a key.
+// describeLogin names the account and the login token or workload of a client for the audit log. It is empty for a
+// login to the rooms with a key.
 func (r Request) describeLogin() (words string) {
 	if r.account != "" {
 		words += ", account " + string(r.account)

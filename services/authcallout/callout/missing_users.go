@@ -6,7 +6,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file keeps the programs of a lost cluster trying until its users are restored. A refusal would end most of them for good.
+// This file keeps the programs of a lost cluster reconnecting until its users are restored. Most programs would
+// stop for good if they were refused.
 
 // ProbeName is the name of the connections with which an auth service checks at its start that an unknown key is refused.
 const ProbeName = "unibus-authcallout probe"
@@ -19,14 +20,14 @@ func (s *Service) handleRestoreNotice(*nats.Msg) {
 	s.lastRestoreNotice.Store(&now)
 }
 
-// userSupply says whether the records may still lack users.
+// userSupply says whether users may still be missing from the records, because the cluster is empty or a restore is running.
 type userSupply struct {
 	isEmpty     bool
 	isRestoring bool
 }
 
 // decideUnknown decides about a key or login token that no record has, given the refusal that it normally gets. The probes of
-// unibus test that refusal, and so always get it. Anybody may use their names, and gains nothing by it. It is a pure function.
+// unibus test that refusal, and so always get it. Anybody may use a probe's name, but gains only a refusal. It is a pure function.
 func decideUnknown(refusal outcome, clientName string, users userSupply) outcome {
 	switch {
 	case clientName == ProbeName || clientName == doctorName:

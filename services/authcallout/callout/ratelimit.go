@@ -66,7 +66,7 @@ func (c *connectLimiter) allow(k bus.UserKey, now time.Time) bool {
 }
 
 // rateLimitKey returns whose rate a request uses up. Each login token and workload login has a rate of its own, so that a program
-// which keeps trying a revoked one cannot delay its user's other programs.
+// which keeps trying a revoked token cannot delay its user's other programs.
 func (r Request) rateLimitKey() bus.UserKey {
 	id := r.tokenID + r.workload.ID
 	if id == "" {

@@ -10,11 +10,10 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file closes connections that are allowed, so that their clients connect again
-// and get a new credential or more rights. A client that follows the hint, such as the
-// Go SDK, loses no message, because it opens the new connection before it closes the
-// old one. The standard NATS libraries pass the hint on as the notice of a server's
-// shutdown, on which some programs stop. So connections to application accounts get none.
+// This file closes connections that are allowed, so that their clients connect again and get a new credential or
+// more rights. A client that follows the hint, such as the Go SDK, loses no message, because it opens the new
+// connection before it closes the old one. The standard NATS libraries pass the hint on as the notice of a server's
+// shutdown, on which some programs stop. So connections to application accounts get no hint.
 
 const (
 	// reconnectTimeout is how long a client has to reconnect after a hint.
@@ -107,8 +106,8 @@ func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration
 	return ttl - spread%(ttl/10+1)
 }
 
-// scheduleLastClose closes a connection in the last seconds of its credential. Its renewal waits for a lease, and may not have
-// happened by then. The server would end the session with an error, after which some libraries never reconnect.
+// scheduleLastClose closes a connection in the last seconds of its credential. The usual renewal needs a lease, and so may not
+// have happened by then. The server would otherwise end the session with an error, after which some libraries never reconnect.
 func (e *Enforcer) scheduleLastClose(c *connection) {
 	expiry := c.Start.Add(sessionLength(e.cfg.TTL, c.id.server.id, c.id.cid))
 	endsWithAccess := c.Ends != 0 && c.Ends < expiry.Unix()
@@ -116,7 +115,7 @@ func (e *Enforcer) scheduleLastClose(c *connection) {
 		expiry = time.Unix(c.Ends, 0)
 	}
 	left := expiry.Sub(e.cfg.Now())
-	if e.cfg.TTL == 0 || left < 0 { // the connection is still open, so its credential is from a longer TTL
+	if e.cfg.TTL == 0 || left < 0 { // if it has outlived that expiry, its credential was issued under a longer TTL
 		return
 	}
 	c.lastCloseTimer = time.AfterFunc(left-lastCloseMargin, func() {
@@ -128,7 +127,8 @@ func (e *Enforcer) scheduleLastClose(c *connection) {
 	})
 }
 
-// isRenewalOverdue reports whether c's access was extended, and no lease has allowed its client to get the longer credential.
+// isRenewalOverdue reports whether c's access was extended, but its client could not get the longer credential because this
+// instance has no lease.
 func (e *Enforcer) isRenewalOverdue(c *connection) bool {
 	_, held := e.view.Lease()
 	a, _ := e.view.Access(c.owner.key)

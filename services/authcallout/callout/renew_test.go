@@ -248,7 +248,7 @@ func TestSessionWithoutLeaseIsClosedInItsLastSeconds(t *testing.T) {
 	})
 }
 
-// The credential ends with the user's expiry. Only if that was extended has the client a reason to come back.
+// The credential ends with the user's expiry. The client has a reason to reconnect only if that expiry was extended.
 func TestExtendedExpiryWithoutLeaseClosesInTheLastSeconds(t *testing.T) {
 	for isExtended, want := range map[bool][]string{true: {kickRequest(1)}, false: nil} {
 		synctest.Test(t, func(t *testing.T) {

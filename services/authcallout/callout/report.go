@@ -10,13 +10,13 @@ import (
 
 // This file tells the membership services why a login fails or a connection is closed, so that they can tell the operator.
 
-// reasonMalformedToken is the reason for a client that has sent something like a login token, but none.
+// reasonMalformedToken is the reason for a client that has sent a text that resembles a login token, but does not have its form.
 const reasonMalformedToken = "malformed_token"
 
 // tokenRemainsPattern matches what is left of a login token after a typo, a cut or a pair of quotes. A submatch is its ID.
 var tokenRemainsPattern = regexp.MustCompile(`(?i:ubt_)([0-9a-f]{16})?|([0-9a-f]{16})_[a-z2-7]{8}`)
 
-// findTokenRemains reports whether the client has sent a login token, whole or damaged. id is empty if that part is damaged.
+// findTokenRemains reports whether the client has sent a login token, whole or damaged. id is empty if the token's ID is damaged.
 func (r *authRequest) findTokenRemains() (id string, found bool) {
 	const maxSearched = 256 // anybody can send long texts
 	for _, text := range []string{r.token, r.password, r.user} {
@@ -41,8 +41,8 @@ func (s *Service) reportRefusal(c *authRequest, out outcome) {
 	})
 }
 
-// findRefusedUser returns whom a refused client has claimed to be, if that is a user. It takes nothing from a client that has not
-// proven itself but a key, a token's ID or an audience that the records have.
+// findRefusedUser returns the user that a refused client has claimed to be, if the records have that user. From a client that has
+// not proven itself it takes only a key, a token's ID or an audience, and only if the records have them.
 func (r *authRequest) findRefusedUser(state access.State) connreport.Login {
 	if r.request.workloadName != "" { // its audience has named the machine
 		return connreport.Login{User: r.request.User.NKey(), Account: r.request.account, Unverified: !r.isVerified}

@@ -147,10 +147,10 @@ func (e *Enforcer) IsSwept(node string) bool {
 	for _, s := range e.table.servers {
 		silent = silent || (s.unresponsive && s.node == node)
 	}
-	isUnconfirmed := func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed } // of an earlier kick
+	isUnconfirmed := func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed } // a kick that the server has not confirmed
 	silent = silent || e.pendingKicks(isUnconfirmed) != nil
-	// An overloaded server is silent too. If each of its logins caused a sweep, they would follow each other without a pause, and
-	// keep it overloaded. One more after a sweep that succeeds could even find it silent again.
+	// An overloaded server is silent too. If each login at that server caused a sweep, the sweeps would follow each other without
+	// a pause, and keep it overloaded. An extra sweep right after a successful one could even find the server silent again.
 	if silent && !e.isSweeping {
 		e.scheduleSweep(e.sweptAt.Add(minSweepInterval))
 	}
@@ -292,7 +292,7 @@ func (e *Enforcer) beginListing() []string {
 	if e.closedWhileListing == nil {
 		e.closedWhileListing = map[connID]bool{}
 	}
-	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum it is the only known one
+	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum, no other node is known
 	for _, n := range e.peers {
 		nodes[n] = true
 	}

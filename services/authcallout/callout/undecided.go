@@ -46,7 +46,7 @@ const (
 type undecidedLogin struct {
 	age              time.Duration // since this instance received the request
 	state            loginState
-	isClaimedByOther bool // and that claim is not withdrawn
+	isClaimedByOther bool // another instance has claimed the request, and has not withdrawn its claim
 	isOnlyObserved   bool // this instance had no lease, and so has not tried to decide
 	isOtherDeciding  bool // another instance has claimed some request since this one arrived
 	isRepeated       bool // the server has asked about this connection before, which it does in a reload
@@ -75,8 +75,8 @@ func decideClose(l undecidedLogin) closeStep {
 	case l.state == loginAdmitted:
 		return staySilent
 	case cannotClose && l.isRepeated:
-		// A server that reloads on a request handles no kick until it has this answer, and accepts no connection either. It would
-		// refuse the login itself, 25 s later.
+		// A server that was asked to reload handles no kick, and accepts no connection, until it has an answer to this request.
+		// Without one it would refuse the login itself, 25 s later.
 		return refuseLogin
 	case cannotClose:
 		return giveUp

@@ -20,7 +20,8 @@ func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outc
 }
 
 func (cs controlServers) queryLogin(ctx context.Context, c *authRequest) loginState {
-	// Several servers may respond on this subject, so the server keeps the way back for minutes, unless the inbox is unsubscribed.
+	// Several servers may respond on this subject, so the server remembers the route for their replies for minutes. Use an inbox
+	// of our own, because unsubscribing from it ends that.
 	inbox := cs.control.NewInbox()
 	responses := make(chan *nats.Msg, 4)
 	sub, err := cs.control.ChanSubscribe(inbox, responses)

@@ -263,7 +263,7 @@ func TestWithdrawnClaimLetsTheLoginBeClosed(t *testing.T) {
 			t.Errorf("published on %s", got)
 		}
 		reply := []byte(replySubject("n1", "login"))
-		f.service.handleWithdrawal(&nats.Msg{Subject: withdrawalPrefix + "n1", Data: reply}) // its own comes back
+		f.service.handleWithdrawal(&nats.Msg{Subject: withdrawalPrefix + "n1", Data: reply}) // an instance receives its own withdrawal too
 		for i, node := range []string{"n2", "n3"} {
 			f.service.handleClaim(&nats.Msg{Subject: claimPrefix + node, Data: reply})
 			if i < withdrawals {

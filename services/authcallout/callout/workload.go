@@ -11,7 +11,8 @@ import (
 
 // This file logs in the pods and jobs that send their platform's token. Package workload decides.
 
-// identifyWorkload is identify for such a client. Like a wrong login token, a wrong one is refused from memory.
+// identifyWorkload is identify for a client that has sent a platform's token. A wrong token is refused from memory,
+// like a wrong login token.
 func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (req Request, refusal outcome, ok bool) {
 	if _, held := s.view.Lease(); !held {
 		return req, closeOutcome("no_lease", nil), false
@@ -23,7 +24,7 @@ func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (r
 	req = Request{User: v.Machine.Key, account: v.Workload.Account, workload: v.Login.Workload, workloadName: v.Workload.Name}
 	c.request = req
 	c.login = req.describeLogin()
-	if v.IsOwn { // only this reaches the audit log, which strangers must not be able to fill
+	if v.IsOwn { // only such tokens reach the audit log, which strangers must not be able to fill
 		c.nkey = v.Machine.Key.NKey()
 		c.isVerified = true
 	}
@@ -57,7 +58,8 @@ func workloadOutcome(reason string) outcome {
 	return outcome{reason: reason, permanent: true}
 }
 
-// keyRequestInterval keeps a flood of unknown keys from becoming one of messages. The membership services bound the fetches.
+// keyRequestInterval is the shortest time between two requests for an issuer's keys, so that a flood of tokens with unknown
+// keys causes no flood of messages. The membership services limit the fetches themselves.
 const keyRequestInterval = 2 * time.Second
 
 // keyRequests remembers when each issuer's keys were last requested.
@@ -86,7 +88,7 @@ func (s *Service) requestKeys(issuer bus.IssuerName) {
 	}
 }
 
-// longestSession returns the time within which a connection must log in again, if that of other connections is ttl.
+// longestSession returns the time after which c must log in again: ttl, or the limit of its workload login if that is shorter.
 func (c *connection) longestSession(ttl time.Duration) time.Duration {
 	if own := time.Duration(c.Login.Workload.Seconds) * time.Second; own > 0 {
 		return min(own, ttl)

@@ -54,8 +54,8 @@ func (v *workloadView) sign(keyID string, repository, expiry int) string {
 	return signed + "." + encode(ed25519.Sign(v.key, []byte(signed)))
 }
 
-// A stranger's token stays out of the audit log, an unknown key closes the login, and a flood of those is one request for keys.
-// Each shows among the machine's refusals.
+// A stranger's token stays out of the audit log, an unknown key closes the login, and a flood of unknown keys causes only one
+// request for keys. Each of these logins shows among the machine's refusals.
 func TestIdentifyWorkload(t *testing.T) {
 	view := newWorkloadView(t)
 	requests := 0

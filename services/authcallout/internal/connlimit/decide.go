@@ -5,11 +5,11 @@
 //
 // The limits are approximate. Logins at different nodes at the same moment can take the same free place, and the places of a
 // frozen node are given away although it may return. Each node alone admits no more than the limit, and the server's own, higher
-// max_connections remains as a backstop. A limit is no right of access, so a login is admitted while its limit is unknown.
-// In a storm it also errs the other way: a client that gives up a login and tries again has two places for some seconds.
+// max_connections remains as a backstop. A limit is not an access control, so a login is admitted while its limit is unknown. In a
+// storm of logins the count can also be too high: a client that gives up a login and tries again has two places for some seconds.
 package connlimit
 
-// Verdict says whether a login has a place. Any but Fits is the reason in logs and metrics.
+// Verdict says whether a login has a place. Every value but Fits also serves as the reason in logs and metrics.
 type Verdict string
 
 // The verdicts.
@@ -28,7 +28,7 @@ type serverUsage struct {
 	isSilent bool // it is dead, frozen or cut off, so its clients are about to log in elsewhere
 }
 
-// decide says whether one more connection fits into limits, of which 0 means none. It is a pure function.
+// decide says whether one more connection fits into limits. A limit of 0 means no limit. It is a pure function.
 func decide(limits counts, servers []serverUsage) Verdict {
 	var used counts
 	for _, s := range servers {

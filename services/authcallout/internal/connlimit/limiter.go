@@ -11,7 +11,8 @@ const (
 	responseTimeout = 500 * time.Millisecond
 	// maxLimitAge is how long the limits that a server has declared are trusted. A reload changes them without any event.
 	maxLimitAge = 2 * time.Second
-	// refreshAge is the age of these limits at which a login asks for them again without waiting, so that none waits in a storm.
+	// refreshAge is the age of a server's limits at which a login requests them again in the background, so that no login has to
+	// wait for them in a storm.
 	refreshAge = maxLimitAge / 4
 )
 
@@ -85,8 +86,8 @@ func (l *Limiter) waitForResponse(ctx context.Context) {
 	}
 }
 
-// awaitedServers returns the servers whose connections count against a login, and that were not among the responses after the
-// given number. The caller must hold mu.
+// awaitedServers returns the servers whose connections count against a login, and that have not responded since l.responses
+// had the value responses. The caller must hold mu.
 func (l *Limiter) awaitedServers(login Login, responses uint64) (awaited []*server) {
 	for _, s := range l.servers {
 		if !s.isSilent && s.byAccount[login.Account] > 0 && s.lastResponse <= responses {

@@ -107,7 +107,7 @@ func TestFullAccountAdmitsNobodyUntilAPlaceIsFree(t *testing.T) {
 		f.want(AccountFull, "A", web, 0)
 		f.want(Fits, "A", billing, 0)
 		f.NoteClosed(onB)
-		f.NoteClosed(onB) // an event, and then a list
+		f.NoteClosed(onB) // reported twice: by an event, and then by a list
 		f.want(Fits, "A", web, 0)
 		f.want(AccountFull, "B", worker, 0)
 	})
@@ -148,7 +148,7 @@ func TestServerThatReturnsCountsAgain(t *testing.T) {
 		f.want(Fits, "B", web, 0)
 		f.setLimit("B", 0)
 		f.want(Fits, "A", web, 0)
-		f.want(AccountFull, "B", web, 0) // it asks, so it is alive
+		f.want(AccountFull, "B", web, 0) // B asks about this login, so B is alive
 		f.respond("B", 2)
 		f.setLimit("B", 2)
 		f.want(AccountFull, "A", web, 0)
@@ -178,7 +178,7 @@ func TestBurstTakesOnlyTheFreePlaces(t *testing.T) {
 	})
 }
 
-// Two auth services may decide about one login. The slower one finds it in the last place.
+// Two auth services may decide about one login. The slower service finds that this very login has taken the last place.
 func TestLoginDoesNotCountAgainstItself(t *testing.T) {
 	withServers(t, 1, func(f *fixture) {
 		c := f.open("A", web, 1)

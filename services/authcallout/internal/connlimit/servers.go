@@ -31,7 +31,7 @@ type server struct {
 
 	declared     sys.AppAccounts
 	respondedAt  time.Time
-	lastResponse uint64 // Limiter.responses at that time
+	lastResponse uint64 // the value of Limiter.responses at its last response
 	isSilent     bool   // a login has waited for it in vain, and it has not responded since
 }
 
@@ -41,7 +41,7 @@ func (l *Limiter) Watch(control *nats.Conn) error {
 	if _, err := control.Subscribe(inbox, func(m *nats.Msg) { l.handleResponse(m.Data) }); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the servers' limits of connections: %w", err)
 	}
-	l.ping = func() { _ = control.PublishRequest(pingSubject, inbox, nil) } // a ping that is not sent is one without responses
+	l.ping = func() { _ = control.PublishRequest(pingSubject, inbox, nil) } // a failure looks like a ping that no server answers
 	return nil
 }
 
@@ -60,7 +60,8 @@ func (l *Limiter) schedulePing() {
 	})
 }
 
-// handleResponse takes a server's response to a ping. It also counts when it is late, as that of a frozen server that returns.
+// handleResponse records a server's response to a ping. A late response counts too, such as that of a frozen
+// server that runs again.
 func (l *Limiter) handleResponse(data []byte) {
 	var response struct {
 		Server struct {
