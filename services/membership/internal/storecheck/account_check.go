@@ -11,8 +11,9 @@ import (
 // bounded amount of them, and leaves the rest to Watch.
 
 const (
-	// startReadLimit is how many bytes of new or changed blocks a check reads, and again how many of unchanged ones. It also reads
-	// what has changed in each stream's Raft log and newest block, which a crash may have left unusable.
+	// startReadLimit is how many bytes of new or changed blocks a check reads, with the same limit again for
+	// unchanged blocks. Beyond this limit, the check reads what has changed in each stream's Raft log and newest
+	// block, which a crash may have left unusable.
 	startReadLimit = 256 << 20
 	// startConsumersTimeout is the time after which a check leaves the remaining consumers of accounts to the server.
 	startConsumersTimeout = 10 * time.Second
@@ -70,7 +71,7 @@ func (s *Store) checkAccounts(
 
 func (c *replicaCheck) runForAccount(a *accountsCheck) error {
 	r := c.replica
-	if c.notice.State == StateInUse { // damage of the log that is not found again counts as gone
+	if c.notice.State == StateInUse { // read the whole log again, because damage that is not found again counts as gone
 		r.Log = nil
 	}
 	in, err := c.inspectWithin(r, true, c.reread, a.mayRead)
@@ -99,7 +100,7 @@ func (c *replicaCheck) followStream() error {
 	return c.removeNotice(c.replica.id())
 }
 
-// repairAccount is checkStream for a replica of an account that has two others.
+// repairAccount is checkStream for a stream of an application account that has three replicas.
 func (c *replicaCheck) repairAccount(in *inspection, a *accountsCheck) error {
 	if isDone, err := c.followOrder(); isDone {
 		return err
@@ -159,7 +160,8 @@ func (c *replicaCheck) mendAccount(in *inspection, a *accountsCheck) error {
 		return err
 	}
 	if !in.isComplete {
-		// With an index that is ahead of the blocks, the server would count the rest as deleted instead of copying it.
+		// Drop the index: if it is ahead of the blocks, the server would count the missing messages as
+		// deleted instead of copying them.
 		err = dropIndex(in.streamDir)
 		if !a.orders.marksEndInAccount() {
 			in.nextLedger.App.StalledAt = in.snapshot.index

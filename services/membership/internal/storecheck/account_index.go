@@ -11,7 +11,7 @@ type blockIndex struct {
 	lastSeq uint64
 	blocks  []indexedBlock // those with messages, oldest first
 	newest  int            // number of the block to which the server was appending
-	// lastChecksum is how that block ended.
+	// lastChecksum is the checksum at the end of the newest block.
 	lastChecksum uint64
 }
 

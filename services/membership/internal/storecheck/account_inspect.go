@@ -9,9 +9,10 @@ import (
 	"time"
 )
 
-// This file inspects a replica of an application account. Its program may use every feature of the server, and may even upload
-// block files in a snapshot. So only what is certain is a finding: a wrong checksum that no crash explains, and a message that the
-// server's own index names, and that nothing can have removed. The nodes find other losses by comparing their counts.
+// This file inspects a replica of an application account. Its program may use every feature of the server, and may
+// even upload block files in a snapshot. So only two certain signs count as damage: a wrong checksum that no crash
+// explains, and a missing message that the server's own index names, and that nothing can have removed. The nodes
+// find other losses by comparing their counts.
 
 // accountInspection is the part of an inspection that only a replica of an application account has.
 type accountInspection struct {
@@ -47,7 +48,7 @@ func (in *inspection) runForAccount() error {
 	if in.raftDir == "" {
 		in.checkSingleReplica()
 	}
-	if in.hasDamage(Log) { // without it, nothing explains a missing message
+	if in.hasDamage(Log) { // only the log could explain a missing message
 		return nil
 	}
 	if err := in.checkIndexedBlocks(); err != nil {
@@ -107,7 +108,7 @@ func (in *inspection) readAccountBlocks() (err error) {
 	indexPath := filepath.Join(dir, "index.db")
 	if info, err := stat(indexPath); err == nil && info.Size <= maxIndexLen {
 		parse := func(data []byte) (blockIndex, error) { return parseBlockIndex(in.Stream, data), nil }
-		in.account.index, _ = in.app.index.load(indexPath, parse) // an index that cannot be read is none
+		in.account.index, _ = in.app.index.load(indexPath, parse) // an unreadable index counts as no index
 	}
 	reader := blockReader{
 		dir: dir, name: in.Stream, now: in.now, shouldReread: in.shouldReread, decompresses: true,
@@ -122,8 +123,9 @@ func (in *inspection) readAccountBlocks() (err error) {
 	return in.readBlocksWithin(reader)
 }
 
-// readBlocksWithin reads the blocks, newest first. It always reads up to the newest message, which tells where the replica ends.
-// Of the older blocks that are new or changed it reads those that mayRead allows. The others keep their former state in the ledger.
+// readBlocksWithin reads the blocks, newest first. It always reads up to the newest message, which tells where the
+// replica ends. Of the older blocks that are new or changed it reads those that mayRead allows. The blocks that it
+// skips keep their former state in the ledger.
 func (in *inspection) readBlocksWithin(reader blockReader) error {
 	indexes, err := listBlocks(reader.dir)
 	if err != nil {
@@ -170,8 +172,8 @@ func (a *accountInspection) highest() (highest uint64) {
 	return highest
 }
 
-// checkAccountRaft is checkRaft without what the ledger remembers. The server resets the log of a replica that a program moves or
-// scales, so a log that has gone back is not certain to be damaged.
+// checkAccountRaft is like checkRaft, but does not compare the log with its earlier state in the ledger. The server resets the
+// log of a replica that a program moves or scales, so a log that has gone back is not certain to be damaged.
 func (in *inspection) checkAccountRaft() error {
 	in.forgetsLog = true
 	if err := in.checkRaft(); err != nil {
@@ -210,7 +212,7 @@ func (in *inspection) checkAccountBlocks() {
 }
 
 // hasSyncedAfterFault reports whether a message that the server has synced follows the first invalid record of a block. A crash can
-// spoil only what comes after all of those.
+// spoil only what comes after the last synced message.
 func (in *inspection) hasSyncedAfterFault(b block, later []block) bool {
 	if in.account.config.PersistMode == "async" {
 		return false
@@ -225,7 +227,7 @@ func (in *inspection) hasSyncedAfterFault(b block, later []block) bool {
 	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isSynced)
 }
 
-// checkAccountEnd notes whether a replica has the last message of its Raft snapshot, and if not, whether a crash explains that.
+// checkAccountEnd notes whether a replica has the last message of its Raft snapshot, and if not, whether a crash explains the gap.
 func (in *inspection) checkAccountEnd() (err error) {
 	highest := in.account.highest()
 	in.isComplete = highest >= in.snapshot.lastSeq

@@ -12,7 +12,8 @@ const (
 	// indexDelay is how long the server may take from looking at its blocks to having written their index.
 	indexDelay = 5 * time.Second
 
-	// A stream that the server has made again on a new store is recognized for newStoreAge, if it was made within remakeTime.
+	// After the loss of a store, the server creates its streams again. The check recognizes such a stream while the new store
+	// is younger than newStoreAge, if the stream was created within remakeTime of the store.
 	newStoreAge = time.Hour
 	remakeTime  = 10 * time.Minute
 )
@@ -63,7 +64,7 @@ func (in *inspection) checkIndexedBlocks() error {
 	return nil
 }
 
-// weigh returns the lostBytes of a number of messages. The sizes of lost messages are not always known, so all count the same.
+// weigh returns the value of lostBytes for a number of lost messages. Their sizes are not always known, so all count the same.
 func weigh(messages uint64) int64 { return int64(messages) * recordHeaderLen }
 
 // countLost returns the number of messages that a block with an invalid record has lost. d is the description of that fault.
@@ -92,7 +93,7 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 		oldest.Time = min(oldest.Time, was.FirstAt)
 	}
 	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
-	// Even the same limits may have been lowered and raised again, also by a program that has just seen the server start.
+	// Equal limits prove nothing: a program may have lowered them and raised them again, even just after the server has started.
 	isReconfigured := in.nextLedger.ConfigTime >= indexedAt.UnixNano()
 	removesWithoutLog := config.Retention == "interest" // each replica removes by itself what no consumer wants
 	switch {
@@ -161,7 +162,7 @@ func (in *inspection) checkSingleReplica() {
 	}
 }
 
-// hasBegunAgain reports whether a stream has no sequence number any more, or uses some for a second time.
+// hasBegunAgain reports whether a stream has started anew: its sequence numbers are back at 0, or some are used for a second time.
 func (in *inspection) hasBegunAgain() bool {
 	was := in.App
 	if was.NewestSeq == 0 || in.account.config.PersistMode == "async" {
@@ -175,8 +176,9 @@ func (in *inspection) hasBegunAgain() bool {
 	return in.account.highest() == 0
 }
 
-// isOlderThanStore reports whether the server has made a stream from the other nodes' list of streams, just after it had lost its
-// whole store. A stream that a program moves here has a Raft group meanwhile, and brings its older messages.
+// isOlderThanStore reports whether the server has lost its whole store, and has then created this stream again from the other
+// nodes' list of streams. A stream that a program has moved here is older than the store too, but it had a Raft group during the
+// move, and has brought its older messages.
 func (in *inspection) isOlderThanStore() bool {
 	store := in.account.storeCreated
 	isNewStore := !store.IsZero() && in.now.Sub(store) < newStoreAge

@@ -40,8 +40,8 @@ func (s *Store) noticeForStream(n DamageNotice, r *replica) (_ DamageNotice, isO
 	return s.followGroup(n, r), false
 }
 
-// isAbout reports whether a notice is about the stream of this replica, which may be nil, and not about an earlier one of that name.
-// A notice that could not be read is about any.
+// isAbout reports whether a notice is about the stream of this replica, which may be nil, and not about an earlier stream of that
+// name. A notice that could not be read applies to any stream of that name.
 func (n DamageNotice) isAbout(r *replica) bool {
 	if r == nil {
 		return false
@@ -53,8 +53,8 @@ func (n DamageNotice) isAbout(r *replica) bool {
 // removeNotice deletes a notice with the files that it has kept.
 func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
 
-// withUnrepaired returns the notice of a replica that has fewer than two others, after an inspection. It takes the findings out of
-// the inspection, and its ledger remembers them, so that they stay silent once an operator has accepted the loss.
+// withUnrepaired returns the notice after an inspection of a stream with fewer than three replicas. It moves the findings from the
+// inspection into the ledger, so that they are not reported again once an operator has accepted the loss.
 func (n DamageNotice) withUnrepaired(in *inspection) DamageNotice {
 	next := &in.nextLedger.App
 	for _, d := range in.findings {
@@ -80,8 +80,8 @@ func (in *inspection) hasUnreportedFindings() bool {
 		slices.ContainsFunc(in.findings, func(d damage) bool { return !slices.Contains(in.App.Reported, d.description) })
 }
 
-// describeLoneConsumers names the durable consumers that have their only replica beside a stream, with their positions. The server
-// moves such a consumer back to the start when it finds the stream empty. It returns "" if there are none.
+// describeLoneConsumers names the durable consumers of a stream that have their only replica on this node, with their positions.
+// The server moves such a consumer back to the start when it finds the stream empty. It returns "" if there are none.
 func describeLoneConsumers(streamDir string) string {
 	const maxNamed = 5
 	names, _ := listDir(filepath.Join(streamDir, "obs")) // what cannot be read is not named

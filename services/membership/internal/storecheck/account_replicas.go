@@ -19,15 +19,16 @@ type accountLedger struct {
 	Created  time.Time `json:"created"`  // of the stream, which tells it from another of the same name
 	Replicas int       `json:"replicas"` // 0 while their number changes
 
-	// StalledAt is the index of the Raft snapshot whose last messages the replica lacked when its server was stopped, for as long
-	// as it lacks them. Only such a replica can be ordered to do without them, so that no program can cause that restart.
+	// StalledAt is set if the replica lacked the last messages of its Raft snapshot when its server was stopped, and still lacks
+	// them. It is the index of that snapshot. Only such a replica can be ordered to do without these messages, so that no program
+	// can cause the restart that this order needs.
 	StalledAt uint64 `json:"stalled_at,omitempty"`
 
 	// The newest message of a stream with one replica, by which the check sees that the stream has begun again.
 	NewestSeq uint64 `json:"newest_seq,omitempty"`
 	NewestAt  int64  `json:"newest_at,omitempty"`
 
-	WasReplicated bool     `json:"was_replicated,omitempty"` // so its messages may have come from another node
+	WasReplicated bool     `json:"was_replicated,omitempty"` // the stream had several replicas, so its messages may have come from another node
 	Reported      []string `json:"reported,omitempty"`       // findings that cannot be repaired, and are not reported again
 }
 
@@ -103,7 +104,8 @@ func (r *replica) setGroup(group, raftRoot string) {
 	}
 }
 
-// forgetLog removes all from a ledger that depends on the Raft group. The messages of an account outlast their group.
+// forgetLog clears everything in a ledger that depends on the Raft group. The rest stays, because the stream of an
+// account keeps its messages when its group changes.
 func (l *ledger) forgetLog() {
 	l.GroupCreated = time.Time{}
 	l.Term = 0
@@ -115,7 +117,7 @@ func (l *ledger) forgetLog() {
 }
 
 // accountReplicas returns the replicas of application accounts that have files. The smallest come first, so that one large stream
-// cannot use up the reading that all of them share.
+// cannot use up the read budget that all of them share.
 func (s *Store) accountReplicas() (all []*replica) {
 	for _, r := range s.replicas {
 		if r.isOfApp() && !r.app.isMissing {
@@ -136,11 +138,12 @@ func (s *Store) replicaOf(id string) *replica {
 	return nil
 }
 
-// judgesAccounts reports whether damage in application accounts gets notices. Nodes of earlier levels know a stream by its name
-// alone. What a crash has left is mended at every level.
+// judgesAccounts reports whether damage in application accounts gets notices. That begins at level 10, because nodes of earlier
+// levels know a stream by its name alone. What a crash has left is mended at every level.
 func (s *Store) judgesAccounts(orders Orders) bool {
 	level, _ := strconv.Atoi(s.remember("level", "")) // 0 before the first orders
-	// A level never falls. A service that has just started names the first one, until it has a quorum.
+	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level
+	// until it has a quorum.
 	if int(orders.Level) > level {
 		level = int(orders.Level)
 		s.remember("level", strconv.Itoa(level))

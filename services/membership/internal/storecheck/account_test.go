@@ -48,7 +48,7 @@ func TestAccountDamageIsSetAside(t *testing.T) {
 	}
 }
 
-// A block that the index names may have been removed since. Whatever may have done that, there is no verdict.
+// A block that the index names may have been removed since. If anything can have removed it, that is not damage.
 func TestAccountRemovalIsNoDamage(t *testing.T) {
 	var deletions [][]byte
 	for seq := 1; seq <= 10; seq++ {
@@ -93,7 +93,8 @@ func TestAccountRemovalIsNoDamage(t *testing.T) {
 	}
 }
 
-// A server that names a missing block in a later index believes that it has it, whatever the retention.
+// If a later index names a missing block again, the server believes that it still has the block. The block is then
+// lost, whatever the retention.
 func TestBlockThatIsNamedAgainIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newAccountFixture(t, `,"retention":"interest"`)
@@ -113,7 +114,7 @@ func TestBlockThatIsNamedAgainIsLost(t *testing.T) {
 	})
 }
 
-// Only damage in bytes that the check has read intact is proven. A program may have uploaded any other.
+// Only damage in bytes that the check has read intact is proven. A program may have uploaded any other bytes.
 func TestUploadedDamageIsNotProven(t *testing.T) {
 	for _, wasRead := range []bool{true, false} {
 		for name, damage := range map[string]func(*fixture){
@@ -161,7 +162,7 @@ func TestAccountsHaveNoNoticesBeforeLevel10(t *testing.T) {
 	})
 }
 
-// The end is marked at every level, and only if the replica is known to have had it.
+// The end of an emptied stream is marked at every level, but only if the replica is known to have had that end.
 func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 	for name, c := range map[string]struct {
 		change   func(*fixture)
@@ -195,7 +196,7 @@ func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 	}
 }
 
-// The nodes can order the mark only for a replica that lacked its end before the server started.
+// The nodes can order MarkEnd only for a replica that lacked its end before the server started.
 func TestEndIsMarkedByOrder(t *testing.T) {
 	for name, c := range map[string]struct {
 		wasStopped bool
@@ -247,7 +248,7 @@ func TestUnsyncedEndOfAnAccountIsNoDamage(t *testing.T) {
 	}
 }
 
-// The only replica is never moved. Its notice ends with the stream, or for good on the operator's word.
+// The only replica is never moved. Its notice ends with the stream, or permanently when the operator clears it.
 func TestSingleReplicaIsOnlyReported(t *testing.T) {
 	for name, c := range map[string]struct {
 		damage func(*fixture)
@@ -273,7 +274,7 @@ func TestSingleReplicaIsOnlyReported(t *testing.T) {
 	}
 }
 
-// A notice is about one stream. It does not set a later one of the same name aside, nor a replica that has become the only one.
+// A notice is about one stream. It sets aside neither a later stream of the same name, nor a replica that has become the only one.
 func TestNoticeDoesNotOutliveItsStream(t *testing.T) {
 	for name, c := range map[string]struct {
 		settings string

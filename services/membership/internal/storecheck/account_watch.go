@@ -117,7 +117,7 @@ func (w *watcher) inspectAccount(
 	in, err := w.inspectWithin(r, false, reread, mayRead)
 	if err == nil {
 		r.App.Replicas = in.nextLedger.App.Replicas
-		if !n.isAbout(r) { // followStreams ends it
+		if !n.isAbout(r) { // the notice is about an earlier stream, and followStreams ends it
 			n = DamageNotice{}
 		}
 		switch {
@@ -147,8 +147,8 @@ func (w *watcher) setNoticeOf(id string, notices map[string]DamageNotice, n Dama
 	}
 }
 
-// confirmAccountFindings inspects the suspects again, and records what both inspections have found. A busy stream may show one
-// passing state to the first, and another to the second.
+// confirmAccountFindings inspects the suspects again, and records what both inspections have found. A busy stream may look
+// damaged to both for different, temporary reasons.
 func (w *watcher) confirmAccountFindings(suspects []*inspection, notices map[string]DamageNotice) {
 	wasRead := suspectBlocks(suspects)
 	for _, first := range suspects {

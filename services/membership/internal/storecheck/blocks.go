@@ -53,7 +53,7 @@ type block struct {
 	Commit     uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
 	Witnesses  []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
 
-	// Only blocks of application accounts have these. They have no samples.
+	// Only blocks of application accounts have the next four fields. Such blocks have no Witnesses.
 	Compressed bool  `json:"compressed,omitempty"` // Valid then counts decompressed bytes
 	FirstAt    int64 `json:"first_at,omitempty"`   // time of its first message
 	LastAt     int64 `json:"last_at,omitempty"`

@@ -164,7 +164,7 @@ func (c *replicaCheck) accept(in *inspection) error {
 	if err != nil {
 		return err
 	}
-	if len(in.findings) > 0 { // the next check finds it again
+	if len(in.findings) > 0 { // the next check finds the damage again
 		return nil
 	}
 	return errors.Join(c.update(n.withRefill(in)), c.commitInspection(in))
@@ -186,12 +186,12 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
 		return c.keep(in)
-	case c.order.Action == Replace && c.order.Found.Equal(n.Found): // not after a new finding
+	case c.order.Action == Replace && c.order.Found.Equal(n.Found): // a new finding invalidates the order
 		return c.discard()
 	case r.streamDir == "" && errors.Is(in.loadSnapshot(), errBadChecksum):
 		return c.discard() // the server would not start, so no order could ever come
 	case r.streamDir == "":
-		return nil // three empty lists of streams would agree to delete them all, so this one waits for an order
+		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
 	if !n.HasCopy() || isLogDamaged {
 		if err := c.planCopy(in, isLogDamaged); err != nil {
@@ -218,7 +218,7 @@ func (c *replicaCheck) keep(in *inspection) error {
 	return err
 }
 
-// planCopy notes where the files will be set aside and what they are worth, before any is moved.
+// planCopy notes where the files will be set aside and how complete they are, before any file is moved.
 func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 	n := c.notice
 	if !n.HasCopy() {
@@ -237,9 +237,9 @@ func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 	return c.update(n)
 }
 
-// setAside moves files out of the store without the other nodes' word, and so in a way that can be undone. They may
-// have the same verdict. A replica without messages votes by its log, and cannot be elected. One without a log would
-// vote for anybody, and is held instead.
+// setAside moves damaged files out of the store without an order from the other nodes. Those nodes may have the same
+// verdict about their own files, so the move must be reversible. A replica without messages still votes by its log,
+// and cannot be elected. A replica without a log would vote for anybody, so it is held instead.
 func (c *replicaCheck) setAside(withLog bool) error {
 	if !withLog || !exists(c.replica.holdFile()) {
 		if err := c.quarantine(c.replica, withLog, c.notice.Copy.Dir); err != nil {
@@ -257,8 +257,8 @@ func (c *replicaCheck) setAside(withLog bool) error {
 	return c.update(n)
 }
 
-// discard sets a replica aside with its log, whose snapshot may call the lost messages deleted. The server then runs an
-// empty one, whose vote counts only if all three vote.
+// discard sets a replica aside together with its log, because the log's snapshot may list the lost messages as deleted.
+// The server then runs an empty replica, whose vote counts only if all three vote.
 func (c *replicaCheck) discard() error {
 	dir, err := c.freeDir(c.notice.Stream, c.replica.movedPaths(true))
 	if err != nil {

@@ -49,7 +49,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	if err != nil || marked.State == "" {
 		return err
 	}
-	if _, checked, _ := ReadReport(s.report); s.now().Sub(checked) > 2*maxInterval { // nothing runs
+	if _, checked, _ := ReadReport(s.report); s.now().Sub(checked) > 2*maxInterval { // the check is not running, so no order will come
 		return nil
 	}
 	const pollInterval = 100 * time.Millisecond
@@ -64,7 +64,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	return nil
 }
 
-// Override lets the nodes that respond recover a stream without the one that does not.
+// Override lets the nodes that respond recover a stream without waiting for a silent node.
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
 		if !n.HasCopy() {
@@ -91,8 +91,8 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 	})
 }
 
-// RestoreQuarantined moves quarantined files back into the store: those that still wait for a replacement, and otherwise
-// the first ones. The server must be stopped. The files stay in use until MarkForQuarantine or Clear.
+// RestoreQuarantined moves quarantined files back into the store: the files that still wait for a replacement, or else the
+// files that were set aside first. The server must be stopped. The files stay in use until MarkForQuarantine or Clear.
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		dir := firstDir

@@ -19,9 +19,9 @@ type consumerCheck struct {
 	*inspection
 	isOfApp  bool
 	name     string
-	stateDir string // its directory within the stream's
+	stateDir string // the consumer's directory, inside that of its stream
 	asideDir string // for its damaged files
-	reached  uint64 // the newest message that its log knows; 0 if it does not tell
+	reached  uint64 // the newest message in its Raft log; 0 if the log does not say
 }
 
 // checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
@@ -34,7 +34,7 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 		if len(groups) > 1 || config.Replicas == 1 {
 			continue // a group is left over from another consumer of this name
 		}
-		if r.isOfApp() && (config.Replicas == 2 || !exists(stateDir)) { // it has no two others, or is in memory
+		if r.isOfApp() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is in memory
 			continue
 		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
@@ -88,8 +88,8 @@ func (c *consumerCheck) check() error {
 	return c.resetState(history)
 }
 
-// resetState returns the state file to where the Raft log begins. The server then applies the log to it, and so
-// depends only on files with checksums. It does so without a finding, because most wrong states look right.
+// resetState returns the state file to where the Raft log begins. The server then applies the log to it, and so depends
+// only on files with checksums. resetState does this even without a finding, because most corrupt states look valid.
 func (c *consumerCheck) resetState(history consumerHistory) error {
 	path := filepath.Join(c.stateDir, stateFile)
 	data, err := os.ReadFile(path)
@@ -104,7 +104,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 	baseData := c.baseState(history, state)
 	base, err := parseConsumerState(baseData)
 	switch {
-	case err != nil && isReadable: // nothing better is known
+	case err != nil && isReadable: // the log gives no better state
 		return nil
 	case err != nil:
 		return os.Remove(path)
@@ -140,15 +140,15 @@ func (c *consumerCheck) baseState(history consumerHistory, present consumerState
 	return nil
 }
 
-// isImpossible reports whether no server can have written this state, if its log has reached that message. A leader
-// may write its state before its log, but then each later message is pending, or the ack floor has followed.
+// isImpossible reports whether no server can have written this state. reached is the newest message in the consumer's log.
+// A leader may write its state before its log, but then each later message is pending, or the ack floor has advanced too.
 func (s consumerState) isImpossible(reached uint64) bool {
 	isFloorAhead := s.ackFloor.stream > max(s.delivered.stream, reached)
 	hasLeapt := s.delivered.stream > max(s.ackFloor.stream, reached) && len(s.pending) == 0
 	return isFloorAhead || hasLeapt
 }
 
-// isAheadOf reports whether a consumer with this state would skip messages after the one that its log has reached.
+// isAheadOf reports whether a consumer with this state would skip messages after reached, the newest message in its log.
 func (s consumerState) isAheadOf(reached uint64) bool {
 	for seq := range s.pending {
 		reached = max(reached, seq)

@@ -32,9 +32,9 @@ func (in *inspection) mendCrash() (changed bool, err error) {
 	return false, nil
 }
 
-// dropMisleadingIndex makes the server read the blocks in dir again if one has an invalid end. It would otherwise take
-// zeros there for the checksum of the empty block that its index may describe, and append to records that it does not
-// know.
+// dropMisleadingIndex deletes the index in dir if the last block has an invalid end, so that the server reads the
+// blocks again. The index may describe that block as empty. If the block ends in zeros, the server would take them for
+// the checksum of an empty block, trust the index, and append after records that it does not know.
 func dropMisleadingIndex(dir string, blocks []block) error {
 	if len(blocks) == 0 || blocks[len(blocks)-1].Fault == "" {
 		return nil
@@ -46,8 +46,8 @@ func dropIndex(dir string) error {
 	return ignoreMissing(os.Remove(filepath.Join(dir, "msgs", "index.db")))
 }
 
-// mayCutFault reports whether the invalid end of a block of an account can be cut off without losing a message. Unlike those of
-// rooms, such a replica is also mended where its damage cannot be repaired.
+// mayCutFault reports whether the invalid end of a block of an account can be cut off without losing a message. The question
+// arises because the replica of an account, unlike that of a room, is mended even if it has damage that cannot be repaired.
 func (in *inspection) mayCutFault(b block) bool {
 	_, isRead := in.account.blocks[b.Index]
 	return isRead && !b.Compressed && !in.hasSyncedAfterFault(b, nil)
@@ -71,7 +71,7 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 		if b.Fault == "" || (in.isOfApp() && !in.mayCutFault(b)) {
 			continue
 		}
-		// Before the marker, an invalid end would no longer look like the work of a crash.
+		// Cut an invalid end off now. Once the new block follows it, it would no longer look like the result of a crash.
 		if err := os.Truncate(filepath.Join(dir, b.name()), b.Valid); err != nil {
 			return err
 		}

@@ -42,13 +42,15 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 	if !compresses || !isCut || oldest.Index != newest.Index {
 		return changed, nil
 	}
-	// The server compresses this block instead, and then deletes it. It would skip an empty one, and a tombstone would remove a
-	// message. A record like that of an erased message only repeats the last sequence number.
+	// Append a block, which the server compresses instead of the one that it cuts, and then deletes. The block needs a record,
+	// because the server would skip an empty block, and a tombstone would remove a message. So it gets the record of an erased
+	// message, which only repeats the last sequence number.
 	return true, in.appendBlock(func(key string) []byte { return encodeEmptyRecord(key, newest.Highest|erasedBit, newest.LastAt) })
 }
 
-// readTail returns the blocks that have records, newest first, as far back as the one with the snapshot's last message. A stream
-// without a snapshot has only its newest. The server deletes blocks without records when it starts.
+// readTail returns the blocks that have records, newest first, as far back as the one with the snapshot's last
+// message. Without a snapshot, it returns only the newest such block. Blocks without records do not count, because
+// the server deletes them when it starts.
 func (in *inspection) readTail() (tail []block, err error) {
 	reader := blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, shouldReread: rereadAll, decompresses: true,

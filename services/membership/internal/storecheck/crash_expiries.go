@@ -10,8 +10,8 @@ import (
 // The server lists the messages that are still to expire in thw.db. That file can reach the disk while the tombstone of an expired
 // message does not, and no Raft log repeats an expiry. The message is then back, and the list lacks it.
 
-// dropStaleExpiries makes the server list the expiries anew if the blocks may have changed since it wrote them. It writes them together
-// with its index, and reads all blocks anyway if that is out of date.
+// dropStaleExpiries makes the server list the expiries anew if the blocks may have changed since it wrote them. That costs nothing
+// extra: the server writes the list together with its index, and reads all blocks anyway if the index is out of date.
 func (in *inspection) dropStaleExpiries() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	expiries := filepath.Join(dir, "thw.db")

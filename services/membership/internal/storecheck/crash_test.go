@@ -58,7 +58,7 @@ func TestCheckMarksTheEndOfAnEmptiedStream(t *testing.T) {
 	}
 }
 
-// The mark would turn lost messages into deleted ones.
+// Marking an end that nothing explains would turn lost messages into deleted ones.
 func TestCheckMarksNoEndThatNothingExplains(t *testing.T) {
 	for name, c := range map[string]struct {
 		config string

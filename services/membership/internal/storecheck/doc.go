@@ -27,8 +27,7 @@
 // it from its log, and crash.go mends what it cannot. Files in an unknown format, such as encrypted
 // ones, compressed ones of a room or those of a newer server, are reported as unchecked and left alone.
 //
-// A stream of an application account is known as ACCOUNT/STREAM, and has stricter rules, which are
-// in the files account_*.go. It has no samples, and only a certain finding is a verdict. A check
-// before the start reads a bounded amount. With fewer than three replicas no file is moved. What a
-// crash has left is mended at every level, and notices begin at level 10.
+// A stream of an application account is known as ACCOUNT/STREAM, and has stricter rules, which are in the files account_*.go. It
+// has no samples, and a finding counts as damage only if it is certain. A check before the start reads a bounded amount. With
+// fewer than three replicas no file is moved. What a crash has left is mended at every level, and notices begin at level 10.
 package storecheck

@@ -117,8 +117,8 @@ func (s missingSample) isExplained() bool {
 	return c.Discard == "old" && (exceedsBytes || exceedsMessages)
 }
 
-// mayBeExplained is isExplained for a message that is no sample. Its subject and its TTL are unknown, its time is a
-// lower bound, and its size an upper one.
+// mayBeExplained is like isExplained, for a missing message that is not a sample, and of which less is known: its
+// subject and its TTL are unknown, its time is a lower bound, and its size an upper bound.
 func (s missingSample) mayBeExplained(now time.Time) bool {
 	mayBeReplaced := s.config.MaxPerSubject > 0 && s.log.messages > 0
 	mayBeExpired := s.config.AllowTTL || (s.isOldest && s.config.mayHaveExpired(s.sampleMessage, now))

@@ -117,7 +117,7 @@ type salvage struct {
 
 // salvageRecords returns the valid records in data, also those after invalid ones.
 func salvageRecords(data []byte, key string) (s salvage) {
-	const maxPlausibleSeq = 1 << 40 // spares most places the checksum
+	const maxPlausibleSeq = 1 << 40 // avoids computing a checksum at most offsets
 	h := newHash(key)
 	var r record
 	next := 0 // where the lengths of the records so far put the next one

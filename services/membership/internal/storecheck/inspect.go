@@ -59,7 +59,7 @@ type ledger struct {
 	Replayed uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
 	Blocks   []block `json:"blocks"`
 
-	ReplayedFrom uint64            `json:"replayed_from,omitempty"` // the sequence number to which it cuts the stream for that
+	ReplayedFrom uint64            `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
 	Readers      map[string]reader `json:"readers,omitempty"`       // by name of the consumer
 
 	Config    streamConfig `json:"config,omitzero"`
@@ -77,7 +77,7 @@ type replica struct {
 	streamDir, raftDir string // streamDir is "" for the meta group, and raftDir for a stream with one replica
 	savedAt            time.Time
 	unsaved            bool      // the ledger has changed since savedAt
-	verifiedAt         time.Time // of the last inspection without a finding; zero if another process has made it
+	verifiedAt         time.Time // time of the last inspection without a finding; zero if another process has made it
 
 	// Files that are parsed again only when they have changed.
 	cachedAt time.Time
@@ -181,7 +181,7 @@ func (in *inspection) run() error {
 	if err := in.checkRaft(); err != nil || messages == nil {
 		return err
 	}
-	if in.hasDamage(Log) { // without it, nothing explains a missing message
+	if in.hasDamage(Log) { // only the log could explain a missing message
 		in.checkBlocks()
 		for _, was := range messages.stale {
 			if now := blockAt(in.nextLedger.Blocks, was.Index); now.Last < was.Last {

@@ -15,7 +15,8 @@ func (s *Store) ledgerDir() string { return filepath.Join(s.stateDir, "ledger") 
 // accountLedgerDir is apart from ledgerDir, where a release before level 10 would take such a ledger for that of a room.
 func (s *Store) accountLedgerDir() string { return filepath.Join(s.stateDir, "account-ledger") }
 
-// ledgerPath returns the file of a ledger. A stream of an account has a directory, because its name may be as long as a file's.
+// ledgerPath returns the file of a ledger. A stream of an account has a directory, because its name may be too
+// long for a file name with a suffix.
 func (s *Store) ledgerPath(id string) string {
 	if IsAccountStream(id) {
 		return filepath.Join(s.accountLedgerDir(), idPath(id), "ledger.json")

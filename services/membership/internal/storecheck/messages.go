@@ -105,7 +105,7 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	if err := in.checkEnd(m); err != nil {
 		return err
 	}
-	// Otherwise the snapshot is the leader's, and the replica still catches up.
+	// If the blocks end before the snapshot, the snapshot came from the leader, and the replica is still catching up.
 	in.isComplete = m.highest >= in.snapshot.lastSeq
 	if in.isComplete {
 		in.nextLedger.Synced = in.snapshot.lastSeq
@@ -118,8 +118,9 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	return in.checkSamples(m)
 }
 
-// followConfig notes whether the stream's limits may have been lower at some time. Even the same ones may have been
-// lowered and raised again, unless it is a starting server that has written them, as it does at times.
+// followConfig notes whether the stream's limits may have been lower at some time. If the settings file was written
+// again, even equal limits may have been lowered and raised in between. The exception is a write by a starting
+// server, which sometimes rewrites the same settings.
 func (in *inspection) followConfig(config streamConfig) {
 	const startTime = 2 * time.Minute
 	written := in.config.file.ModTime
@@ -143,7 +144,8 @@ func (in *inspection) noteConfig(config streamConfig, written int64) {
 func (in *inspection) checkBlocks() {
 	highest := uint64(0)
 	for i, b := range in.nextLedger.Blocks {
-		// The server cuts a torn end off, and gets those messages again. If it had synced them, a sample is missing.
+		// The server cuts a torn end off, and gets those messages again. If it had synced them, the check of the
+		// samples finds the loss.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 		// A new block may have reached the disk with no more than the tombstone that it begins with.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
@@ -190,8 +192,8 @@ func blockAt(blocks []block, index int) block {
 	return block{}
 }
 
-// checkEnd looks for synced messages that are missing at the end. The server would believe its index, and mark them as
-// deleted.
+// checkEnd looks for synced messages that are missing at the end. Left alone, the server would trust its index, and
+// mark them as deleted.
 func (in *inspection) checkEnd(m *messageFiles) (err error) {
 	end := min(max(m.indexLastSeq, in.Synced, highestSeq(in.Blocks)), in.snapshot.lastSeq)
 	if end <= m.highest {
@@ -213,8 +215,8 @@ func (in *inspection) checkEnd(m *messageFiles) (err error) {
 	return nil
 }
 
-// unexplainedRange returns the messages from after+1 to last, without those behind an invalid record, of which describeFault has
-// already told the lost ones from those that the server still reads.
+// unexplainedRange returns the range of messages from after+1 to last. It leaves out the messages that follow an invalid record
+// in their block, because describeFault has already found which of these are lost.
 func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	for _, d := range in.findings {
 		after = max(after, d.lostKnownThrough)
@@ -225,9 +227,8 @@ func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	return []SeqRange{{after + 1, last}}
 }
 
-// explainsEnd reports whether the server may have removed the snapshot's last messages on purpose. It then deletes
-// their block, and marks the last sequence number in a new one, which it does not sync. A power cut leaves that one
-// without records.
+// explainsEnd reports whether the server may have removed the snapshot's last messages on purpose. It then deletes their block,
+// and marks the last sequence number in a new one, which it does not sync. A power cut can leave that new block without records.
 func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
 	if n := len(in.nextLedger.Blocks); n > 0 {
 		newest := in.nextLedger.Blocks[n-1]
@@ -291,8 +292,8 @@ func (in *inspection) findMissingSample(was block, m *messageFiles) (string, err
 		if m.seen[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
-		// To remove messages the server writes a new file. Apart from a replay it cuts a file only where it finds
-		// damage, and its next snapshot then calls the lost messages deleted.
+		// The server removes messages by writing a new file. Except for a replay, it truncates a file only where it
+		// finds damage, and its next snapshot then lists the lost messages as deleted.
 		if sample.Seq <= in.Synced && in.wasTruncated(was) && !in.mayBeCutForReplay(was) {
 			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), sample.Seq), nil
 		}
@@ -332,8 +333,8 @@ func (in *inspection) wasTruncated(was block) bool {
 	return was.File.Born != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
 }
 
-// mayBeCutForReplay reports whether the server's last start may have cut a block. It cuts the block of the snapshot's
-// last message after the newest one that is still alive, so that removed records go too.
+// mayBeCutForReplay reports whether the server's last start may have cut a block. For a replay, the server cuts the block with
+// the snapshot's last message. It cuts after the newest message that was not removed, so the records of removed messages go too.
 func (in *inspection) mayBeCutForReplay(was block) bool {
 	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.Highest && was.Last <= in.Replayed
 }

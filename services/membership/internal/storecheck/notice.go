@@ -40,14 +40,14 @@ type DamageNotice struct {
 	Overridden time.Time `json:"overridden,omitzero"` // when an operator has asked for a decision without the third node
 
 	Chosen    bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
-	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but another one was chosen
+	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but its files were kept because another was chosen
 
-	// Only streams of application accounts have these.
+	// Only streams of application accounts have the following three fields.
 	Created time.Time `json:"created,omitzero"`  // of the stream, which a new one of the same name does not share
 	Proven  bool      `json:"proven,omitempty"`  // no program can have caused the damage, so the server may restart for it
 	Rewound string    `json:"rewound,omitempty"` // the consumers that have lost their position with the replica
 
-	Exposure *Exposure `json:"exposure,omitempty"` // until the consumers have been checked
+	Exposure *Exposure `json:"exposure,omitempty"` // set until the consumers have been checked
 	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good
 }
 
@@ -126,7 +126,8 @@ func (s *Store) saveNotice(n DamageNotice) error {
 	return errors.Join(syncDir(s.noticeDir(n.Stream)), os.Chtimes(s.noticeDir(""), now, now)) // Watch wakes up
 }
 
-// severity orders the parts. The check repairs the first two at once; the others wait for a restart of the server.
+// severity ranks the parts of a replica, the least serious first. The check repairs the first two at once; the
+// others wait for a restart of the server.
 func severity(p Part) int {
 	return slices.Index([]Part{PartIndex, Consumer, PartPeers, Term, Log, Messages}, p)
 }
@@ -177,13 +178,14 @@ func (n DamageNotice) withFindings(in *inspection) DamageNotice {
 	return updated
 }
 
-// isOverruled reports whether an inspection has only repeated a finding in spite of which the replica was chosen.
+// isOverruled reports whether an inspection has only found the known damage again, in a replica that the nodes have
+// chosen in spite of that damage.
 func (n DamageNotice) isOverruled(in *inspection) bool {
 	return n.Chosen && in.firstFinding() == n.What
 }
 
 // withRefill returns the notice without its Copy if a replica that is running has got its messages from a leader, or
-// has begun to follow a newer snapshot. Those files must then never be put back.
+// has begun to follow a newer snapshot. The files that were set aside must then never be put back.
 func (n DamageNotice) withRefill(in *inspection) DamageNotice {
 	isSuperseded := in.isComplete || in.snapshot.index != n.Copy.Snapshot
 	if n.HasCopy() && !n.Held && isSuperseded {

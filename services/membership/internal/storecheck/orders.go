@@ -34,7 +34,7 @@ const (
 	PutBack Action = "put_back"
 	// PutLogBack lets a held replica vote again. Its messages stay set aside.
 	PutLogBack Action = "put_log_back"
-	// Preserve keeps the files of an unsuspected replica, before it follows a suspected one.
+	// Preserve keeps a copy of the files of an unsuspected replica, before that replica follows a suspected one.
 	Preserve Action = "preserve"
 	// Restart changes no file. It is for a replica that has failed in the memory of the server.
 	Restart Action = "restart"
@@ -45,7 +45,7 @@ const (
 // Orders is what the membership service tells the check.
 type Orders struct {
 	ServerVersion string           `json:"server_version,omitempty"`
-	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this one
+	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this level
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 }
 

@@ -20,20 +20,21 @@ const newConsumerAge = 2 * time.Minute
 
 // reader is what the ledger knows about one consumer.
 type reader struct {
-	Delivered  uint64    `json:"delivered"`            // its newest message
+	Delivered  uint64    `json:"delivered"`            // the newest message that it has delivered
 	Unfinished uint64    `json:"unfinished,omitempty"` // its oldest message without an ack, which it may read again
-	Verified   uint64    `json:"verified"`             // all up to here were intact after it had read them
-	Since      time.Time `json:"since,omitzero"`       // it has read the later ones after this time; zero if unknown
+	Verified   uint64    `json:"verified"`             // the messages up to here were found intact after it had read them
+	Since      time.Time `json:"since,omitzero"`       // it has read the later messages after this time; zero if unknown
 }
 
 // Exposure says which consumers may have read the messages that a replica has lost.
 type Exposure struct {
 	Lost      []SeqRange        `json:"lost"`
 	Consumers map[string]Cursor `json:"consumers"`
-	Since     time.Time         `json:"since,omitzero"` // other consumers were created after this time; zero if unknown
+	Since     time.Time         `json:"since,omitzero"` // a consumer that is not listed was created after this time; zero if unknown
 
-	// Reached has the newest message of each consumer when the server stopped with the damaged files. A consumer has not
-	// read later ones there. It is nil while the server runs, and lacks a consumer whose own files do not tell.
+	// Reached has the newest message that each consumer had read when the server stopped with the damaged files. The
+	// consumer has read no later message from these files. Reached is nil while the server runs, and lacks a consumer
+	// whose own files do not show its position.
 	Reached map[string]uint64 `json:"reached,omitempty"`
 }
 

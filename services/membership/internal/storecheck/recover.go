@@ -116,7 +116,7 @@ func (c *replicaCheck) salvageBlock(b block) error {
 }
 
 // chooseIncomplete makes a replica the source although it lacks the end of its snapshot. The nodes order that if all
-// three lack it, and no check had seen those messages before they were gone.
+// three replicas lack these messages, and no check had seen the messages before they were gone.
 func (c *replicaCheck) chooseIncomplete(in *inspection) error {
 	end, err := in.position()
 	if err != nil || end.Index != c.order.Index || c.replica.streamDir == "" {
@@ -178,7 +178,7 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	return n, syncDir(to)
 }
 
-// adoptOlderNotice completes a notice of a release that did not describe the files that it set aside.
+// adoptOlderNotice completes a notice from an earlier release, which did not describe the files that it set aside.
 func (s *Store) adoptOlderNotice(n DamageNotice, in *inspection) (DamageNotice, error) {
 	if n.State == "" || !n.Found.IsZero() || n.Since.IsZero() {
 		return n, nil

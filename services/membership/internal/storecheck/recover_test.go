@@ -17,7 +17,7 @@ func (f *fixture) startEmpty() {
 
 func (f *fixture) mark() { f.must(f.open().MarkForQuarantine(f.t.Context(), testStream)) }
 
-// All nodes may have been marked, or have the same wrong verdict.
+// A log is discarded only by an order, because all nodes may have been marked, or may have the same wrong verdict.
 func TestLogIsDiscardedOnlyByOrder(t *testing.T) {
 	f := newFixture(t, "")
 	f.mark()
@@ -171,7 +171,7 @@ func TestSecondFindingKeepsTheOnlyCopy(t *testing.T) {
 	}
 }
 
-// An earlier release has set an emptied stream aside, and has said nothing about those files.
+// A notice from an earlier release, which has set an emptied stream aside without describing those files, can still be recovered.
 func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
 	f := newFixture(t, `,"max_age":1`)
 	f.dropAllBlocks(nil)

@@ -13,8 +13,8 @@ import (
 // These directories of a notice hold the files that were set aside.
 const (
 	firstDir    = "first"     // when the replica was damaged for the first time
-	latestDir   = "latest"    // and most recently
-	partialDir  = "partial"   // what the server had copied when the files that were set aside were still needed
+	latestDir   = "latest"    // when it was damaged most recently
+	partialDir  = "partial"   // the server's incomplete copy, while the files that were set aside were still needed
 	originalDir = "originals" // files of a chosen replica, before the check or the server has changed them
 )
 
@@ -28,8 +28,8 @@ func (r *replica) messagePaths() []movedPath {
 	if !r.isOfApp() {
 		return []movedPath{{"stream", r.streamDir}}
 	}
-	// The consumers stay: one with a single replica then gets the messages again, and would otherwise skip them if it had begun with
-	// new ones. Without the settings the server does not load the stream, and makes it again.
+	// The consumers' files stay. A consumer with a single replica then gets the messages again; if it were created anew with the
+	// policy "new", it would skip them. The settings go, so that the server does not load the stream, but creates it again.
 	return []movedPath{
 		{"settings", filepath.Join(r.streamDir, "meta.inf")},
 		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
@@ -170,8 +170,8 @@ func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 }
 
 // replaceFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
-// rebuilds. It overwrites a term file with the term after the last one in the ledger, since the replica is not known to
-// have voted in that term.
+// rebuilds. It overwrites a term file with the term that follows the last term in the ledger, since the replica is not
+// known to have voted in that term.
 func (r *replica) replaceFile(d damage) error {
 	switch d.part {
 	case PartIndex, PartPeers:

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file names replicas. The ID of one of unibus's own streams is its name. That of a stream of an application account is
-// ACCOUNT/STREAM, because programs may choose any name, also that of a room's stream or of another account's.
+// This file names replicas. A stream of unibus itself has its name as its ID. A stream of an application account has the ID
+// ACCOUNT/STREAM, because programs may choose any name, even that of a stream of a room or of another account.
 
 // SplitAccountStream returns the parts of the ID of a stream of an application account. It reports false for any other text.
 func SplitAccountStream(id string) (account bus.AppAccount, stream string, ok bool) {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// knownServer begins the versions of nats-server whose files the check can read. Their formats are internal to the
-// server, so a new minor version is added after test/upstream and the tests of damage have passed with it.
+// knownServer is the prefix of the versions of nats-server whose files the check can read. Their formats are internal
+// to the server, so a new minor version is added after test/upstream and the tests of damage have passed with it.
 const knownServer = "2.15."
 
 var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+[\w.+-]*$`)
@@ -21,14 +21,14 @@ func IsKnownServer(version string) bool { return strings.HasPrefix(version, know
 // know.
 func (s *Store) checkServerVersion(orders Orders) error {
 	version := s.remember("server-version", orders.ServerVersion)
-	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged file must not end the checks
+	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged version file must not stop the checks
 		return nil
 	}
 	return unknownServerError(version)
 }
 
-// remember keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns the value, or the
-// one that it has kept if the value is empty.
+// remember keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns value, or the
+// stored value if value is empty.
 func (s *Store) remember(name, value string) string {
 	path := filepath.Join(s.stateDir, name)
 	stored, _ := os.ReadFile(path) // missing before the first orders

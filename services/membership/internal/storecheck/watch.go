@@ -274,7 +274,7 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 }
 
 // withdrawFindings removes the notices that this process has made before it learned that it cannot read the files of
-// the server. It returns the others.
+// the server. It returns the remaining notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.ownNotices {
 		if !exists(w.asideDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
