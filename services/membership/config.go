@@ -215,7 +215,7 @@ func requireLoopback(what, addr string) error {
 	return nil
 }
 
-// minFileStorage is large enough for the space that deletions need.
+// minFileStorage is the lowest limit for all files together. It includes the space that deletions need.
 const minFileStorage = 64 << 20
 
 // parseFileStorage parses the limit of all files together.

@@ -42,7 +42,7 @@ func (w machineWatch) isExpiring(u bus.User) bool {
 	if !u.Kind().IsMachine() || !u.ActiveAt(w.now) || !w.losesLastingAccess(u) {
 		return false
 	}
-	// A fleet leaves hosts behind all the time, and their expiry is how they go.
+	// The hosts of a fleet disappear all the time, and their users are meant to expire afterwards.
 	isGone := u.Kind().IsHost() && w.now.Sub(w.lastSeen(u.Key)) > expiryNotice
 	return !isGone
 }

@@ -98,7 +98,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	fatalErrs := make(chan error, 6) // of four connections and two listeners
+	fatalErrs := make(chan error, 6) // room for an error from each of four connections and two listeners
 	connectOptions := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
 		return sys.ConnectOptions{
 			URL: c.natsURL, SeedFile: filepath.Join(c.credsDir, seed), CAFile: c.caFile,

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// shareAuditInterval is the time between two looks at the servers' shares. One that lasts less may go unnoted.
+	// shareAuditInterval is the time between two looks at the servers' shares. A share that exists for less time may be missed.
 	shareAuditInterval = 5 * time.Second
 	// shareNodesInterval is the age at which the list of nodes is read again. That costs more than the look itself.
 	shareNodesInterval = time.Minute

@@ -12,7 +12,8 @@ import (
 const (
 	// expiryNotice is how long before its expiry a login token, a grant or a machine counts as expiring.
 	expiryNotice = 7 * 24 * time.Hour
-	// minWatchedLifetime leaves out those that were made for a short task.
+	// minWatchedLifetime is the shortest lifetime for which an expiry raises an alert. It leaves out
+	// what was made for a short task.
 	minWatchedLifetime = 2 * expiryNotice
 )
 
@@ -26,7 +27,8 @@ func expiringTokensGauge(view *lease.View) prometheus.Collector {
 	})
 }
 
-// countExpiringTokens counts a token until it is revoked, also if it has a successor: the program may not have that yet.
+// countExpiringTokens returns the number of machines' login tokens that expire soon. A token counts until it is revoked,
+// even if it has a successor, because the program may not have the new token yet.
 func countExpiringTokens(users []bus.User, now time.Time) (n int) {
 	for _, u := range users {
 		if !u.Kind().IsMachine() {

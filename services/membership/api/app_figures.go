@@ -12,7 +12,7 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 )
 
-// maxAttentionItems is the most that a response has.
+// maxAttentionItems is the largest number of items in one response.
 const maxAttentionItems = 100
 
 type appFiguresQuery struct {
@@ -31,7 +31,8 @@ func (q *appFiguresQuery) query() bus.AppFiguresQuery {
 	return bus.AppFiguresQuery{Account: q.Account, Stream: unquoteName(q.Stream), Name: unquoteName(q.Name), Offset: q.Offset, Limit: q.Limit}
 }
 
-// unquoteName reads a name that is quoted because of its control characters. nats-server allows no backslash in a name.
+// unquoteName undoes the quoting of a name that has control characters. A backslash shows that a name is quoted,
+// because nats-server allows none in a name.
 func unquoteName(s string) string {
 	if name, err := strconv.Unquote(s); err == nil && strings.Contains(s, `\`) {
 		return name
@@ -39,8 +40,9 @@ func unquoteName(s string) string {
 	return s
 }
 
-// maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. Only
-// with full rights could they ask the servers for those. Admins and auditors need no grant, so the figures must have no content.
+// maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. A
+// member needs full rights in the account, with which they could ask the servers themselves. Admins and auditors need no grant,
+// so the figures must never reveal the content of a stream.
 func maySeeFigures(role bus.Role, u bus.User, account bus.AppAccount, now time.Time) bool {
 	grant, isGranted := u.GrantFor(account, now)
 	return role.MayInspect() || (isGranted && grant.Mode == bus.AccountFull)
@@ -65,7 +67,7 @@ func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.At
 	return urgentFirst(append(items, a.programAttention(ctx, c)...), coverage), ctx.Err()
 }
 
-// urgentFirst keeps the order of the items otherwise.
+// urgentFirst moves the urgent items to the front, and otherwise keeps their order.
 func urgentFirst(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Attention {
 	urgent := slices.DeleteFunc(slices.Clone(items), func(i bus.AttentionItem) bool { return !i.Urgent })
 	others := slices.DeleteFunc(items, func(i bus.AttentionItem) bool { return i.Urgent })

@@ -2,8 +2,8 @@ package api
 
 import "unibus.internal/bus"
 
-// This file adapts responses to clients that do not know the role auditor. They get the role member, which makes their access
-// files and plans leave an auditor alone, and the field auditor for those who look.
+// This file adapts responses to clients that do not know the role auditor. Such clients see the role member, so that their
+// access files and plans leave an auditor alone. The separate field auditor still shows the true role.
 
 // visibleUser adapts a user's role to the caller's client.
 func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {

@@ -270,7 +270,7 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 		return x.rejectAuth(reason, nil)
 	}
 	rates := m.memberLimiter
-	if c.mayInspect() { // a check of the access file reads every room
+	if c.mayInspect() { // they need a higher rate, because a check of the access file reads every room
 		rates = m.adminLimiter
 	}
 	if wait, ok := rates.allow(v.Key, m.cfg.Now()); !ok {

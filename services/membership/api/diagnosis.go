@@ -55,8 +55,8 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 	return d, nil
 }
 
-// visibleKeysOf returns the key of u, and those that it has replaced: a program that was forgotten at a rotation still uses one.
-// The caller's own former keys end at a reclaim, before which they were another host's.
+// visibleKeysOf returns the key of u and the keys that it has replaced, because a program that was forgotten at a rotation may
+// still use an old key. A member does not get the keys from before a reclaim, which were another host's.
 func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 	keys, _ := c.state.KeysOf(string(u.Handle))
 	if !slices.Contains(keys, u.SignPub) { // the handle has gone to somebody else

@@ -11,7 +11,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Only a server that reports the second ack format as on is refused. A later server, which cannot be run here, is not.
+// Only a server that reports the second ack format as on is refused. A server of a later version, which cannot be run
+// here, is not refused.
 func TestOnlyAnIncompatibleFlagIsAFault(t *testing.T) {
 	var varz atomic.Pointer[string]
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

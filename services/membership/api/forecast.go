@@ -185,7 +185,7 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 	if state.Level < stream.Level7 {
 		hidden = bus.MaxSequences / 2
 	}
-	// Both are by the newest key of a person.
+	// Both maps are keyed by the newest key of a person.
 	created := map[bus.UserKey]int64{}
 	reserved := map[bus.UserKey]int64{}
 	for _, r := range state.Rooms() {

@@ -47,7 +47,7 @@ type HealthConfig struct {
 	Conn               *nats.Conn
 	Monitor            *sys.Monitor                   // monitor of the node's own nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
-	SeedFile           string                         // of membership-ctrl, with which that probe proves that it is one
+	SeedFile           string                         // the seed of membership-ctrl, with which the probe proves that it is a probe
 	Certs              *Certificates
 	OutOfServiceReason func() string        // the reason why the node has left service; "": it has not
 	DegradedReason     func() string        // a fault with which the node still serves; "": none

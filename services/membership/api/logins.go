@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// loginsPerPage is the number of grants or login tokens after which a page ends with the current user.
+// loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that it splits no user's entries.
 const loginsPerPage = 500
 
 type grantPath struct {
@@ -67,8 +67,8 @@ func (q *loginsQuery) user(c *caller) string {
 	return string(q.User)
 }
 
-// pageByUser returns the page of a list that follows the user after. The list is sorted by the users' keys, and no page splits a
-// user.
+// pageByUser returns the page of a list that begins after the user whose key is after. The list is sorted by the users' keys,
+// and no page splits a user.
 func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) (page []T, next string, err error) {
 	if after != "" {
 		last, err := bus.ParseUserKey(string(after))
@@ -156,7 +156,8 @@ type tokenPath struct {
 	ID loginTokenID `path:"id"`
 }
 
-// target is the caller for a token that is not theirs to see, so that it is not found, like one that does not exist.
+// target returns the user whose token the request names. If the caller may not see that token, it returns the caller
+// instead, so that the token is not found, as if it did not exist.
 func (p *tokenPath) target(c *caller) target {
 	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.mayInspect() {
 		return target{user: holder.Key}

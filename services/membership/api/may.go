@@ -127,7 +127,8 @@ func may(s subject, act action, t target) error {
 		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
-	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke: // the Store checks that it is a machine
+	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke:
+		// The Store checks that an admin creates tokens only for machines.
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
 	case figuresList:
 		return forbidUnless(!t.hidesFigures, "only admins, auditors and users with full rights in an account see its streams and consumers")
@@ -144,7 +145,7 @@ func may(s subject, act action, t target) error {
 		return authorizeRoomContent(s, t, true)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
 		return authorizeRoomContent(s, t, true)
-	case queueSettings, queueSet, queueDelete: // they show no job, so they are the management of a room
+	case queueSettings, queueSet, queueDelete: // these reveal no job, so an admin need not be in the room
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case queueShow:
 		return authorizeRoomContent(s, t, true)
@@ -217,7 +218,7 @@ func authorizeRoomManagement(s subject, t target, allowed bool) error {
 	switch {
 	case s.role == bus.Admin:
 		return nil
-	case t.role.Rank() == 0 && s.role == bus.Auditor && t.roomExists: // they can list it, so "no room" would mislead
+	case t.role.Rank() == 0 && s.role == bus.Auditor && t.roomExists: // an auditor can list the room, so "no room" would mislead
 		return bus.E(bus.Forbidden, "you are not a member of room %s, and an auditor only sees its settings and members", t.room)
 	case t.role.Rank() == 0:
 		return roomNotFound(t.room)

@@ -56,7 +56,7 @@ func troubleItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
 		item.Kind = bus.AttentionSlowConsumer
 		item.What = fmt.Sprintf("%s was dropped as a slow consumer%s %s, and lost messages", t.Handle, place, when)
 	case t.Handle == "":
-		item.Urgent = false // anybody can cause it
+		item.Urgent = false // anybody can cause such a refusal
 		item.What = fmt.Sprintf("a client at %s was refused %s: %s", t.Address, when, t.Summary)
 		item.Next = "unibusctl conn problems"
 	default:

@@ -62,8 +62,8 @@ func (a *api) deleteQueue(ctx context.Context, c *caller, in *deleteQueueRequest
 	return out, err
 }
 
-// queueSettingsOperations returns the routes with which admins configure the queues of rooms that they need not be in. They show
-// no job.
+// queueSettingsOperations returns the routes with which admins configure the queues of rooms that they need not be in. These
+// routes reveal no job.
 func queueSettingsOperations() []operation {
 	const path = "/v1/rooms/{room}/queue-settings"
 	example := bus.DefaultQueueSettings("resize")

@@ -344,8 +344,8 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	})
 }
 
-// findSender returns who may delete a message. A dead letter or a retry belongs to the sender of its job, and can outlast that.
-// job is the sequence number of that job, and otherwise seq.
+// findSender returns the sender of a message, who may delete it. A dead letter or a retry belongs to the sender of its job,
+// even after the job is gone. job is the sequence number of that job, or seq for any other message.
 func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender bus.UserKey, job uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.changeTimeout)
 	defer cancel()

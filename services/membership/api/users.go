@@ -304,7 +304,7 @@ func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (cre
 	x, err := c.admin.UserAccess(ctx, string(in.User))
 	x.User = c.visibleUser(x.User)
 	x.Rooms = c.visibleGrants(x.Rooms)
-	if !c.mayInspect() { // it describes other users
+	if !c.mayInspect() { // the list describes other users
 		x.Seen = bus.Credentials{}
 	}
 	return credentialsAnswer{x}, err

@@ -213,7 +213,7 @@ func headerSecret(r *http.Request) string {
 		return secret
 	}
 	if _, secret, ok := r.BasicAuth(); ok {
-		return strings.TrimSpace(secret) // base64 has kept the line feed of a password file
+		return strings.TrimSpace(secret) // a password from a file keeps its final line feed inside the base64
 	}
 	kind, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if !strings.EqualFold(kind, "bearer") {
@@ -232,7 +232,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	rateKey := a.User.Key
 	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
 		// unverified senders must not use the creator's slots
-		rateKey = auth.cfg.View.State().Person(by).Key // the hooks of a former key go on, and share them too
+		rateKey = auth.cfg.View.State().Person(by).Key // the hooks of a former key still work, and share the same slots
 	}
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
 		release, err := wh.largeBodies.acquire(rateKey)
@@ -293,7 +293,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	stored := wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 	if stored.Duplicate {
 		if seq, ok := wh.hasAlertReturned(ctx, h.Room, msg, m); ok {
-			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], seq)} // the same for all who repeat it
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], seq)} // every sender of this alert derives the same ID
 			stored = wh.recorder.PublishWithRetry(ctx, h.Room, msg)
 		}
 	}

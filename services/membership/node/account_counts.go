@@ -25,8 +25,8 @@ const (
 var leaderlessStreamsDesc = prometheus.NewDesc("unibus_app_account_leaderless_streams",
 	"Streams of an application account that have a replica on this node, and have had no leader for 30 s.", []string{"app_account"}, nil)
 
-// accountCounts is a node's message about its replicas of application accounts. It is apart from nodeStats, so that programs cannot
-// make those too large. It has their subject, and lacks their field "node", so earlier releases ignore it.
+// accountCounts is a node's message about its replicas of application accounts. It is separate from nodeStats, so that programs
+// cannot make the stats too large. It uses the same subject, but lacks the field "node", so earlier releases ignore it.
 type accountCounts struct {
 	Node     string                   `json:"accounts_of"`
 	Replicas map[string]replicaCounts `json:"account_replicas"` // by countsKey
@@ -73,7 +73,7 @@ func countsKey(r appstream.Replica) string {
 	return base64.RawStdEncoding.EncodeToString(sum[:9])
 }
 
-// countReplicas returns the message of a node about those of its replicas that have others.
+// countReplicas returns the message of a node about its replicas of those streams that have more than one.
 func countReplicas(node string, replicas []appstream.Replica, faults []sys.StoreFault, now time.Time) accountCounts {
 	isFaulty := map[string]bool{}
 	for _, f := range faults {
@@ -141,7 +141,7 @@ func (n *Node) isLedElsewhere(r appstream.Replica) bool {
 
 func (n *Node) collectAccountMetrics(ch chan<- prometheus.Metric) {
 	n.mu.Lock()
-	leaderless := n.accounts.leaderless // it is replaced, and never changed
+	leaderless := n.accounts.leaderless // safe without the lock: it is only ever replaced, never modified
 	n.mu.Unlock()
 	for account, count := range leaderless {
 		ch <- prometheus.MustNewConstMetric(leaderlessStreamsDesc, prometheus.GaugeValue, float64(count), string(account))

@@ -24,8 +24,8 @@ import (
 type accountDifference struct {
 	stream   bus.AppStream
 	replicas int
-	hasFewer bool   // otherwise it has more, which may be the last copy
-	found    string // for people
+	hasFewer bool   // if false, it has more messages, and may have their last copy
+	found    string // the difference in words
 
 	oldestAge time.Duration // of the oldest message that any replica had meanwhile
 }
@@ -47,7 +47,8 @@ func removedCount(c replicaCounts) uint64 { return c.LastSeq - min(c.Messages, c
 
 func lastSeq(c replicaCounts) uint64 { return c.LastSeq }
 
-// hasFewerThan reports whether a replica has lacked, at each of its measurements, a message that another had at all of its own.
+// hasFewerThan reports whether a replica has lacked, at each of its measurements, a message that the other
+// replica had at every measurement.
 func (h replicaHistory) hasFewerThan(other replicaHistory) bool {
 	removed, _ := h.span(removedCount)
 	_, removedByOther := other.span(removedCount)
@@ -62,7 +63,7 @@ func (h replicaHistory) hasFewerThan(other replicaHistory) bool {
 func compareWithOthers(node string, all map[string]replicaHistory) (d accountDifference, differs bool) {
 	own := all[node]
 	hasFewer := len(all) > 1
-	hasMore := len(all) >= stream.Replicas // of two replicas, the other one warns
+	hasMore := len(all) >= stream.Replicas // with two replicas, only the one that has fewer messages warns
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		h := all[name]
 		if len(h) < countsPerNode || slices.ContainsFunc(h, func(c replicaCounts) bool { return c.IsBehind }) {
@@ -85,10 +86,11 @@ func compareWithOthers(node string, all map[string]replicaHistory) (d accountDif
 	return d, hasFewer || hasMore
 }
 
-// hasOnlyOlderMessages reports whether all that the replica of a node has beyond the others can lie before their first messages.
+// hasOnlyOlderMessages reports whether all extra messages of a node's replica can be older than the first messages
+// of the other replicas.
 //
-// Healthy replicas can differ so. Settings reach a server apart from the messages, so one that was down while a program lowered a
-// limit and raised it again may keep messages that the others have removed.
+// Healthy replicas can differ in this way. Settings reach a server separately from the messages, so a server that was down while
+// a program lowered a limit and raised it again may keep messages that the others have removed.
 func hasOnlyOlderMessages(node string, all map[string]replicaHistory) bool {
 	own := all[node][countsPerNode-1]
 	for _, h := range all {
@@ -101,8 +103,9 @@ func hasOnlyOlderMessages(node string, all map[string]replicaHistory) bool {
 	return true
 }
 
-// judgeCounts returns the difference of which a node warns. hadLoss says whether one replica of the stream has had fewer messages than
-// the others, so that a surplus may be the last copy of what has spread since. judgeCounts also returns its next value.
+// judgeCounts returns the difference of which a node warns. hadLoss says whether one replica of the stream has had fewer
+// messages than the others, in which case the loss may have spread since, and extra messages may be the last copy.
+// hasLoss is the next value of hadLoss.
 func judgeCounts(node string, all map[string]replicaHistory, hadLoss bool) (d accountDifference, warns, hasLoss bool) {
 	for name := range all {
 		found, differs := compareWithOthers(name, all)
@@ -135,7 +138,7 @@ type removalSettings jsapi.Removal
 func (s removalSettings) explain(d accountDifference) bool {
 	// Each replica expires messages by a timer of its own, which can be a whole period late.
 	isExpiryDue := s.MaxAge > 0 && d.oldestAge > s.MaxAge-stream.ClockTolerance-time.Second
-	// A server that was killed may keep a message with a TTL for ever, and one that no consumer wants for minutes.
+	// A server that was killed may keep a message with a TTL for ever, and may keep a message that no consumer wants for minutes.
 	mayKeepRemoved := s.AllowTTL || (s.Retention == "interest" && !d.hasFewer)
 	return isExpiryDue || mayKeepRemoved
 }

@@ -25,7 +25,7 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 		replicas = max(replicas, c.Replicas)
 	}
 	isUndamaged := all.areAll(copyGood, copyStalled, copyEmpty) && !all.any(func(c replicaCopy) bool { return c.Marked })
-	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica does not know their number
+	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica reports 0 replicas
 	if !isUndamaged && !hasTooFew {
 		return planRecovery(id, all)
 	}
@@ -40,8 +40,8 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 }
 
 // chooseEndToMark returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
-// all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete one can be
-// elected, and no other has any of those messages.
+// all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete replica can
+// be elected, and no other replica has any of those messages.
 func chooseEndToMark(all copies) string {
 	confirmed := confirmedPosition(all)
 	isElectable := func(c replicaCopy) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
@@ -63,8 +63,9 @@ func chooseEndToMark(all copies) string {
 // mayRestartForAccount reports whether the server may restart by itself to carry out an order about a stream of an account.
 func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, hasOnlyCopyInMemory bool) bool {
 	isWantedByOperator := notice.Forced || all.isOverridden()
-	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine // a stream that goes on with two replicas can wait for an operator
-	// The check marks an end only if the replica lacked it when the server was last stopped for another reason.
+	// A restart loses the streams whose only copy is in memory. A stream that goes on with two replicas can wait for an operator.
+	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine
+	// No program can cause MarkEnd: it requires that the replica already lacked its end when the server was last stopped.
 	return isWantedByOperator || action == storecheck.MarkEnd || (notice.Proven && isWorthTheLoss)
 }
 
@@ -129,7 +130,8 @@ func (n *Node) troubledAccountStreamsLocked() (ids []string) {
 	return ids[:min(len(ids), maxNotices)]
 }
 
-// stepDownInterval is the pause after a failed attempt to give up the leadership in an account. Each is a login in the audit log.
+// stepDownInterval is the pause after a failed attempt to give up the leadership in an account. Each attempt adds a
+// login to the audit log.
 const stepDownInterval = 5 * time.Second
 
 // stepDownInAccounts is stepDownDamaged for application accounts, until ctx ends. It has its own goroutine, because it needs the auth
@@ -167,7 +169,8 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	})
 }
 
-// unfitLeadersLocked is damagedStreamsLocked with the streams that have too few replicas to be repaired.
+// unfitLeadersLocked returns the streams that node should not lead: those of damagedStreamsLocked, and the damaged
+// streams that have too few replicas to be repaired.
 func (n *Node) unfitLeadersLocked(node string) []string {
 	ids := n.damagedStreamsLocked(node)
 	for _, d := range n.noticesLocked(node) {
@@ -233,8 +236,8 @@ func (n *Node) unrepaired() map[string]string {
 	return found
 }
 
-// closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. Of a stream of an account
-// that is only damage which no program can have caused, for as long as it can spread.
+// closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. A notice about a stream
+// of an account counts only if no program can have caused the damage, and only while the damaged files are in use.
 func closesGate(d storecheck.DamageNotice) bool {
 	return !storecheck.IsAccountStream(d.Stream) || (d.Proven && d.State == storecheck.StateInUse)
 }

@@ -40,7 +40,7 @@ func TestSumReplicas(t *testing.T) {
 	}
 }
 
-// The nodes' reservations add up. A part of them would hide a lack of headroom, so they count only if all are known.
+// The nodes' reservations add up. A partial sum would hide a lack of headroom, so they count only if all are known.
 func TestAppReservationsNeedEveryNode(t *testing.T) {
 	const own = `{"node":"n1","reservations":{"shop":{"disk":{"reserved":10,"unreserved":1,"filling":true}}}}`
 	for other, want := range map[string]*bus.AppReservation{

@@ -15,7 +15,8 @@ import (
 // them. Until the next restart it makes no Raft snapshot, and as a leader it answers no purge or delete. No program can cause this,
 // because the replica must lack those messages when the server starts.
 
-// leaderlessStartTime is how long this node must have seen such a replica without a leader. The server has waited some seconds longer.
+// leaderlessStartTime is how long this node must have seen a starting replica without a leader before it counts as stuck. The server
+// has by then waited some seconds longer.
 const leaderlessStartTime = 2 * time.Second
 
 // startWaits follows the replicas that have waited for a leader since the server started.
@@ -25,7 +26,7 @@ type startWaits struct {
 	stuck    map[string]time.Time // by stream: since when it needs a restart
 }
 
-// followServer forgets all if the server has restarted.
+// followServer forgets everything if the server has restarted.
 func (w *startWaits) followServer(id string) {
 	if id != w.serverID || w.stuck == nil {
 		*w = startWaits{serverID: id, since: map[string]time.Time{}, stuck: map[string]time.Time{}}
@@ -51,7 +52,7 @@ func (w *startWaits) observe(id string, own replicaCopy, notice storecheck.Damag
 	return true
 }
 
-// planRestartAfterWaitLocked asks for a restart once the stuck replicas have all their messages. An earlier one would not help.
+// planRestartAfterWaitLocked asks for a restart once the stuck replicas have all their messages. An earlier restart would not help.
 func (n *Node) planRestartAfterWaitLocked() {
 	r := &n.recovery
 	for _, id := range slices.Sorted(maps.Keys(r.waits.stuck)) {

@@ -231,7 +231,8 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 	}
 }
 
-// A replica that has waited for a leader since its start gets one restart, when it has its messages. One that only copies gets none.
+// A replica that has waited for a leader since its start gets one restart, when it has its messages. A replica that only copies
+// messages gets no restart.
 func TestRestartAfterAStartWithoutALeader(t *testing.T) {
 	const id = "shop/ORDERS"
 	for name, c := range map[string]struct {

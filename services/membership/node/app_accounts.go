@@ -129,7 +129,8 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (out 
 	return out
 }
 
-// limitWarnings returns the first maxReportedStreams warnings about application accounts, and one that counts the others.
+// limitWarnings returns the first maxReportedStreams warnings about application accounts, and a further
+// warning that counts the rest.
 func limitWarnings(all []bus.NodeFault) []bus.NodeFault {
 	more := len(all) - maxReportedStreams
 	if more <= 0 {

@@ -93,9 +93,9 @@ func describeNotice(d storecheck.DamageNotice) string {
 func sharedNotices(r storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(r.Notices[:min(len(r.Notices), maxNotices)])
 	for i := range notices {
-		notices[i].Exposure = nil // it grows with the consumers
+		notices[i].Exposure = nil // omitted, because its size grows with the number of consumers
 		if notices[i].Chosen {
-			notices[i].State = storecheck.StateQuarantined // so that a node of an earlier release trusts it too
+			notices[i].State = storecheck.StateQuarantined // so that a node of an earlier release trusts the chosen replica too
 		}
 	}
 	return notices
@@ -106,14 +106,15 @@ func refillCommand(node, stream string) string {
 }
 
 // DamagedReplicas returns the number of replicas of this node that are damaged or that differ from the others, until an
-// operator has repaired them. Of application accounts it counts only some: see closesGate.
+// operator has repaired them. It counts only some of the replicas of application accounts: see closesGate.
 func (n *Node) DamagedReplicas() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.countDamagedLocked(n.cfg.Node, closesGate)
 }
 
-// damagedLocked returns the number of replicas of a node that are damaged or differ, with those of all notices.
+// damagedLocked returns the number of replicas of a node that are damaged or differ. Unlike DamagedReplicas, it
+// counts every notice.
 func (n *Node) damagedLocked(node string) int {
 	return n.countDamagedLocked(node, func(storecheck.DamageNotice) bool { return true })
 }

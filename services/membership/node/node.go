@@ -253,7 +253,7 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	p.NodeReport = r
 	p.lastSeen = n.cfg.Now()
 	isSkewed, hasJumped := p.updateClockOffset(n.cfg.Node, wallClock(n.cfg.Now))
-	// After a jump, our last report does not show the skew yet.
+	// If the offset has just jumped, our last report does not show the skew yet, so send a new report now.
 	reportNow = isSkewed && (hasJumped || p.lastSeen.Sub(n.lastReportAt) > clockSkewGrace/2)
 	n.supervisor.setAPI(r.Node, r.API)
 	return changed || isSkewed, reportNow

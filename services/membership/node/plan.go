@@ -57,7 +57,7 @@ func planRecovery(name string, all copies) recoveryPlan {
 	suspected := all.in(copySuspected)
 	haveAllReported := len(all) >= stream.Replicas
 	hasGoodLeader := all.any(func(c replicaCopy) bool { return c.Leads && c.State == copyGood })
-	// Any leader of the meta group will do: it has no messages that it could have lost, and no node can make it step down.
+	// Any leader of the meta group will do: that group has no messages that it could have lost, and no node can make it step down.
 	isWorkingMetaGroup := name == storecheck.MetaGroup && all.hasLeader() && len(good) > 0
 	switch {
 	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
@@ -68,7 +68,7 @@ func planRecovery(name string, all copies) recoveryPlan {
 				p.order(storecheck.Replace, node)
 			}
 		}
-		// One at a time, because two empty replicas would elect the third even if it lagged.
+		// Replace one replica at a time, because two empty replicas would elect the third even if it lagged.
 		if haveAllReported && len(suspected) > 0 && all.areAll(copyGood, copySuspected, copyDoubted) {
 			p.order(storecheck.Replace, suspected[0])
 		}
@@ -93,9 +93,9 @@ func (p *recoveryPlan) planElection(all copies) {
 	unpreserved := slices.DeleteFunc(all.in(copyGood), func(node string) bool { return all[node].Preserved })
 	switch {
 	case source == "":
-		p.isLost = !all.areAll(copyEmpty) // a new stream elects an empty replica
+		p.isLost = !all.areAll(copyEmpty) // if all are empty, the stream is new, and elects an empty replica
 	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden():
-		// Following the source would delete the messages that it has lost from the good copies.
+		// Once the good copies follow the source, they delete the messages that the source has lost. So preserve them first.
 		p.order(storecheck.Preserve, unpreserved...)
 		p.waits = true
 	case all[source].State != copyGood:
@@ -112,12 +112,12 @@ func (p *recoveryPlan) planElection(all copies) {
 	}
 }
 
-// chooseSource returns the node from whose copy a stream is recovered, or "". Of the copies that have all confirmed
-// messages it is an unsuspected one, or else the one with the fewest losses.
+// chooseSource returns the node from whose copy a stream is recovered, or "". Among the copies that have all
+// confirmed messages it prefers an unsuspected copy, and otherwise takes the copy with the fewest losses.
 func chooseSource(all copies) string {
 	candidates := all.in(copyGood, copySuspected, copyDoubted, copySetAside, copyHeld)
 	if stalled := all.in(copyStalled); len(stalled) >= stream.Replicas {
-		// The others would delete what a stalled source lacks.
+		// Choose the stalled replica with the newest message, because the other replicas delete whatever the source lacks.
 		var newest uint64
 		for _, node := range stalled {
 			newest = max(newest, all[node].LastSeq)

@@ -12,7 +12,8 @@ type copyProgress struct {
 	lastSeqs map[string]uint64 // by stream, at the previous measurement
 }
 
-// markStalled returns the faults, of which only those of replicas that have advanced since the previous call are sys.FaultCopying.
+// markStalled returns a copy of faults in which sys.FaultCopying has become sys.FaultBehind for each replica that has not advanced
+// since the previous call.
 func (p *copyProgress) markStalled(faults []sys.StoreFault, lastSeqOf func(stream string) uint64) []sys.StoreFault {
 	faults = slices.Clone(faults)
 	lastSeqs := map[string]uint64{}

@@ -53,8 +53,9 @@ func (n *Node) countRecords(ctx context.Context) {
 // recordCount is the content of a bucket without its barriers, and the server's counts from which it was derived.
 type recordCount struct{ raw, records sys.ReplicaState }
 
-// leaveOutBarriers replaces the counts of each other bucket whose replicas have ever differed by those of its records. A backup writes
-// barriers there too, which a server that was killed keeps for ever. counted has those buckets by stream, with their last counts.
+// leaveOutBarriers corrects the counts in replicas for the buckets other than the users bucket, once their replicas have differed: it
+// counts only their records, and not their barriers. A backup writes barriers to these buckets too, and a server that was killed keeps
+// them for ever. counted has these buckets by stream, with their last counts.
 func (n *Node) leaveOutBarriers(ctx context.Context, replicas replica.Report, counted map[string]recordCount) {
 	n.mu.Lock()
 	for _, d := range n.differences {

@@ -179,7 +179,7 @@ func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	}
 	slices.Sort(own)
 	own = slices.Compact(own)
-	own = own[:min(len(own), maxNotices)] // those of monitoredAccount sort first, apart from the audit log
+	own = own[:min(len(own), maxNotices)] // the cut keeps the streams of monitoredAccount, which sort first, apart from the audit log
 	own = append(own, n.troubledAccountStreamsLocked()...)
 	all = slices.Clone(own)
 	for _, p := range n.recovery.peers {
@@ -249,7 +249,7 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 		return false
 	}
 	state, hasStream := stats.Replicas[name]
-	// Such a node discards a suspected log without asking, and may not have been filled since.
+	// A node of an earlier release discards a suspected log without asking, and its replica may not have been filled since.
 	wasEmptied := state.LastSeq == 0 && slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name })
 	hasReplica := hasStream || name == storecheck.MetaGroup
 	return hasReplica && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)

@@ -15,9 +15,9 @@ import (
 const (
 	// restartForDamageText needs the permit of both other nodes.
 	restartForDamageText = "its nats-server must restart to set damaged files aside"
-	// restartAfterWaitText needs it too. Nothing is damaged then: see account_waits.go.
+	// restartAfterWaitText needs that permit too. Nothing is damaged in this case: see account_waits.go.
 	restartAfterWaitText = "its nats-server must restart to finish the start of a replica"
-	// restartToRecoverText needs none, because no node may be able to serve until it has happened.
+	// restartToRecoverText needs no permit, because it may be that no node can serve until the restart has happened.
 	restartToRecoverText = "its nats-server must restart to recover a stream"
 )
 
@@ -26,10 +26,11 @@ const (
 	announceTime = 2 * time.Second
 	// startTime is how long a server that has returned gets to load its streams before the next one stops.
 	startTime = 3 * time.Second
-	// markGrace is how long a restart is left to the operator who has marked a replica.
+	// markGrace is how long the node waits for an operator who has marked a replica to restart the
+	// server, before it does so itself.
 	markGrace = time.Minute
-	// repeatRestartAfter is how long a restart without a permit counts as tried. One with a permit is not repeated,
-	// because a disk that fails again needs an operator.
+	// repeatRestartAfter is the time after which a restart without a permit may be repeated. A restart with a
+	// permit is never repeated, because a disk that fails again needs an operator.
 	repeatRestartAfter = 10 * time.Minute
 )
 

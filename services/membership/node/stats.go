@@ -75,7 +75,7 @@ type statsCollector struct {
 	progress    copyProgress
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
-	idleSince   map[string]time.Time // since when each of their replicas has failed, or known no leader
+	idleSince   map[string]time.Time // by stream: since when the local replica has failed, or has known no leader
 }
 
 // collect reads the measurements from the local server.

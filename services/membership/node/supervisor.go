@@ -90,8 +90,8 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		s.stopReason = "its nats-server was stopped: " + d.stopReason()
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
-		// Restart without the peers' consent: if all disks were full, none can give it. This server
-		// runs no streams, so the restart harms none, and nothing else enables JetStream again.
+		// Restart without the peers' consent: if all disks were full, none can give it. This server runs no
+		// streams, so the restart harms nothing, and nothing else enables JetStream again.
 		s.stopReason = "its nats-server restarts: " + jetStreamDisabledText
 		request("stop", stopRetryInterval)
 	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():

@@ -23,7 +23,7 @@ var unavailableStreamsDesc = prometheus.NewDesc("unibus_unavailable_streams",
 	"Streams of rooms and files that work on too few nodes to store a message.", nil, nil)
 
 // idleReplicas returns the streams of rooms and files whose local replica has taken no part in its stream for
-// missingStreamTimeout: it has failed, or knows no leader. One that merely follows slowly is not idle.
+// missingStreamTimeout: it has failed, or knows no leader. A replica that merely follows slowly is not idle.
 func (c *statsCollector) idleReplicas(j *sys.Jsz, faults []sys.StoreFault, now time.Time) (streams []string) {
 	since := map[string]time.Time{}
 	for _, f := range faults {

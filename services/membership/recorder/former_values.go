@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// The server keeps one value of a state room for each key and topic. This file makes a value replace those that its sender has
-// published with earlier keys too, as after a rotation or the rebuild of a host. It deletes nothing before the new value is
-// stored. If it fails, the next value of that topic causes another try.
+// The server keeps one value of a state room for each key and topic. This file makes a new value also replace the values that
+// its sender has published with earlier keys, as after a rotation or the rebuild of a host. It deletes nothing before the new
+// value is stored. If it fails, the next value of that topic causes another try.
 
 const (
 	// maxFormerKeys bounds the requests that one value causes.

@@ -30,7 +30,7 @@ const (
 	PriorityRetry
 )
 
-// limit returns up to which size a room with these bytes takes a message of this priority.
+// limit returns the size up to which a job room of roomBytes accepts a message of this priority.
 func (p Priority) limit(roomBytes int64) int64 {
 	switch p {
 	case PriorityJob:
@@ -41,7 +41,7 @@ func (p Priority) limit(roomBytes int64) int64 {
 	return roomBytes
 }
 
-// FinishedJobsLimit returns the size above which a job room with these bytes removes its finished jobs.
+// FinishedJobsLimit returns the size above which a job room of roomBytes removes its finished jobs.
 func FinishedJobsLimit(roomBytes int64) int64 { return roomBytes / 4 }
 
 const (
@@ -96,8 +96,8 @@ func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
 		"which unibusctl history "+string(id)+" shows; an owner clears them or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
-// systemHeaders is storedHeaders for a dead letter or a retry in a job room. They have no limit, because the job has used it up,
-// and the copy is all that remains of it.
+// systemHeaders is storedHeaders for a dead letter or a retry in a job room. The size limit for headers does not apply, because
+// the job's own headers may have used it up, and the copy is all that remains of the job.
 func systemHeaders(in nats.Header) nats.Header {
 	out := nats.Header{}
 	maps.Copy(out, in)

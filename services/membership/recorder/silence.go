@@ -101,7 +101,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHo
 	}
 	last := silenceAlert{at: stored.Time, seq: stored.Sequence}
 	all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts
-	if stored.Sequence > 0 && len(all) > 0 { // under this topic, even the empty text of a missing message reads as an alert
+	if stored.Sequence > 0 && len(all) > 0 { // under this topic, the empty text of a missing message would read as an alert
 		last.isFiring = all[0].Firing
 		last.since = all[0].Since
 	}

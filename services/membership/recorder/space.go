@@ -159,7 +159,7 @@ func (s *senderUsage) refund(size int64, taken time.Time) {
 }
 
 // shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys of a
-// person have the same one, which firstKey finds. The caller must hold Recorder.mu.
+// person share one tracker, which is found through firstKey. The caller must hold Recorder.mu.
 func (r *room) shareFor(sender bus.UserKey, firstKey func(bus.UserKey) bus.UserKey) *senderUsage {
 	s := r.senderUsage[sender]
 	if s != nil {

@@ -12,14 +12,14 @@ import (
 // This file shares out the last eighth of a state room. Nothing expires there, and the server accounts for a new value before it
 // removes the old one. So no value could change in a room that is completely full.
 
-// The size of a state room is counted in parts. Its last two are left for values that do not grow.
+// The size of a state room is counted in parts. The last two parts are reserved for values that do not grow.
 const (
 	stateParts = 32
-	// partsForAll may be filled by anybody.
+	// partsForAll is how many parts any sender may fill with new topics.
 	partsForAll = 28
-	// partsForGrowth lets the existing values of any sender vary in length.
+	// partsForGrowth is the limit for existing values that grow, so that they can still vary in length.
 	partsForGrowth = 29
-	// partsForSmallSenders is what the others have left when one sender has filled the room.
+	// partsForSmallSenders is the limit for small senders, who so keep some space when one sender has filled the room.
 	partsForSmallSenders = 30
 )
 
@@ -35,7 +35,8 @@ type valueChange struct {
 	isNewTopic, grows, bySmallSender bool
 }
 
-// fitsStateRoom reports whether a change is stored in a room of which used bytes are taken, with the new value. It is a pure function.
+// fitsStateRoom reports whether a state room of limit bytes accepts a change. used is the size of the room with the new
+// value. It is a pure function.
 func fitsStateRoom(c valueChange, used, limit int64) bool {
 	part := limit / stateParts
 	switch {

@@ -106,7 +106,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
-	if n.isState || isForJobs { // subscribers would wait for the removed messages of a sender
+	if n.isState || isForJobs { // subscribers would otherwise wait for a sender's messages that were removed
 		delete(header, bus.OrderHeader)
 	}
 	out := &nats.Msg{Subject: bus.StoreSubject(n.id, m.Sender, m.Topic), Header: header, Data: m.Data}
@@ -243,7 +243,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
 	}
 	p.share = n.shareFor(m.RateKey, r.firstKeyOf)
-	// An update of a state room frees the space that it takes, and so does a finished job.
+	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
 	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
 			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")

@@ -63,7 +63,7 @@ func (c *Collector) Refresh(ctx context.Context) {
 		return
 	}
 	var list bus.AppAccountList
-	mostConsumers := c.mostConsumers() // listing them is the dearest part of a survey
+	mostConsumers := c.mostConsumers() // listing the consumers is the most expensive part of a survey
 	nodes, err := c.view.Nodes(ctx)
 	if err == nil {
 		list, err = sys.AppSurvey{Conn: c.view.Config().Conn, Nodes: nodes, SkipsConsumers: mostConsumers != nil}.Run(ctx)

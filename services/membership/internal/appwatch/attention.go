@@ -36,7 +36,7 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 			if s.Condition == condition {
 				items = append(items, streamItem(s))
 			}
-			// The nodes' own health tells why a consumer is unavailable.
+			// An unavailable consumer gets no item: the health of the nodes already reports the cause.
 			if consumers := faulty[fault{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
 				items = append(items, consumersItem(consumers))
 			}
@@ -79,7 +79,7 @@ func streamItem(s *bus.AppStreamInfo) bus.AttentionItem {
 	return item
 }
 
-// consumersItem describes consumers of one stream that have the same condition. The worst is the first.
+// consumersItem describes consumers of one stream that have the same condition. consumers must be sorted with the worst first.
 func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 	c := consumers[0]
 	item := bus.AttentionItem{Account: c.Account, Stream: c.Stream, Consumer: c.Name, Next: showCommand(c.Account, c.Stream), Urgent: true}

@@ -15,8 +15,8 @@ const (
 	growthTime  = time.Minute
 	growthPause = 35 * time.Second
 	minGrowth   = 100
-	// maxHistoryGap is the longest time between two readings from which anything is concluded. A longer gap is an outage, in which
-	// no consumer could work.
+	// maxHistoryGap is the longest time between two readings that are still compared with each other. A longer gap is an outage,
+	// in which no consumer could work.
 	maxHistoryGap = 2*maxReadInterval + readInterval
 )
 
@@ -99,7 +99,7 @@ func (r *consumerRecord) hasProgressedSince(last *consumerRecord) bool {
 	if r.Leader != last.Leader { // each server has its own times
 		return false
 	}
-	// The server counts "in progress" as a delivery in its time, but not in its number.
+	// When a program reports "in progress", the server updates the time of the last delivery, but not the number of deliveries.
 	isStillWorking := r.Deliveries == last.Deliveries && r.LastDeliveryAt.After(last.LastDeliveryAt)
 	return isStillWorking || r.LastAckAt.After(last.LastAckAt)
 }
@@ -108,7 +108,7 @@ func (r *consumerRecord) isStalled(c *serverConsumer) bool {
 	if r.Wait.Since.IsZero() {
 		return false
 	}
-	// A program waits, and the server has nothing for it: the messages were put off, as by a NAK with a delay.
+	// If a program is connected and the server has nothing to deliver, the messages were put off, as by a NAK with a delay.
 	isPutOff := r.Pending == 0 && r.Connected && r.Deliveries == r.Wait.Deliveries
 	waited := r.MeasuredAt.Sub(r.Wait.Since)
 	ackWait := slices.Max(append([]time.Duration{c.Config.AckWait}, c.Config.Backoff...))

@@ -20,7 +20,7 @@ type samples struct {
 	accounts map[bus.AppAccount][]bus.AppStreamSample
 }
 
-// with returns the samples with those of f, if they are due. It forgets the streams and consumers that f lacks.
+// with returns s with a new sample from f, if one is due. It forgets the streams and consumers that f lacks.
 func (s *samples) with(f *figures, now time.Time) *samples {
 	if len(f.streams) == 0 || now.Sub(s.at).Abs() < sampleInterval-readInterval/2 {
 		return s
@@ -40,8 +40,8 @@ func (s *samples) with(f *figures, now time.Time) *samples {
 	return next
 }
 
-// extendAccounts returns the samples of each account with one more, which adds up its streams. Its LastSeq counts the messages
-// that they have got since the first sample, so that it does not jump when a stream comes or goes.
+// extendAccounts returns the samples of each account, with a new sample that adds up the account's streams. Its LastSeq counts the
+// messages that these streams have stored since the first sample, so that it does not jump when a stream is created or deleted.
 func (s *samples) extendAccounts(streams []*bus.AppStreamInfo, now time.Time) map[bus.AppAccount][]bus.AppStreamSample {
 	accounts := map[bus.AppAccount][]bus.AppStreamSample{}
 	for _, info := range streams {

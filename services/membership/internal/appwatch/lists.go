@@ -14,12 +14,13 @@ const defaultLimit = 100
 // Visibility reports whether a caller may see the figures of an account.
 type Visibility func(bus.AppAccount) bool
 
-// only narrows v to one account, unless that is empty.
+// only narrows v to one account. If account is empty, it narrows nothing.
 func (v Visibility) only(account bus.AppAccount) Visibility {
 	return func(a bus.AppAccount) bool { return (account == "" || a == account) && v(a) }
 }
 
-// visibleAccounts asks v once for each account. It returns a bus.NotFound error if q names one that no node has.
+// visibleAccounts returns which accounts are visible, and asks v only once for each. It returns a bus.NotFound
+// error if q names an account that no node has.
 func (f *figures) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.AppAccount]bool, error) {
 	visible := map[bus.AppAccount]bool{}
 	for name := range f.accounts {

@@ -55,7 +55,8 @@ func (u unread) countMissing(s *serverStream, c *serverConsumer) uint64 {
 		remaining = u.LastSeq - s.State.FirstSeq + 1
 	}
 	delivered := c.Delivered.Deliveries - u.Deliveries
-	// Only at rest can pending be compared: it falls before the replicas have counted a delivery.
+	// The pending count can be used only while the consumer is at rest, because it falls before the
+	// replicas have counted a delivery.
 	isAtRest := delivered == 0 && c.Unacked <= u.Unacked
 	if isAtRest && s.State.FirstSeq > c.Delivered.StreamSeq+1 {
 		remaining = min(remaining, c.Pending)
@@ -63,8 +64,8 @@ func (u unread) countMissing(s *serverStream, c *serverConsumer) uint64 {
 	return u.Count - min(u.Count, delivered+remaining)
 }
 
-// hasAppliedRetention reports whether a limit of the stream can have removed messages since u. Otherwise somebody has purged them.
-// A stream that keeps few messages of each subject, as a bucket does, is meant to replace unread ones.
+// hasAppliedRetention reports whether a limit of the stream can have removed messages since u. If not, the missing messages were
+// purged. A stream that keeps few messages of each subject, as a bucket does, is meant to replace unread ones.
 func (s *serverStream) hasAppliedRetention(u unread, now time.Time) bool {
 	if s.Config.MaxPerSubject > 0 {
 		return false

@@ -23,7 +23,7 @@ func (r *consumerRecord) key() consumerKey {
 	return consumerKey{streamKey{r.Account, r.Stream}, r.Name}
 }
 
-// nodeReport is the last report of a node, with the readings of earlier ones that still count.
+// nodeReport is the last report of a node, completed by the readings from its earlier reports that are still valid.
 type nodeReport struct {
 	report
 	node      string
@@ -129,7 +129,7 @@ func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*bu
 	return streams
 }
 
-// replicaRank is above 0, and the higher the more node knows of the stream.
+// replicaRank says how much node knows about a stream: most as its leader, and least if it knows no leader. The result is above 0.
 func replicaRank(s bus.AppStreamInfo, node string) int {
 	switch s.Leader {
 	case node:
@@ -140,8 +140,8 @@ func replicaRank(s bus.AppStreamInfo, node string) int {
 	return 2
 }
 
-// mergeConsumers takes the newest record of each consumer. Of an outdated report it takes only the durable consumers that no other
-// node can know, and those whose new leader may not have reported yet.
+// mergeConsumers takes the newest record of each consumer. From an outdated report it takes only durable consumers: those that no
+// other node can know, and those whose new leader may not have reported yet.
 func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*bus.AppStreamInfo) {
 	f.eachReading(current, func(_ string, r *reading) {
 		for _, c := range r.Consumers {
@@ -165,7 +165,7 @@ func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[str
 }
 
 // supersedes reports whether r is to be shown instead of other, which may be nil. A node that is cut off repeats the last record as
-// unavailable, so at the same time the one with a leader counts.
+// unavailable, so of two records with the same time, the one with a leader wins.
 func (r *consumerRecord) supersedes(other *consumerRecord) bool {
 	if other == nil || r.MeasuredAt.After(other.MeasuredAt) {
 		return true
@@ -206,7 +206,7 @@ var conditionOrder = []bus.AppCondition{
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }
 
-// worstCondition returns that of the stream or of its consumers.
+// worstCondition returns the worst of the conditions of a stream and of its consumers.
 func worstCondition(s *bus.AppStreamInfo) bus.AppCondition {
 	ofConsumers := bus.AppOK
 	switch {

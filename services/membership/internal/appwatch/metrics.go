@@ -110,7 +110,7 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 	}
 }
 
-// consumers reorders durable.
+// consumers exports the series of an account's durable consumers, up to maxExportedConsumers. It sorts durable in place.
 func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 	account := string(name)
 	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }

@@ -29,7 +29,7 @@ type report struct {
 type accountReport struct {
 	Limits      bus.AppAccountLimits `json:"limits"`
 	Connections int                  `json:"connections"`       // to this node
-	Reading     *reading             `json:"reading,omitempty"` // nil: the previous one still counts
+	Reading     *reading             `json:"reading,omitempty"` // nil: the previous reading is still valid
 }
 
 // page is one part of a compressed report.

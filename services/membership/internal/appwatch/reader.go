@@ -10,11 +10,12 @@ import (
 
 const (
 	readInterval = 10 * time.Second
-	// An account is read less often if reading takes more than one part in restFactor of the time, down to maxReadInterval.
+	// An account is read less often if reading it takes more than 1/restFactor of the time, but at least once in maxReadInterval.
 	restFactor      = 50
 	maxReadInterval = time.Minute
 	readTimeout     = 15 * time.Second
-	// oversizeInterval is how long a response that was too large is not asked for again. The server builds all of it in memory.
+	// oversizeInterval is how long a node waits before it repeats a request whose response was too large. Each attempt makes
+	// the server build the whole response in memory.
 	oversizeInterval = 10 * time.Minute
 
 	// A node reports at most so many streams and consumers of one account.
@@ -28,8 +29,8 @@ type reading struct {
 	IsIncomplete bool                `json:"incomplete,omitzero"`
 	Disk         int64               `json:"disk"`
 	Memory       int64               `json:"memory"`
-	Streams      []bus.AppStreamInfo `json:"streams"`   // its replicas
-	Consumers    []*consumerRecord   `json:"consumers"` // those that it leads or has just led, and those without a leader
+	Streams      []bus.AppStreamInfo `json:"streams"`   // the streams of which this node has a replica
+	Consumers    []*consumerRecord   `json:"consumers"` // the consumers that this node leads or has just led, and those without a leader
 }
 
 // accountReader reads one account from the node's own server.
@@ -41,23 +42,24 @@ type accountReader struct {
 
 	last                     *reading
 	dueAt                    time.Time
-	consumersDueAt, allDueAt time.Time // after a response that was too large
+	consumersDueAt, allDueAt time.Time // when to ask again after a response that was too large
 }
 
-// readIfDue returns nil if the last reading still counts. history has the newest record of each consumer.
+// readIfDue returns a new reading of the account, or nil if the last reading is still valid. history has the newest
+// record of each consumer.
 func (a *accountReader) readIfDue(ctx context.Context, history map[consumerKey]*consumerRecord) *reading {
 	began := a.now()
 	if began.Before(a.dueAt) {
 		return nil
 	}
 	held, isComplete, err := a.fetch(ctx)
-	// Half an interval less, so that the round at the end of the rest finds it due.
+	// Subtract half an interval, so that the round that comes at the end of the pause finds the account due.
 	a.dueAt = began.Add(min(restFactor*a.now().Sub(began), maxReadInterval) - readInterval/2)
 	switch {
 	case err == nil:
 		a.last = a.interpret(held, history, began)
 		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
-	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // its time shows that it is old
+	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // keep the last reading, whose time shows its age
 		return nil
 	default:
 		a.last = &reading{At: began, IsIncomplete: true}
@@ -65,7 +67,8 @@ func (a *accountReader) readIfDue(ctx context.Context, history map[consumerKey]*
 	return a.last
 }
 
-// fetch leaves out the consumers, and then the streams, if the response is too large with them.
+// fetch reads the account from the server. It leaves out the consumers, and then the streams, if the response is
+// too large with them.
 func (a *accountReader) fetch(ctx context.Context) (held serverAccount, isComplete bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()

@@ -104,7 +104,7 @@ func (c *serverConsumer) isDurable() bool {
 type source interface {
 	// accounts returns the limits of each application account, and the number of its connections to this server.
 	accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error)
-	// account returns errTooLarge if the response exceeds maxResponseBytes.
+	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes.
 	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
 }
 

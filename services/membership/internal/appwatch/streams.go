@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// nearlyFullPercent is where the alerts about other limits begin too.
+// nearlyFullPercent is the usage from which a stream counts as nearly full. The alerts about other limits use the same threshold.
 const nearlyFullPercent = 80
 
 // describeStream returns the figures of node's replica of a stream, without those of its consumers. wasLeaderless says that the
@@ -51,7 +51,7 @@ func (g serverGroup) members(node string) (names []string, current int) {
 		if p.Name == node {
 			continue
 		}
-		if !strings.Contains(p.Name, " ") { // the server writes a sentence for a peer that it has not met since its start
+		if !strings.Contains(p.Name, " ") { // for a peer that it has not met since its start, the server gives a sentence as the name
 			names = append(names, p.Name)
 		}
 		if p.Current {
@@ -66,7 +66,7 @@ func (s *serverStream) percentFull() float64 {
 	return max(percentOf(float64(s.State.Bytes), s.Config.MaxBytes), percentOf(float64(s.State.Messages), s.Config.MaxMessages))
 }
 
-// percentOf returns 0 if there is no limit.
+// percentOf returns used as a percentage of limit, or 0 if there is no limit.
 func percentOf(used float64, limit int64) float64 {
 	if limit <= 0 {
 		return 0

@@ -36,7 +36,7 @@ type Config struct {
 	Now          func() time.Time
 }
 
-// Watcher has the copy of one node. Its methods make no requests, apart from Run, and may be called concurrently.
+// Watcher has one node's copy of the figures. Its methods make no requests, apart from Run, and may be called concurrently.
 type Watcher struct {
 	cfg    Config
 	server source
@@ -130,11 +130,11 @@ func (w *Watcher) send(r report) {
 	if err != nil {
 		w.cfg.Log.Warn("cannot encode the figures of application accounts", "err", err)
 	}
-	if !w.cfg.Conn.IsConnected() { // the buffer for a reconnect is for messages that still matter then
+	if !w.cfg.Conn.IsConnected() { // a report would be stale after a reconnect, and must not fill the buffer for it
 		return
 	}
 	for _, message := range messages {
-		_ = w.cfg.Conn.Publish(reportPrefix+w.cfg.Node, message) // the others then list this node as missing
+		_ = w.cfg.Conn.Publish(reportPrefix+w.cfg.Node, message) // if this fails, the other nodes list this node as missing
 	}
 }
 
@@ -174,8 +174,8 @@ func (w *Watcher) current() *figures {
 	return w.merged
 }
 
-// remember updates the records with which the next readings are compared. One that f lacks is kept for a while, because its
-// leader may just have died.
+// remember updates the records with which the next readings are compared. A record that f lacks is kept for a while,
+// because its leader may just have died.
 func (w *Watcher) remember(f *figures) {
 	now := w.cfg.Now()
 	maps.DeleteFunc(w.records, func(_ consumerKey, r *consumerRecord) bool {

@@ -250,7 +250,7 @@ func TestSeriesAreBounded(t *testing.T) {
 	}
 	held.Streams[len(held.Streams)-1].Consumers[1].Pending = 1
 	tr.run(7, trioNodes...)
-	// The manual's 1,906 include the two of the reserved space, which package appmetrics exports.
+	// The manual says 1,906 series, which includes the two for the reserved space that package appmetrics exports.
 	if n, labels := countSeries(t, tr.watchers["n2"]); n != 1904 || !strings.Contains(labels, "shop b S149") {
 		t.Errorf("%d series, or none of the stalled consumer", n)
 	}

@@ -172,7 +172,7 @@ func (s *session) login() (key bus.UserKey, err error) {
 	if err := s.awaitServer("PONG"); err != nil {
 		return key, err
 	}
-	// Only now, when the client has proven its credential, may the answer depend on whose it is.
+	// Only now that the client has proven its credential may the response depend on who it is.
 	key, isUser := s.peer.Admit(claimed)
 	if !isUser {
 		return key, refusal(refusedNoUser)

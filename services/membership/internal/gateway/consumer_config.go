@@ -189,8 +189,8 @@ func checkTimes(c *consumerConfig) error {
 	return nil
 }
 
-// isPortableTime reports whether a time, which may be nil, can be encoded in its own zone and in UTC. Go decodes more than that,
-// and the server keeps some times in UTC, and must be able to encode a consumer's info.
+// isPortableTime reports whether a time, which may be nil, can be encoded in its own zone and in UTC. Go decodes some times that
+// it cannot encode again. The server converts some times to UTC, and must be able to encode them in a consumer's info.
 func isPortableTime(t *time.Time) bool {
 	if t == nil {
 		return true

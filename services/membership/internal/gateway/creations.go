@@ -44,20 +44,21 @@ type pendingCreation struct {
 
 type unlistedConsumer struct {
 	until      time.Time
-	unanswered []sentCreation // it may still appear with the filters of each
+	unanswered []sentCreation // requests without a response, each of which may still create the consumer
 }
 
 // sentCreation is a request to create a consumer.
 type sentCreation struct {
 	outcome creationOutcome
 	config  *consumerConfig // nil unless it was sent
-	until   time.Time       // it can take effect; the tracker sets this
+	until   time.Time       // until when the request can take effect; the tracker sets this
 }
 
 // mayAppear reports whether the consumer may still be created.
 func (c unlistedConsumer) mayAppear() bool { return len(c.unanswered) > 0 }
 
-// at returns c without the creations that can no longer take effect. A later request must not prolong them.
+// at returns c without the creations that can no longer take effect. Each creation has its own deadline, so that a
+// later request does not prolong an earlier one.
 func (c unlistedConsumer) at(now time.Time) unlistedConsumer {
 	c.unanswered = slices.DeleteFunc(slices.Clone(c.unanswered), func(s sentCreation) bool { return now.After(s.until) })
 	return c

@@ -42,7 +42,7 @@ type fenceQueue struct {
 	// isCurrent is set once every room has been queued for fencing since the View last acquired its lease.
 	isCurrent bool
 	previous  *access.State  // the state at the last change; only HandleChange uses it
-	repeats   repeatDetector // likewise
+	repeats   repeatDetector // only HandleChange uses it
 }
 
 func newFenceQueue() fenceQueue {

@@ -35,11 +35,11 @@ func (c *consumerConfig) ownFilters(fullName string) queues.Filters {
 func (g *Gateway) completeQueueConfig(
 	ctx context.Context, room bus.RoomID, name consumerName, c consumerConfig, existing *consumerInfo,
 ) (consumerConfig, error) {
-	if existing != nil { // the server would take a pause for another configuration
+	if existing != nil { // keep the pause, or the server would see a different configuration
 		c.PauseUntil = existing.Config.PauseUntil
 	}
 	keepsFilters := existing != nil && c.filters().SelectsSame(existing.Config.ownFilters(name.String()))
-	if keepsFilters { // the server would take another order for a change
+	if keepsFilters { // keep the order of the filters, or the server would see a change
 		c.FilterSubject = existing.Config.FilterSubject
 		c.FilterSubjects = existing.Config.FilterSubjects
 		return c, nil
@@ -63,7 +63,7 @@ func (g *Gateway) completeQueueConfig(
 		c.setFilters(c.filters().ChangedAfter(info.State.LastSeq))
 		return c, nil
 	}
-	// The server can neither purge nor rewind a consumer that has begun with new messages.
+	// The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at a sequence number instead.
 	original, err := json.Marshal(c.startPosition)
 	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))
 	c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: info.State.LastSeq + 1}

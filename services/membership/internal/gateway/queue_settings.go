@@ -67,7 +67,7 @@ func (g *Gateway) configureQueue(ctx context.Context, c QueueChange) (already bo
 	if err != nil {
 		return false, err
 	}
-	action := "create" // if the server only denies the queue for now, an update would lose what a NATS client has set
+	action := "create" // not update: the server may have missed the queue briefly, and an update would lose what a NATS client has set
 	if existing != nil {
 		action = "update"
 		config = config.asUpdateOf(&existing.Config)

@@ -99,8 +99,8 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 	return err
 }
 
-// roomsChargedTo returns the rooms with a stream whose space is charged to a user. Their queues are too, or a member could pass
-// the quota by leaving their own rooms.
+// roomsChargedTo returns the rooms with a stream whose space is charged to a user. The queues of these rooms are charged to
+// that user too. Otherwise a member could evade the quota by leaving their own rooms.
 func (g *Gateway) roomsChargedTo(user bus.UserKey) (rooms []bus.RoomID) {
 	state := g.cfg.View.State()
 	for _, room := range state.RoomsChargedTo(state.Person(user)) {

@@ -7,17 +7,19 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// maxRemembered limits the memberships in a repeatDetector. One that is forgotten costs an election.
+// maxRemembered limits the memberships in a repeatDetector. If a membership is forgotten, its next write is fenced
+// in full, which costs an election.
 const maxRemembered = 10_000
 
-// repeatDetector recognizes a membership that is written again with the same rights. Its fence need not end any pulls: that of the
-// first write has done so, or is still queued. Otherwise a former member could make the queues elect a leader with each
-// "room leave". The zero value is ready to use.
+// repeatDetector recognizes a membership that is written again with the same rights. The fence for such a write need not end any
+// pulls, because the fence for the first write has ended them, or is still queued. Otherwise a former member could make the queues
+// elect a leader with each "room leave". The zero value is ready to use.
 type repeatDetector struct {
 	last map[access.Change]bus.Membership // by room and user, as of the last change
 }
 
-// isRepeat must be called with every change, in order. state may have later changes already.
+// isRepeat reports whether change c has written a membership again with the same rights. It must be called with
+// every change, in order. state may have later changes already.
 func (d *repeatDetector) isRepeat(state access.State, c access.Change) bool {
 	key := access.Change{Room: c.Room, User: c.User}
 	before, wasKnown := d.last[key]

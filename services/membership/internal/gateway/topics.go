@@ -61,8 +61,9 @@ func mayKeepFilters(state access.State, room bus.RoomID, name consumerName, conf
 	return err == nil && access.MayConsume(access.TopicsOf(state, room, owner), room, config.FilterSubject, config.FilterSubjects)
 }
 
-// mayAppearTooWide reports whether a consumer may still be created with filters that its owner has lost since the request. One
-// within the owner's topics must hold up no fence, because the owner can repeat that request. It is a pure function.
+// mayAppearTooWide reports whether a consumer may still be created with filters that its owner has lost since
+// the request. A creation within the owner's topics does not count: the owner can repeat that request, and could
+// so hold up every fence. It is a pure function.
 func mayAppearTooWide(state access.State, room bus.RoomID, name consumerName, c unlistedConsumer) bool {
 	return slices.ContainsFunc(c.unanswered, func(s sentCreation) bool { return !mayKeepFilters(state, room, name, s.config) })
 }

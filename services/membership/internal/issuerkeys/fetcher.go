@@ -88,7 +88,7 @@ func (f *Fetcher) Run(ctx context.Context) {
 		}
 		now := f.cfg.Admin.Now()
 		for _, issuer := range issuers {
-			if f.begin(issuer, now) { // each by itself, so that a silent issuer delays no other
+			if f.begin(issuer, now) { // each fetch has its own goroutine, so that a silent issuer delays no other
 				running.Go(func() { f.refresh(ctx, issuer, now) })
 			}
 		}
@@ -163,7 +163,7 @@ func (f *Fetcher) statusOf(issuer bus.Issuer) (status, bool) {
 func (f *Fetcher) announce(issuer bus.Issuer) {
 	s, isKnown := f.statusOf(issuer)
 	if body, err := json.Marshal(s); isKnown && err == nil {
-		_ = f.cfg.Admin.Conn.Publish(statusPrefix+string(issuer.Name), body) // it is repeated
+		_ = f.cfg.Admin.Conn.Publish(statusPrefix+string(issuer.Name), body) // the status is repeated at each statusInterval
 	}
 }
 
@@ -179,7 +179,8 @@ func (f *Fetcher) handleStatus(m *nats.Msg) {
 	}
 }
 
-// handleUnknownKey runs on every node, because the primary may die before it has fetched.
+// handleUnknownKey notes that an auth service has seen an unknown key of an issuer. It runs on every node, because
+// the primary may die before it has fetched the keys.
 func (f *Fetcher) handleUnknownKey(m *nats.Msg) {
 	issuer, exists := f.cfg.Admin.View.State().Issuer(bus.IssuerName(strings.TrimPrefix(m.Subject, workload.KeyRequestPrefix)))
 	if !exists {

@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// refreshInterval is the longest time for which a key stays that its issuer has withdrawn, while the issuer can be reached.
+	// refreshInterval is the time between routine fetches. It limits how long a key that its issuer has withdrawn stays valid,
+	// as long as the issuer can be reached.
 	refreshInterval = time.Hour
 	// minFetchInterval bounds the fetches for one issuer. Anybody who knows an audience can send a token with an unknown key.
 	minFetchInterval = time.Minute
@@ -16,7 +17,7 @@ const (
 // status is what the nodes know about the last fetch for one issuer. They tell each other, so that the next primary keeps the pace.
 type status struct {
 	Issuer    bus.IssuerName `json:"issuer"`
-	ChangedAt time.Time      `json:"changed_at"` // of the settings with which it was made
+	ChangedAt time.Time      `json:"changed_at"` // identifies the issuer's settings with which the fetch was made
 	StartedAt time.Time      `json:"started_at"`
 	FetchedAt *time.Time     `json:"fetched_at,omitempty"` // the last success
 	Error     string         `json:"error,omitempty"`
@@ -33,7 +34,7 @@ func isDue(issuer bus.Issuer, last status, unknownKeyAt, now time.Time) bool {
 	switch {
 	case !isFetched(issuer):
 		return false
-	case !last.isOf(issuer): // only an admin can cause that
+	case !last.isOf(issuer): // new settings need no rate limit, because only an admin can change them
 		return true
 	case age < minFetchInterval:
 		return false

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// tokenPrefix begins the name of a login token in the ledger and in a survey, where tokens stand beside the keys of users. So
-// the last use of a token costs no write to the cluster.
+// tokenPrefix begins the name of a login token in the ledger and in a survey, where tokens are listed like the keys of users.
+// So recording the last use of a token costs no write to the cluster.
 const tokenPrefix = "token:"
 
 // tokenOf returns the ledger's name for the login token of a connection.
@@ -22,13 +22,13 @@ func tokenOf(c sys.Connection) (name string, ok bool) {
 	return tokenPrefix + id, id != ""
 }
 
-// FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is silent, it may be too early. t may be
-// nil.
+// FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is silent, that time may
+// be too early. t may be nil.
 func (t *Tracker) FillLastUse(ctx context.Context, tokens []bus.LoginTokenInfo) {
 	if t == nil || len(tokens) == 0 {
 		return
 	}
-	_, _ = t.currentSurvey(ctx) // without it, this node's own knowledge has to do
+	_, _ = t.currentSurvey(ctx) // if this fails, only this node's own knowledge is used
 	for i, token := range tokens {
 		tokens[i].LastUsed = optionalTime(t.ledger.lastSeen(tokenPrefix + token.ID))
 	}

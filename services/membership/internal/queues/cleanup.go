@@ -19,13 +19,13 @@ import (
 // This file removes the finished jobs of job rooms, oldest first. Only the primary node does it.
 
 const (
-	// cleanupInterval is the shortest time between two passes over a room that have each reached their end.
+	// cleanupInterval is the shortest pause after a complete pass over a room, before the next pass begins.
 	cleanupInterval = 200 * time.Millisecond
 	// cleanFor is how long the nodes believe that a room has no finished job left.
 	cleanFor = time.Second
 	// maxPassTime limits a pass, so that the next one sees a change of the room, of its queues or of the primary.
 	maxPassTime = 2 * time.Second
-	// reexamineInterval is how often the jobs that had to stay are read again, although no report concerns them.
+	// reexamineInterval is how often the jobs that could not be removed are read again, even if no report concerns them.
 	reexamineInterval = 10 * time.Minute
 )
 
@@ -110,7 +110,7 @@ func (s *Service) scheduleCleanup(id bus.RoomID) {
 	signal(c.wakers[id])
 }
 
-// runCleanups serves scheduleCleanup until ctx ends. Each room has a goroutine, so that one without a leader delays no other.
+// runCleanups serves scheduleCleanup until ctx ends. Each room has a goroutine, so that a room without a leader delays no other.
 func (s *Service) runCleanups(ctx context.Context, api serverAPI) {
 	var running sync.WaitGroup
 	c := &s.cleanups
@@ -133,10 +133,10 @@ type roomCleaner struct {
 	api serverAPI
 	id  bus.RoomID
 
-	// A job that had to stay is read again only when another queue has finished it, or the queues have changed.
+	// A job that could not be removed is read again only when another queue has finished it, or the queues have changed.
 	examined   map[string]seqSet // by queue: its finished jobs that a pass has read
 	examinedAt time.Time
-	queues     string // their names and filters, at that time
+	queues     string // the names and filters of the queues at examinedAt
 
 	isFailing bool
 }
@@ -187,7 +187,7 @@ func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err
 	if err != nil {
 		return false, err
 	}
-	// The newest message stays, because a subscriber that knows its number would wait for it.
+	// The newest message stays, because a subscriber that knows its sequence number would otherwise wait for it.
 	todo := c.unexamined(queues).within(state.FirstSeq, subtract(state.LastSeq, 1))
 	next := state.FirstSeq
 	defer func() { c.markExamined(queues, next) }()
@@ -223,7 +223,7 @@ func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err
 	return true, nil
 }
 
-// readQueues returns all queues of the room, or an error. Without one of them, a job could seem finished.
+// readQueues returns all queues of the room, or an error. If a queue were missing from the list, a job could seem finished.
 func (c *roomCleaner) readQueues(ctx context.Context) (queues []queueCoverage, err error) {
 	ids, err := c.api.queueIDs(ctx, c.id)
 	if err != nil {
@@ -233,7 +233,7 @@ func (c *roomCleaner) readQueues(ctx context.Context) (queues []queueCoverage, e
 	for _, id := range ids {
 		info, err := c.observe(ctx, c.api, id)
 		if err != nil {
-			return nil, fmt.Errorf("queue %s: %s", id.name, err.Error()) // not isGone: the room is there
+			return nil, fmt.Errorf("queue %s: %s", id.name, err.Error()) // not wrapped, because isGone would take it to mean that the room is gone
 		}
 		queues = append(queues, queueCoverage{id.name, filtersOf(info.Config), c.progress.finishedJobs(id, info)})
 		fmt.Fprintln(&identity, id.name, info.Created.UnixNano(), filtersOf(info.Config))
@@ -260,8 +260,8 @@ func (c *roomCleaner) markExamined(queues []queueCoverage, next uint64) {
 	}
 }
 
-// remove removes messages from the room. A retry or a discard is the proof that its dead letter was dealt with, so one that an
-// interrupted request has left goes first.
+// remove removes messages from the room. A retry or a discard is the proof that its dead letter was dealt with, so if an
+// interrupted request has left that dead letter behind, the dead letter is removed first.
 func (c *roomCleaner) remove(ctx context.Context, messages []stream.Message) error {
 	var letters, seqs []uint64
 	for _, m := range messages {

@@ -44,8 +44,8 @@ type Filters struct {
 // singleFilterKey is the consumer metadata key that says that the queue's own filter was given as filter_subject.
 const singleFilterKey = "unibus.single_filter"
 
-// WithRetries adds the filter with which a queue takes its retries, unless its own filters select some of them. The server would
-// refuse that.
+// WithRetries adds the filter with which a queue takes its retries, unless its own filters select some of the retries, because
+// the server refuses filters that overlap.
 func (f Filters) WithRetries(room bus.RoomID, queue string) Filters {
 	own := f.Subjects
 	metadata := maps.Clone(f.Metadata)

@@ -18,7 +18,8 @@ import (
 
 // This file pauses and purges queues, and lists and deletes consumers. The API decides who may.
 
-// Guard authorizes one write of a request again. Until release is called, no loss of the caller's right is confirmed.
+// Guard checks the caller's right again before one write of a request. A change that takes this right away is not
+// confirmed until release is called.
 type Guard func() (release func(), err error)
 
 func (g Guard) do(write func() error) error {
@@ -66,7 +67,7 @@ func requireLevel(has, need stream.Level, what string) error {
 func withQueue[T any](ctx context.Context, s *Service, id queueID, call func(serverAPI, queueID, *jetstream.ConsumerInfo) (T, error)) (T, error) {
 	return withRetries(ctx, s, id.room, func(api serverAPI) (out T, err error) {
 		info, err := api.consumerInfo(ctx, id)
-		if isGone(err) { // a server that is starting denies a queue that it has not loaded yet
+		if isGone(err) { // a starting server reports a queue as missing until it has loaded it
 			if ids, err := api.queueIDs(ctx, id.room); err == nil && !slices.Contains(ids, id) {
 				return out, bus.E(bus.NotFound, "room %s has no queue %s", id.room, id.name).WithHint("unibusctl queue list %s", id.room)
 			}
@@ -81,7 +82,8 @@ func withQueue[T any](ctx context.Context, s *Service, id queueID, call func(ser
 // ownerPause is how long a queue stays paused if nobody resumes it. nats-server has no pause without an end.
 const ownerPause = 100 * 365 * 24 * time.Hour
 
-// SetPaused stops or resumes the deliveries of a queue, and returns when that has taken effect. already reports that it was so.
+// SetPaused stops or resumes the deliveries of a queue, and returns when that has taken effect. already reports that the queue
+// was in that state before.
 func (s *Service) SetPaused(ctx context.Context, room bus.RoomID, name string, paused bool, guard Guard) (already bool, err error) {
 	var until time.Time
 	if paused {
@@ -102,8 +104,8 @@ func (s *Service) SetPaused(ctx context.Context, room bus.RoomID, name string, p
 	return already, err
 }
 
-// awaitInfo returns the info of a queue as soon as it shows a change. The server confirms one when it has proposed it, and the
-// queue's leader applies it later.
+// awaitInfo returns the info of a queue as soon as it shows a change. The server responds to a change as soon as it has
+// proposed it, but the queue's leader applies it only later.
 func awaitInfo(ctx context.Context, api serverAPI, id queueID, shows func(*jetstream.ConsumerInfo) bool) (*jetstream.ConsumerInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -155,7 +157,7 @@ func (s *Service) Consumers(ctx context.Context, room bus.RoomID) ([]bus.Consume
 		if err != nil {
 			return nil, err
 		}
-		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") }) // those of the services
+		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") }) // leave out the consumers of the services
 		all := make([]bus.ConsumerInfo, len(names))
 		slots := make(chan struct{}, maxParallelInfos)
 		var requests sync.WaitGroup
@@ -198,7 +200,7 @@ func (s *Service) describeConsumer(ctx context.Context, api serverAPI, room bus.
 	return out
 }
 
-// DeleteConsumer deletes a consumer of a member, or with the zero user a queue. name is the one that its clients use.
+// DeleteConsumer deletes a consumer of a member, or a queue if user is zero. name is the name that its clients use.
 func (s *Service) DeleteConsumer(ctx context.Context, room bus.RoomID, user bus.UserKey, name string, guard Guard) error {
 	fullName := string(room) + "~" + name
 	if user != (bus.UserKey{}) {

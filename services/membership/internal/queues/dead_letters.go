@@ -122,7 +122,7 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	if err != nil {
 		return err
 	}
-	if s.progress.isReportedFinished(t.queueID, info, t.seq) { // by another worker, or this is a repetition
+	if s.progress.isReportedFinished(t.queueID, info, t.seq) { // another worker has finished it, or this +TERM is a repetition
 		t.forward()
 		return nil
 	}
@@ -138,7 +138,7 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	if err != nil {
 		return err
 	}
-	if !isRemoved { // otherwise it counts as lost
+	if !isRemoved { // a job that retention has removed must count as lost instead
 		s.report(t.queueID, jobReport{Seq: t.seq, Kind: reportFinished})
 	}
 	t.forward()
@@ -223,7 +223,7 @@ func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
 func (s *Service) storeExhausted(
 	ctx context.Context, api serverAPI, id queueID, info *jetstream.ConsumerInfo, seq uint64,
 ) (isRemoved bool, err error) {
-	if s.progress.isReportedFinished(id, info, seq) { // a leader that is cut off gives up jobs whose acks it misses
+	if s.progress.isReportedFinished(id, info, seq) { // a leader that is cut off misses acks, and then gives up jobs that are finished
 		return false, nil
 	}
 	// The server has named this job, so it counts even if an owner has changed the filters since its first delivery.

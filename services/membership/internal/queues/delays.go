@@ -13,7 +13,8 @@ import (
 
 // This file makes delayed jobs due before their time.
 
-// endDelays makes each named job due that is delayed. It leaves a running job alone, which would otherwise run twice at once.
+// endDelays ends the delay of each named job, so that it runs now. It leaves a running job alone, which would
+// otherwise run twice at once.
 func (r *repair) endDelays(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	wanted := slices.DeleteFunc(slices.Clone(r.selection.Jobs), func(job uint64) bool {
 		return slices.Contains(r.result.Done, job) || slices.Contains(r.result.Undelayed, job)
@@ -23,7 +24,7 @@ func (r *repair) endDelays(ctx context.Context, api serverAPI, info *jetstream.C
 		if len(wanted) == 0 {
 			break
 		}
-		if states[seq] != bus.JobDelayed || seq < slices.Min(wanted) { // a retry is newer than the job whose number it keeps
+		if states[seq] != bus.JobDelayed || seq < slices.Min(wanted) { // a retry keeps its job's number, but is stored after the job
 			continue
 		}
 		m, err := api.message(ctx, r.id.room, messageQuery{Seq: seq})
@@ -47,8 +48,8 @@ func (r *repair) endDelays(ctx context.Context, api serverAPI, info *jetstream.C
 	return nil
 }
 
-// handBack sends a nak without a delay for an unfinished job. The server wants the number of any delivery above the consumer's
-// ack floor, and the newest one is.
+// handBack sends a nak without a delay for an unfinished job. The subject must name a delivery, and the server accepts any
+// above the consumer's ack floor, so it names the newest.
 func (a serverAPI) handBack(ctx context.Context, id queueID, info *jetstream.ConsumerInfo, seq uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

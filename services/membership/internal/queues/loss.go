@@ -115,7 +115,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		q.counted = nil
 		clear(q.exhausted)
 		before = queueSample{}
-	case room.Retention.Jobs: // it removes only what is finished
+	case room.Retention.Jobs: // a job room removes only finished jobs
 	case now.deliveries < before.deliveries, finished.has(before.oldestSeq) && now.deliveries == before.deliveries: // purged or rewound
 		before = queueSample{}
 	case hasRetentionPassed(before, now):
@@ -129,7 +129,7 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		deleted := room.Hidden.Between(before.finished+1, now.firstSeq-1, math.MaxInt) // somebody wanted these to go
 		q.lost += subtract(countLost(before, now, retained), uint64(len(deleted)))
 	}
-	if s.cfg.View.Level() < stream.Level9 { // older nodes do not tell which jobs their workers finish
+	if s.cfg.View.Level() < stream.Level9 { // nodes before level 9 do not report which jobs their workers finish
 		before = queueSample{}
 	}
 	if !room.Retention.Jobs {
@@ -160,8 +160,8 @@ func isUnserved(q bus.QueueStatus, hasDelivered bool) bool {
 }
 
 // countLostInProgress returns how many delivered and unfinished jobs retention has removed between two samples. The server sends
-// no advisory if it removes a whole block. But q.removed also has the jobs on which a worker has reported, and the others are
-// known by their number once all of them are gone.
+// no advisory if it removes a whole block. Such jobs are found in two other ways: q.removed also has the jobs on which a worker
+// has reported, and the remaining jobs can be counted once all of them are gone.
 func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
 	explained := finished.union(q.counted)
 	for seq := range q.removed {

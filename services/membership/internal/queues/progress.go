@@ -19,13 +19,13 @@ const (
 	maxAttempts = 20_000
 	// maxUnknownQueues limits the queues of a room about which there are only reports. A writer can report on any name.
 	maxUnknownQueues = 64
-	// settleTime is how long a queue must be past a job, whose end nobody has reported, until the job counts as finished. A
-	// damaged replica may have skipped it, and the store check needs time to find that.
+	// settleTime applies to a job whose end no worker has reported. It is how long the queue must have been past that job before
+	// the job counts as finished. A damaged replica may have skipped the job, and the store check needs time to find that.
 	settleTime = 10 * time.Minute
 )
 
-// topicsSinceKey is the consumer metadata key with the room's last sequence number when the queue got other topics. The queue
-// may have passed earlier jobs of those topics without taking them.
+// topicsSinceKey is the consumer metadata key that records the room's last sequence number at the time when the queue's
+// topics were changed. The queue may have passed earlier jobs of the new topics without taking them.
 const topicsSinceKey = "unibus.topics_since"
 
 // attempt is the last report on an unfinished job.
@@ -40,15 +40,15 @@ type queueProgress struct {
 	created   time.Time // of the consumer; zero until it is observed
 	touchedAt time.Time
 
-	// A worker chooses the sequence number in its report. It counts only if the queue has delivered that job, or a writer
-	// could have later jobs removed even after losing the room.
+	// A worker chooses the sequence number in its report, so a job is only claimed at first. It becomes finished if the
+	// queue has delivered it. Otherwise a writer could have future jobs removed, even after losing the room.
 	claimed, finished seqSet
 	attempts          map[uint64]attempt
 
 	floor uint64 // at the last observation: see finishedThrough
 
 	settled       uint64 // no job up to this one is unfinished or lacks its dead letter
-	settling      uint64 // becomes settled after settleTime
+	settling      uint64 // becomes the value of settled after settleTime
 	settlingSince time.Time
 }
 
@@ -139,20 +139,20 @@ func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerIn
 	}
 	q.created = info.Created
 	q.touchedAt = now
-	// An attempt outlasts its job by one observation, which can then count the job as lost.
+	// An attempt is kept for one observation after its job has ended, so that this observation can count the job as lost.
 	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.floor, finishedThrough(info)) })
 	q.floor = finishedThrough(info)
 	q.settle(info, now)
 	q.finished = q.finished.without(q.passed(info)).newest(maxRanges)
 }
 
-// isAbout reports false if info belongs to a later queue with the same name.
+// isAbout reports whether q describes the same queue as info, and not an earlier queue with the same name.
 func (q *queueProgress) isAbout(info *jetstream.ConsumerInfo) bool {
 	return q.created.IsZero() || q.created.Equal(info.Created)
 }
 
 // settle advances settled. The server counts a job that has reached the delivery limit as redelivered until it has its dead
-// letter. A new leader counts none for a moment, so one observation proves nothing.
+// letter. A new leader briefly reports no redelivered jobs, so one observation proves nothing.
 func (q *queueProgress) settle(info *jetstream.ConsumerInfo, now time.Time) {
 	q.settled = min(q.settled, q.floor) // the queue may have been rewound
 	q.settling = min(q.settling, q.floor)
@@ -186,7 +186,8 @@ func (p *progress) isReportedFinished(id queueID, info *jetstream.ConsumerInfo, 
 	return is
 }
 
-// finishedJobs returns the jobs that a queue has certainly finished. It may include messages that are none of its jobs.
+// finishedJobs returns the jobs that a queue has certainly finished. The set may also include messages
+// that are not jobs of this queue.
 func (p *progress) finishedJobs(id queueID, info *jetstream.ConsumerInfo) (jobs seqSet) {
 	p.view(id, info, func(q *queueProgress) { jobs = q.finished.union(q.passed(info)) })
 	return jobs
@@ -197,7 +198,7 @@ func (p *progress) attemptsOf(id queueID, info *jetstream.ConsumerInfo) (attempt
 	return attempts
 }
 
-// forgetUntracked drops the entries of queues that the sweep does not know, and has had the time to discover.
+// forgetUntracked drops the entries of queues that the sweep does not know, although it has had the time to discover them.
 func (p *progress) forgetUntracked(tracked map[queueID]*queue, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

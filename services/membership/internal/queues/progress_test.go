@@ -38,7 +38,8 @@ func (p *progress) wantFinished(t *testing.T, info *jetstream.ConsumerInfo, afte
 	}
 }
 
-// An ack counts also behind a stuck job, but never for a job that was not delivered by then, or for a later queue of that name.
+// An ack counts even behind a stuck job. It never counts for a job that was not delivered by then, or for a later
+// queue of that name.
 func TestOnlyAcksOfDeliveredJobsCount(t *testing.T) {
 	var p progress
 	p.finish(2, 3, 5, 9)

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file tells the other nodes what the workers of this one report. Nothing is stored or repeated.
+// This file passes the reports of this node's workers on to the other nodes. No report is stored or sent twice.
 
 const (
 	bulletinSubject = "gateway.queues.bulletin"
@@ -128,7 +128,7 @@ func parseAck(seq uint64, body []byte) jobReport {
 	return jobReport{Seq: seq, Kind: reportRunning}
 }
 
-// parseNakDelay returns 0 for what the server cannot read either.
+// parseNakDelay returns the delay of a nak. Like the server, it takes an unreadable delay as 0.
 func parseNakDelay(text []byte) time.Duration {
 	var options struct {
 		Delay time.Duration `json:"delay"`

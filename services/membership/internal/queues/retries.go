@@ -18,9 +18,10 @@ import (
 )
 
 // This file lists, retries and discards dead letters. A dead letter is open until the nodes have stored a retry or a discard with
-// the same number, which retention removes later than the dead letter. Only a job room can delete it at once.
+// the same number. That message is newer, so retention removes it only after the dead letter. Only a job room can delete the dead
+// letter itself at once.
 
-// maxRepairTime limits the work of one request. Its client goes on with another.
+// maxRepairTime limits the work of one request. The client then continues with another request.
 const maxRepairTime = 3 * time.Second
 
 // openLetters returns the numbers that end the topics of a queue's open dead letters.
@@ -42,7 +43,8 @@ func openLetters(ctx context.Context, api serverAPI, id queueID) (map[uint64]boo
 	return open, err
 }
 
-// countOpenLetters lists the dead letters only if some may be closed.
+// countOpenLetters returns the number of a queue's open dead letters. It lists them only if some may have been
+// retried or discarded.
 func countOpenLetters(ctx context.Context, api serverAPI, id queueID) (int, error) {
 	dead, err := api.countSubjects(ctx, id.room, systemSubject(id.room, systemTopic(kindDead, id.name, "*")))
 	if err != nil || dead == 0 {
@@ -103,8 +105,9 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 	})
 }
 
-// judgeRetry decides whether a dead letter may run again. It returns why not, or why that needs a confirmation. sender is the
-// access.SuccessorOf the job's key, or zero if there is none. It is a pure function.
+// judgeRetry decides whether a dead letter may run again. refusal says why it may not, and doubt why that needs a
+// confirmation. sender is the result of access.SuccessorOf for the key that has sent the job, or zero if that is no user's.
+// It is a pure function.
 func judgeRetry(room bus.Room, l deadLetter, sender bus.User) (refusal, doubt string) {
 	omitted := l.Header.Get(bus.DeadLetterOmittedHeader)
 	switch {
@@ -205,7 +208,7 @@ func (r *repair) prepare(ctx context.Context, api serverAPI, info *jetstream.Con
 	return r.addRetryFilter(ctx, api, info)
 }
 
-// checkOtherQueues refuses if the wildcards of another queue select this one's retries.
+// checkOtherQueues returns an error if the filters of another queue would also select the retries of this queue.
 func (r *repair) checkOtherQueues(ctx context.Context, api serverAPI) error {
 	ids, err := api.queueIDs(ctx, r.id.room)
 	if err != nil {
@@ -263,7 +266,8 @@ func (r *repair) handle(ctx context.Context, l deadLetter) error {
 		}
 	}
 	return r.guard.do(func() error {
-		// A full job room may have no space for a discard, and needs none. But its newest message stays: see pass.
+		// A full job room may have no space for a discard, so the dead letter is deleted instead, unless it may be
+		// the room's newest message, which must stay: see roomCleaner.pass.
 		if r.kind == kindDiscarded && room.Retention.Jobs && l.Sequence < r.result.Through {
 			return r.markDone(l, r.cfg.Remove(ctx, r.id.room, []uint64{l.Sequence}))
 		}
@@ -283,7 +287,7 @@ func (r *repair) markDone(l deadLetter, err error) error {
 
 func (r *repair) publish(ctx context.Context, l deadLetter) error {
 	switch stored := r.cfg.Publish(ctx, r.id.room, r.closingMessage(l)); {
-	case stored.Code == bus.Unavailable: // withRetries goes on
+	case stored.Code == bus.Unavailable: // withRetries tries again
 		return fmt.Errorf("job %d: %s", l.seq, stored.Detail)
 	case stored.Seq == 0:
 		return bus.E(stored.Code, "job %d keeps its dead letter: %s", l.seq, stored.Detail)

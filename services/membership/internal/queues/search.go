@@ -19,7 +19,7 @@ const (
 	// searchPause is the longest that a queue is paused at a time while searching for failed jobs whose advisory was
 	// missed.
 	searchPause = 5 * time.Second
-	// pausePollInterval is how often awaitInfo asks.
+	// pausePollInterval is how often awaitInfo requests the info of a queue.
 	pausePollInterval = 20 * time.Millisecond
 	// searchWindow is the number of stream sequences that the search for failed jobs examines per batch.
 	searchWindow = 32

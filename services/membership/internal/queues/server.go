@@ -132,7 +132,7 @@ func (a serverAPI) subjectPage(ctx context.Context, room bus.RoomID, filter stri
 }
 
 func (a serverAPI) countSubjects(ctx context.Context, room bus.RoomID, filter string) (int, error) {
-	page, err := a.subjectPage(ctx, room, filter, math.MaxInt32) // the offset leaves out their list
+	page, err := a.subjectPage(ctx, room, filter, math.MaxInt32) // with this offset the server sends only the count, and no list
 	return page.Total, err
 }
 
@@ -168,7 +168,7 @@ type messageQuery struct {
 	Last  string `json:"last_by_subj,omitempty"`
 	Batch int    `json:"batch,omitempty"`
 
-	StartTime *time.Time `json:"start_time,omitempty"` // the first one from then on
+	StartTime *time.Time `json:"start_time,omitempty"` // selects the first message from that time on
 }
 
 // message reads a message from the leader of a room's stream. It returns nil if there is none.
@@ -198,8 +198,8 @@ const (
 	maxReadBytes    = 1 << 20
 )
 
-// read returns the next messages from seq on that match a filter, up to limit. It returns none only if the leader has none,
-// and may return one that the leader has deleted a moment ago.
+// read returns the next messages from seq on that match a filter, up to limit. The result is empty only if the leader has
+// no such message. It may include a message that the leader has deleted a moment ago.
 func (a serverAPI) read(ctx context.Context, room bus.RoomID, filter string, seq, limit uint64) ([]stream.Message, error) {
 	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -207,7 +207,7 @@ func (a serverAPI) read(ctx context.Context, room bus.RoomID, filter string, seq
 	if messages, _, err := stream.DirectGet(limited, a.nc, bus.RoomStream(room), request); err == nil && len(messages) > 0 {
 		return messages, nil
 	}
-	m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter}) // that replica may lag or be down
+	m, err := a.message(ctx, room, messageQuery{Seq: seq, Next: filter}) // ask the leader: the replica that was asked may lag or be down
 	if m == nil {
 		return nil, err
 	}
@@ -247,7 +247,7 @@ func (a serverAPI) nextJob(ctx context.Context, room bus.RoomID, filters []strin
 // countJobs returns how many stored messages from seq on match any of the filters.
 func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []string, seq uint64) (uint64, error) {
 	terms, ok := countTerms(filters)
-	if !ok { // a queue of an earlier release; too high a count reports no false loss
+	if !ok { // a queue of an earlier release: count all messages, which never reports a false loss
 		terms = map[string]int64{">": 1}
 	}
 	var count int64

@@ -293,7 +293,8 @@ func (s *Service) checkBacklog(q *queue) (age time.Duration) {
 	return age
 }
 
-// logChanges names the queue behind an alert, for admins who are not in its room.
+// logChanges logs the changes of a queue that raise an alert, so that admins who are not in its room
+// can find out which queue it is.
 func (s *Service) logChanges(q *queue) {
 	if q.sample.isUnserved && !q.wasUnserved {
 		s.cfg.Log.Info("a queue has no workers", "room", q.room, "queue", q.name, "waiting", q.sample.status.Waiting)

@@ -62,7 +62,7 @@ func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.Configur
 	return all, nil
 }
 
-// Delete deletes a queue. Without force it refuses one that has unfinished jobs. already reports that there was none.
+// Delete deletes a queue. Without force it refuses a queue that has unfinished jobs. already reports that there was no such queue.
 func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, force bool, guard Guard) (already bool, err error) {
 	already = true
 	_, err = withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (struct{}, error) {

@@ -34,7 +34,7 @@ type Damage struct {
 	skipped   map[string]uint64 // by consumer that cannot go back: the first message that it may have skipped
 }
 
-// checkedConsumer is a consumer at the moment up to which it has skipped nothing.
+// checkedConsumer records up to which message, and under which leader, a consumer is known to have skipped nothing.
 type checkedConsumer struct {
 	after       uint64
 	leaderSince time.Time
@@ -151,7 +151,7 @@ func (s *Service) recoverSkipped(
 	hasLeader := room.Cluster != nil && room.Cluster.Leader != ""
 	isLeaderDamaged := hasLeader && d.IsInUse && room.Cluster.Leader == d.Node
 	if !hasLeader || isLeaderDamaged {
-		return 0, errDamagedLeader // it would not find the messages either
+		return 0, errDamagedLeader // a leader with the damaged files would not find the lost messages either
 	}
 	id, isQueue := parseQueueID(info.Stream, info.Name)
 	first := uint64(0)
@@ -185,8 +185,8 @@ func (s *Service) recoverSkipped(
 	return after, err
 }
 
-// rewind makes a consumer go on with a message. The server refuses one before the consumer's start, where the ack floor
-// of a new consumer can be.
+// rewind makes a consumer continue at message seq, or at its configured start if that is later. The server refuses a
+// position before that start, and the ack floor of a new consumer can lie there.
 func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, seq uint64) error {
 	if at := info.Config.OptStartTime; at != nil {
 		start, err := api.message(ctx, room, messageQuery{StartTime: at})
@@ -199,7 +199,7 @@ func rewind(ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream
 	return api.call(ctx, "CONSUMER.RESET."+info.Stream+"."+info.Name, request, new(struct{}))
 }
 
-// canRewind reports whether the server lets a consumer go back. That depends on where it was to begin.
+// canRewind reports whether the server lets a consumer go back. That depends on its deliver policy.
 func canRewind(info *jetstream.ConsumerInfo) bool {
 	return slices.Contains([]jetstream.DeliverPolicy{
 		jetstream.DeliverAllPolicy, jetstream.DeliverByStartSequencePolicy, jetstream.DeliverByStartTimePolicy,

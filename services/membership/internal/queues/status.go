@@ -18,8 +18,8 @@ import (
 
 // deliveredJobs tells apart the jobs that a queue has delivered, and that are unfinished.
 type deliveredJobs struct {
-	known  map[uint64]bus.JobState // those about which a worker has reported
-	counts map[bus.JobState]int    // all of them
+	known  map[uint64]bus.JobState // the jobs about which a worker has reported
+	counts map[bus.JobState]int    // the number of all delivered jobs in each state
 }
 
 // classifyJobs derives the state of delivered jobs from the workers' reports. hearsAll is false while some nodes may not pass
@@ -27,7 +27,7 @@ type deliveredJobs struct {
 func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hearsAll bool, now time.Time) deliveredJobs {
 	ackWait := slices.Max(append(slices.Clip(info.Config.BackOff), info.Config.AckWait))
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
-	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // it would get a job that is due
+	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
 	unreported := bus.JobWaiting
 	switch {
 	case !hearsAll, now.Sub(lastDelivery) <= ackWait:
@@ -35,7 +35,7 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hea
 	case hasIdleWorker:
 		unreported = bus.JobDelayed
 	}
-	// The server also takes a nak with a delay for a delivery.
+	// The server also updates the time of the last delivery when it gets a nak with a delay.
 	wasDelivery := !slices.ContainsFunc(slices.Collect(maps.Values(attempts)), func(a attempt) bool {
 		return a.delay > 0 && lastDelivery.Sub(a.at).Abs() < time.Second
 	})
@@ -88,7 +88,7 @@ func (s *Service) classify(id queueID, info *jetstream.ConsumerInfo) deliveredJo
 	return classifyJobs(info, s.progress.attemptsOf(id, info), s.cfg.View.Level() >= stream.Level9, s.cfg.Now())
 }
 
-// isPausedByOwner leaves out the short pauses of the search.
+// isPausedByOwner reports whether a queue is paused for longer than the short pauses of search.go last.
 func isPausedByOwner(info *jetstream.ConsumerInfo) bool {
 	return info.Paused && info.PauseRemaining > 2*searchPause
 }

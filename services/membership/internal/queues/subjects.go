@@ -53,8 +53,9 @@ func matchesAny(filters []string, subject string) bool {
 // maxCountTerms limits the requests with which the jobs of a queue are counted.
 const maxCountTerms = 64
 
-// countTerms returns filters, each with a factor. The sum of their messages times their factors is the number of messages that
-// match any of filters. ok is false if that takes more than maxCountTerms.
+// countTerms turns filters that may overlap into terms for counting, by inclusion and exclusion. Each term is a filter with a
+// factor. Multiplying each term's number of messages by its factor, and adding the results, gives the number of messages that
+// match any of filters. ok is false if that takes more than maxCountTerms terms.
 func countTerms(filters []string) (terms map[string]int64, ok bool) {
 	terms = map[string]int64{}
 	for _, filter := range filters {

@@ -1,8 +1,8 @@
 // Package shareaudit notes in the audit log when the cluster gains or loses a share between application accounts.
 //
 // Shares are part of the servers' configuration, so no request tells of them. A share counts from when the first server has it,
-// until all servers are known to lack it. A record keeps those that the audit log has, so that neither a restart nor another node
-// repeats an entry.
+// until all servers are known to lack it. A stored record lists the shares that the audit log already has, so that neither a
+// restart nor another node repeats an entry.
 package shareaudit
 
 import (
@@ -26,7 +26,7 @@ type Record struct {
 // Store keeps the Record.
 type Store interface {
 	Load(ctx context.Context) (Record, error)
-	// Save replaces the record if that still has this revision.
+	// Save replaces the record if it still has this revision.
 	Save(ctx context.Context, shares []bus.AppShare, revision uint64) error
 }
 
@@ -35,10 +35,10 @@ type Auditor struct {
 	Store Store
 	Audit func(context.Context, bus.AuditEntry) error
 
-	// unsaved has the shares that are audited, after a record that could not be replaced. Otherwise a full bucket would repeat
-	// their entries at each check.
+	// unsaved has the shares that are in the audit log, if saving the record has failed. Without it, a full bucket would cause
+	// their entries to be repeated at each check.
 	unsaved *Record
-	// settled is the record as this node has last seen it agree with the servers, at settledAt.
+	// settled is the record at the last time, settledAt, when this node saw it agree with the servers.
 	settled   *Record
 	settledAt time.Time
 }
@@ -46,8 +46,9 @@ type Auditor struct {
 // Forget makes the next Check read the record, which another node may have changed.
 func (a *Auditor) Forget() { a.settled = nil }
 
-// Check audits the differences between the record and running, the shares that any server has. isComplete says that all servers
-// have responded. The entry comes before the record, so a crash between the two repeats it, and never loses it.
+// Check audits the differences between the record and running, the shares that any server has. isComplete says
+// that all servers have responded. The audit entry is written before the record is saved, so a crash between the
+// two repeats the entry, and never loses it.
 func (a *Auditor) Check(ctx context.Context, running []bus.AppShare, isComplete bool, now time.Time) error {
 	if a.settled != nil && now.Sub(a.settledAt).Abs() < time.Hour && len(entriesFor(a.settled.Shares, running, isComplete)) == 0 {
 		return nil

@@ -21,8 +21,9 @@ import (
 
 // This file receives the copies of the requests, on a connection of its own, so that a flood of them delays nothing else.
 //
-// It cannot use nats.go, which hands out only parsed headers. The server appends its header to whatever bytes the client has
-// sent, and a parser that ends at a blank line, or takes a bare line feed for the end of a line, would see the client's in its place.
+// It cannot use nats.go, which hands out only parsed headers. The server appends its header to whatever bytes the
+// client has sent, and a parser that ends at a blank line, or takes a bare line feed for the end of a line, would see
+// the client's header instead of the server's.
 
 // The subjects under which CTRL imports the requests. The stream's name follows.
 const (

@@ -17,11 +17,11 @@ import (
 const (
 	// foldWindow is the time in which the repetitions of a request are only counted. One more entry then gives their number.
 	foldWindow = time.Minute
-	// Each user may have namedBurst streams named in the log at once, and then one more at each namedInterval. Further requests
-	// are folded as if they were all about one stream.
+	// The audit log names up to namedBurst streams for each user at once, and then one more stream in each namedInterval.
+	// Further requests are folded as if they were all about one stream.
 	namedBurst    = 200
 	namedInterval = time.Minute
-	// maxGroups bounds the memory. Beyond it no stream is named.
+	// maxGroups bounds the memory for groups. Beyond it, new requests are folded without the name of their stream.
 	maxGroups = 10_000
 )
 
@@ -31,7 +31,7 @@ type groupKey struct {
 	nkey, token, node string
 	action            string
 	isPartial         bool
-	stream            string // empty: the user's requests for which no name is left
+	stream            string // empty if the user has used up their budget of named streams
 }
 
 func keyOf(r request) groupKey {
@@ -51,7 +51,7 @@ type group struct {
 	firstAt, lastAt time.Time
 	repetitions     int
 	waitsFrom       time.Time // when the wait for another node's entry begins
-	isDecided       bool      // this node has begun to write it, or has heard that another one has
+	isDecided       bool      // this node has begun to write the entry, or has heard that another node has
 	isOwn           bool      // this node writes its entries
 }
 
@@ -61,7 +61,7 @@ type folder struct {
 	groups   map[groupKey]*group
 	budgets  map[groupKey]*rate.Limiter // by the key without stream, token and node
 	covered  map[string]time.Time       // by ID: until when another node writes the entries of a group
-	finished []*group                   // their window has ended, and takeDue has not seen them
+	finished []*group                   // groups whose window has ended, and that takeDue has not seen yet
 }
 
 func newFolder() *folder {
@@ -97,7 +97,8 @@ func (f *folder) openGroupLocked(key groupKey, now time.Time) *group {
 	return nil
 }
 
-// hasEnded reports whether g takes no more repetitions. In an outage it takes them for longer, so that groups do not pile up.
+// hasEnded reports whether g takes no more repetitions. In an outage a group stays open until its first entry is decided, so
+// that groups do not pile up.
 func (g *group) hasEnded(now time.Time) bool { return g.isDecided && now.Sub(g.firstAt) >= foldWindow }
 
 // mayNameLocked charges a stream's name to its user. Deletes and each kind of purge have their own budget, because an object store
@@ -143,7 +144,7 @@ func (f *folder) takeDue(
 	for key, g := range f.groups {
 		switch {
 		case g.isDecided:
-		case f.covered[g.id].After(g.firstAt): // at once, because a node without a lease may wait for longer than it remembers that
+		case f.covered[g.id].After(g.firstAt): // decide now: a node without a lease may wait for so long that it forgets that the group is covered
 			g.isDecided = true
 		case now.Sub(g.waitsFrom) >= delay(g.first.node):
 			g.isDecided = true

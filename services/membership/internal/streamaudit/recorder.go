@@ -25,8 +25,8 @@ const writtenPrefix = "unibus.ask.stream-audited."
 const (
 	tickInterval  = 100 * time.Millisecond
 	retryInterval = 250 * time.Millisecond
-	// takeoverDelay is how long each node waits for the one before it. It is longer than the election of a new leader of the audit
-	// log's stream takes.
+	// takeoverDelay is how long each node waits for the node before it, in the order of their names. It is longer than the
+	// election of a new leader of the audit log's stream takes.
 	takeoverDelay = 12 * time.Second
 	// recordTimeout outlasts most outages. Meanwhile the other nodes wait, because they have no lease.
 	recordTimeout = time.Hour
@@ -112,7 +112,8 @@ func (r *Recorder) Run(ctx context.Context) {
 	}
 }
 
-// writeDelay returns how long node self waits for the nodes before it to write a request that the server of receiver has got.
+// writeDelay returns how long node self waits before it writes a request, so that the nodes before it by name can write it
+// first. receiver is the node whose server has received the request, and which therefore does not see it.
 func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
 	before := map[string]bool{}
 	for _, h := range holders {

@@ -11,14 +11,15 @@ import (
 // Interval is the time between two measurements. All nodes measure at its multiples.
 const Interval = 10 * time.Second
 
-// ledger finds the messages of plain rooms in the flows of all nodes. One node's flow cannot tell: the recorders share a queue
-// group, so a durable room's message that was sent to one node is delivered on any of them.
+// ledger finds the messages of plain rooms in the flows of all nodes. The flow of one node is not enough: the recorders share
+// a queue group, so a durable room's message that was sent to one node is delivered on any of them.
 //
 // Every node keeps the same ledger, and the first by name reports the result.
 type ledger struct {
 	periods map[int64]*period // by the Unix time of their end
-	// uncounted is what users have sent beyond the deliveries and the count so far. The servers are not read at the same instant,
-	// so it is off in either direction by the messages in between, until the next period.
+	// uncounted is the number of messages that users have sent, and that were neither delivered to a service nor
+	// counted as plain yet. The servers are not read at the same instant, so until the next period it is too high
+	// or too low by the messages in between.
 	uncounted int64
 }
 
@@ -61,12 +62,12 @@ func (l *ledger) count(flow Flow) int64 {
 	surplus := flow.Sent - flow.Delivered
 	oldDeficit := min(0, l.uncounted)
 	l.uncounted += surplus
-	// Part of the surplus may have reached a service just after its server was read. The sender's own node has read its share
-	// of such messages, which bounds the rest.
+	// Part of the surplus may consist of messages that reached a service just after that service's server was read. The
+	// sender's own node gets about its share of such messages and has counted them, so the deliveries bound their number.
 	doubtful := min(max(0, surplus), stream.Replicas*flow.Delivered)
 	count := max(0, l.uncounted-doubtful)
-	// What a service or a silent node has sent is never made up, and must not hide plain messages for long. So a deficit fades,
-	// and never exceeds the period's deliveries.
+	// Deliveries of what a service or a silent node has sent are never matched by sent messages, and this deficit must not hide
+	// plain messages for long. So it halves in each period, and never exceeds the period's deliveries.
 	l.uncounted = max(l.uncounted-count, min(0, surplus)+oldDeficit/2, -flow.Delivered)
 	return count
 }

@@ -12,8 +12,8 @@ import (
 )
 
 // No service sees the messages of plain rooms, and the server counts none by subject. But all else that users send goes to the
-// services. So the plain ones are what users have sent, less what the services have been given. This file reads both figures on
-// one server; ledger.go adds up those of all nodes.
+// services. So the plain messages are what users have sent, less what the services have been given. This file reads both
+// figures on one server; ledger.go adds up those of all nodes.
 
 const (
 	firstListLimit = 64 // connections in the first response
@@ -110,7 +110,7 @@ func (r *flowReader) advanceSenders(list connectionList) (sent int64) {
 			continue
 		}
 		before, isKnown := r.senders[c.CID]
-		hadEnded := c.Stop != nil && !c.Stop.After(r.readAt) // it was counted then, and may be forgotten
+		hadEnded := c.Stop != nil && !c.Stop.After(r.readAt) // the previous reading has counted it, and may have forgotten it since
 		isNew := c.Start.After(r.beganAt) && !hadEnded
 		if isKnown || isNew {
 			sent += max(0, c.Sent-before.sent)
