@@ -122,7 +122,7 @@ func TestClassifyJobs(t *testing.T) {
 	}
 }
 
-// Jobs in progress that retention removes count once, with or without an advisory, and finished ones never.
+// The server counts a job as in progress before its delivery is replicated. Such a job is not lost.
 func TestUnreplicatedDeliveryIsNoLoss(t *testing.T) {
 	before, now := queueSample{firstSeq: 1, inProgress: 1}, queueSample{firstSeq: 1, delivered: 1}
 	if lost := new(queue).countLostInProgress(before, now, nil, ""); lost != 0 {
@@ -130,6 +130,7 @@ func TestUnreplicatedDeliveryIsNoLoss(t *testing.T) {
 	}
 }
 
+// Jobs in progress that retention removes count once, with or without an advisory, and finished ones never.
 func TestCountLostInProgress(t *testing.T) {
 	before := queueSample{finished: 10, delivered: 15, inProgress: 5}
 	now := queueSample{firstSeq: 40, delivered: 15}
