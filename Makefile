@@ -225,8 +225,7 @@ needs-clients:
 	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
 
 needs-manual: site
-	$(call need,node npm chromium)
-	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
+	$(call need,chromium)
 	@mkdir -p $(BIN)/pictures
 
 needs-operate:

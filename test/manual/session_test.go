@@ -103,7 +103,7 @@ func startSession(t *testing.T, p *page) *session {
 	}
 	s.env = []string{
 		"PATH=" + cluster.Binaries(t) + ":" + tools + ":" + os.Getenv("PATH"), "HOMES=" + s.homes, "LC_ALL=C.UTF-8", "TZ=UTC",
-		"TERM=xterm", "NO_COLOR=1", "NODE_MODULES=" + filepath.Join(os.Getenv("UNIBUS_CLIENTS"), "node_modules"),
+		"TERM=xterm", "NO_COLOR=1",
 	}
 	if !p.hasCluster {
 		s.reserveLocalPorts()
