@@ -117,7 +117,7 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "ed25519 public key, hex"),
 	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, ""),
 	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, ""),
-	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook, unique in its room"),
+	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook or a forwarder, unique in its room"),
 	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
 	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "only this topic; * and > are wildcards"),
 	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
