@@ -100,9 +100,10 @@ func TestBadSettingsStopNothing(t *testing.T) {
 // A running nats-server is stopped for a new configuration only if it can start with it.
 func TestRefusedConfigurationStopsNoServer(t *testing.T) {
 	c := configuredCluster(t)
+	useScript(t, c, `case "$1 $3" in "-t "*/n2/*) echo unknown field; exit 1; esac`)
 	p := launchIdle(t, c.logFile("n2", natsServer))
 	c.state.Processes[processKey("n2", natsServer)] = p
-	useScript(t, c, `case "$1 $3" in "-t "*/n2/*) echo unknown field; exit 1; esac`)
+	must(t, c.saveState())
 	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "of n2: unknown field") || !p.isAlive() {
 		t.Errorf("with a refused configuration: %v; the server runs: %t", err, p.isAlive())
 	}
