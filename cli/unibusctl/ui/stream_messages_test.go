@@ -11,9 +11,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -38,7 +38,7 @@ func readerOf(subjects map[uint64]string, sorted []uint64, last uint64, requests
 		}
 		body := map[string]any{"message": map[string]any{"seq": found, "subject": subjects[found]}}
 		if found == 0 {
-			body = map[string]any{"error": map[string]any{"err_code": jsapi.CodeMessageNotFound}}
+			body = map[string]any{"error": map[string]any{"err_code": jetstream.JSErrCodeMessageNotFound}}
 		}
 		encoded, err := json.Marshal(body)
 		return &nats.Msg{Data: encoded}, err

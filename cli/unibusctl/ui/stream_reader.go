@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
-	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -87,15 +87,15 @@ func (r *streamReader) call(ctx context.Context, subject string, body, into any)
 		return err
 	}
 	var outcome struct {
-		Error *jsapi.Error `json:"error"`
+		Error *jetstream.APIError `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
 		return bus.E(bus.Unavailable, "stream %s has sent an unreadable response", r.stream)
 	}
 	switch {
-	case outcome.Error == nil, outcome.Error.ErrCode == jsapi.CodeMessageNotFound:
+	case outcome.Error == nil, outcome.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
 		return nil
-	case outcome.Error.ErrCode == jsapi.CodeStreamNotFound:
+	case outcome.Error.ErrorCode == jetstream.JSErrCodeStreamNotFound:
 		return bus.E(bus.NotFound, "there is no stream %s", r.stream)
 	}
 	return bus.E(bus.Unavailable, "cannot read stream %s: %s", r.stream, outcome.Error.Description)
