@@ -362,6 +362,10 @@ linters:
       - path: cmd/.*\.go$
         text: fmt\.Print
         linters: [forbidigo]
+      # Released backups have blocks in S2, and their operators may have X25519 keys of age.
+      - path: (backup\.go|backup/.*\.go|bench/growth_test\.go)$
+        text: SA1019.*(s2\.Encode|age\.ParseRecipients|age\.GenerateX25519Identity)
+        linters: [staticcheck]
 
 issues:
   max-issues-per-linter: 0
