@@ -44,6 +44,7 @@ func printAppStreams(a *app, list bus.AppStreamList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Streams) == 0 && !a.JSON {
 		a.Infof("No application account that you may see has a stream. The accounts: unibusctl account list")
+		a.Infof("A new stream appears here after about ten seconds.")
 		a.Infof("A durable room stores messages too: unibusctl room list")
 		return nil
 	}
