@@ -101,7 +101,7 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 // long that takes. With too short a --timeout they do not blame the quorum.
 func TestDirectWithManyUsers(t *testing.T) {
 	tier.Long(t)
-	w := newWorld(t, cluster.Options{Long: true})
+	w := newWorld(t, cluster.Options{Long: true, Quiet: true})
 	w.AddRoom("all", w.Admin, bus.RoomOptions{})
 	w.AddUsers(20_000, "p", "all")
 	for _, args := range [][]string{{"--direct", "user", "show", "admin"}, {"--direct", "user", "revoke", "p-7", "--yes"}, {"doctor"}} {
