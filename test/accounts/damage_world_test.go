@@ -66,18 +66,30 @@ func (s *damageSite) wait(what string, cond func(context.Context) error) {
 
 func (s *damageSite) restartAsAsked() {
 	for _, i := range s.Nodes() {
-		request := filepath.Join(filepath.Dir(s.LogFile(i, cluster.Membership)), "stop")
-		if _, err := os.Stat(request); err != nil || !s.Alive(i, cluster.NATS) {
-			continue
+		if asksForRestart(s.Cluster, i) && s.Alive(i, cluster.NATS) {
+			s.restarts[i]++
+			restartServer(s.t, s.Cluster, i)
 		}
-		s.restarts[i]++
-		s.Term(i, cluster.NATS)
-		cluster.WaitFor(s.t, time.Minute, "the node to see its server stopped", func() error {
-			return os.Remove(filepath.Join(filepath.Dir(request), "start"))
-		})
-		noError(s.t, os.Remove(request))
-		s.StartNode(i, cluster.NATS)
 	}
+}
+
+// requestFile returns the file that node i leaves, with touch as its UNIBUS_STOP_SERVER, to have its server "stop" or "start".
+func requestFile(c *cluster.Cluster, i int, verb string) string {
+	return filepath.Join(filepath.Dir(c.LogFile(i, cluster.Membership)), verb)
+}
+
+func asksForRestart(c *cluster.Cluster, i int) bool {
+	_, err := os.Stat(requestFile(c, i, "stop"))
+	return err == nil
+}
+
+// restartServer carries out the request of node i.
+func restartServer(t *testing.T, c *cluster.Cluster, i int) {
+	t.Helper()
+	c.Term(i, cluster.NATS)
+	cluster.WaitFor(t, time.Minute, "the node to see its server stopped", func() error { return os.Remove(requestFile(c, i, "start")) })
+	noError(t, os.Remove(requestFile(c, i, "stop")))
+	c.StartNode(i, cluster.NATS)
 }
 
 // create makes a stream of a kind with storedMessages messages of 1 kB, and a consumer "all" that has not read any. A bucket has

@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -33,7 +34,8 @@ type outage struct {
 }
 
 // Programs create, change, purge, scale, restore and delete streams and consumers of every kind, while nodes restart and are killed.
-// No disk is damaged. So no replica is set aside, no node restarts its server, no warning stays, and 20 backups meanwhile are complete.
+// No disk is damaged. So no replica is set aside, no node restarts its server without need, no warning stays, and 20 backups meanwhile
+// are complete.
 func TestProgramsCauseNoFalseAlarm(t *testing.T) {
 	tier.Long(t, tier.Random)
 	t.Parallel()
@@ -211,6 +213,41 @@ func (s *churnSite) restart(o outage) {
 		s.StartNode(i)
 	}
 	s.waitServing(s.Nodes())
+	if slices.ContainsFunc(s.Nodes(), s.needsRestart) {
+		s.waitForRestarts()
+	}
+}
+
+// needsRestart reports whether the server of node i, and its node, both say that a replica has never finished its start. That is no false
+// alarm: it happens to a replica that was catching up when a majority of its nodes went down.
+func (s *churnSite) needsRestart(i int) bool {
+	serverLog, _ := os.ReadFile(s.LogFile(i, cluster.NATS))
+	sinceStart := serverLog[max(0, bytes.LastIndex(serverLog, []byte("Starting nats-server"))):]
+	nodeLog, _ := os.ReadFile(s.LogFile(i, cluster.Membership))
+	sinceServing := nodeLog[max(0, bytes.LastIndex(nodeLog, []byte("msg=serving"))):]
+	return bytes.Contains(sinceStart, []byte("catchup aborted, no leader")) && bytes.Contains(sinceServing, []byte("has started without a leader"))
+}
+
+// restartIfNeeded carries out the requests of the nodes that needsRestart confirms.
+func (s *churnSite) restartIfNeeded() {
+	for _, i := range s.Nodes() {
+		if asksForRestart(s.Cluster, i) && s.needsRestart(i) {
+			s.t.Logf("%s restarts its server, where a replica has started without a leader", s.Node(i))
+			restartServer(s.t, s.Cluster, i)
+		}
+	}
+}
+
+func (s *churnSite) waitForRestarts() {
+	s.t.Helper()
+	cluster.WaitFor(s.t, 2*time.Minute, "the restarts that finish the start of a replica", func() error {
+		s.restartIfNeeded()
+		if slices.ContainsFunc(s.Nodes(), s.needsRestart) {
+			return errors.New("a node has not asked yet")
+		}
+		return nil
+	})
+	s.waitServing(s.Nodes())
 }
 
 // waitServing waits for the services alone, because the health check of a server fails
@@ -218,6 +255,7 @@ func (s *churnSite) restart(o outage) {
 func (s *churnSite) waitServing(nodes []int) {
 	s.t.Helper()
 	cluster.WaitFor(s.t, 2*time.Minute, fmt.Sprint("nodes ", nodes, " to serve"), func() error {
+		s.restartIfNeeded()
 		if err := s.findVerdict(); err != nil {
 			s.t.Fatalf("a false verdict: %v", err)
 		}
@@ -249,7 +287,7 @@ func (s *churnSite) findVerdict() error {
 		if json.Unmarshal(text, &report) == nil && len(report.Notices) > 0 {
 			return fmt.Errorf("%s reports %s", s.Node(i), text)
 		}
-		if _, err := os.Stat(filepath.Join(filepath.Dir(s.LogFile(i, cluster.Membership)), "stop")); err == nil {
+		if asksForRestart(s.Cluster, i) {
 			return fmt.Errorf("%s has asked to stop its server", s.Node(i))
 		}
 		for _, service := range []cluster.Service{cluster.StoreCheck, cluster.Membership} {
