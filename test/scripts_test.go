@@ -15,17 +15,17 @@ import (
 // These tests are scripts, which make verify runs and records like any other test.
 
 func TestFleet(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Serial)
+	tier.Long(t, tier.Area("fleet"), tier.Alone)
 	runMake(t, "fleet")
 }
 
 func TestFleetGrowsFromOneMachine(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Serial)
+	tier.Long(t, tier.Area("fleet"), tier.Alone)
 	runMake(t, "grow")
 }
 
 func TestFleetUpgradesByPackages(t *testing.T) {
-	tier.Long(t, tier.Area("fleet"), tier.Serial)
+	tier.Long(t, tier.Area("fleet"), tier.Alone)
 	runMake(t, "fleet", "FLEET_FROM="+cluster.Release9)
 }
 
