@@ -390,12 +390,18 @@ func TestMigrateCopyFaults(t *testing.T) {
 	})
 	s.run("a dead node", func(s copySite) {
 		noError(s.t, s.here.DeleteStream(s.t.Context(), "BIG"))
+		streams := " --stream BIG --stream FITS"
+		for n := range 6 { // the servers give each upload to a random node, for a while also to the dead one
+			name := fmt.Sprint("SMALL", n)
+			fillStream(s.t, s.old, jetstream.StreamConfig{Name: name}, 1)
+			streams += " --stream " + name
+		}
 		cmd, output := s.startCopyOfBig()
 		s.In(s.t).Kill(3)
 		err := cmd.Wait()
 		s.t.Logf("%v: %s", err, output)
-		s.migrate("copy --final --stream BIG --stream FITS", 0, "n3 is down")
-		s.migrate("check --stream BIG --stream FITS", 0)
+		s.migrate("copy --final"+streams, 0, "n3 is down")
+		s.migrate("check"+streams, 0)
 		s.In(s.t).StartNode(3)
 		eventually(s.t, "the third replica", func(context.Context) error {
 			blocks, err := filepath.Glob(filepath.Join(s.StoreDir(3), "jetstream", "APP_pinned", "streams", "FITS", "msgs", "*.blk"))

@@ -21,6 +21,9 @@ import (
 const (
 	// maxAttempts allows for a node that dies on either side.
 	maxAttempts = 3
+	// maxStrandedUploads is how many further attempts a node may cost that has just died. Each takes 20 s, and after four minutes the servers
+	// no longer choose that node to receive a stream.
+	maxStrandedUploads = 12
 	// retryInterval is longer than the servers go on counting the space of a deleted stream.
 	retryInterval = 2 * time.Second
 	// cleanupTimeout limits the removal of a half copy after an interrupt. The next run removes what is left.
@@ -144,6 +147,7 @@ func (j *job) do(ctx context.Context) error {
 			return j.finish(ctx, Activated)
 		}
 	}
+	stranded := 0
 	for attempt := 1; ; attempt++ {
 		err := j.copyOnce(ctx)
 		if err == nil {
@@ -155,9 +159,11 @@ func (j *job) do(ctx context.Context) error {
 			return &verdict{Refused, tooLarge.Error()}
 		case errors.As(err, new(*verdict)), ctx.Err() != nil:
 			return err
-		case attempt == maxAttempts && isRefusal(err):
+		case j.removeStrandedUpload(ctx) && stranded < maxStrandedUploads:
+			stranded++
+		case attempt-stranded == maxAttempts && isRefusal(err):
 			return &verdict{Refused, err.Error()}
-		case attempt == maxAttempts:
+		case attempt-stranded == maxAttempts:
 			return err
 		}
 		j.run.addProgress(-j.progress)
@@ -296,6 +302,25 @@ func (j *job) abort(ctx context.Context, upload *backup.Upload) {
 	if j.run.New.DeleteStream(ctx, j.name()) == nil {
 		j.isOnlyName = false
 	}
+}
+
+// removeStrandedUpload deletes the stream of a failed upload if it is empty and has no leader, and reports whether it has. The servers
+// may choose a dead node to receive an upload, and the other replicas then wait for that node. Nothing is lost: this job has made the
+// stream, and as an inert one it takes no messages.
+func (j *job) removeStrandedUpload(ctx context.Context) bool {
+	if !j.isOnlyName {
+		return false
+	}
+	var s streamInfo
+	if j.run.New.Query(ctx, "STREAM.INFO."+j.name(), nil, &s) != nil || s.decodeSettings() != nil {
+		return false
+	}
+	isStranded := s.isLeaderless() && s.isInert() && s.State.LastSeq == 0
+	if !isStranded || j.run.New.DeleteStream(ctx, j.name()) != nil {
+		return false
+	}
+	j.isOnlyName = false
+	return true
 }
 
 // checkOld returns an error if the old stream has not given all of its messages, or if somebody uses it during the final run.

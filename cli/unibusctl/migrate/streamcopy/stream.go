@@ -96,6 +96,10 @@ type streamInfo struct {
 
 func (s *streamInfo) name() string { return s.settings.Name }
 
+func (s *streamInfo) isLeaderless() bool {
+	return s.Cluster != nil && s.Cluster.Leader == "" && len(s.Cluster.Replicas) > 0
+}
+
 func (s *streamInfo) decodeSettings() error {
 	// The second pass fills the fields of the embedded type that are shadowed by fields of settings.
 	return errors.Join(json.Unmarshal(s.Config, &s.settings), json.Unmarshal(s.Config, &s.settings.StreamSettings))
@@ -110,7 +114,7 @@ func fetchState(ctx context.Context, c *backup.Client, name string, request any)
 		if err := c.Query(ctx, "STREAM.INFO."+name, request, info); err != nil {
 			return err
 		}
-		if info.Cluster != nil && info.Cluster.Leader == "" && len(info.Cluster.Replicas) > 0 { // this replica may be behind
+		if info.isLeaderless() { // this replica may be behind
 			return errNoLeader
 		}
 		return nil
