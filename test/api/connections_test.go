@@ -151,7 +151,7 @@ func TestConnections(t *testing.T) {
 			share := min(len(leaving), total/18)
 			var going sync.WaitGroup
 			going.Go(func() { leave(leaving[:share]) })
-			r := w.In(t).CLI(append(slices.Clone(flags), "conn", "list", "--json")...)
+			r := w.In(t).CLI(append(slices.Clone(flags), "--timeout", "2m", "conn", "list", "--json")...)
 			going.Wait()
 			leaving = leaving[share:]
 			var list bus.ConnectionList
