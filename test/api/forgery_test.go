@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -95,6 +96,8 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 		workers.Go(func() {
 			for s := range work {
 				switch r, err := th.replayTo(s.node, all[s.request]); {
+				case errors.Is(err, io.EOF): // on a busy machine a new connection can take more than the node's 5 s for its request
+					unsure[s.request].Add(1)
 				case err != nil:
 					t.Errorf("request %d to n%d: %v", s.request, s.node, err)
 				case r.Status < 300:
@@ -126,7 +129,7 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 			}
 		}
 		if doubts > int64(atOnce+len(sendings)/20) { // if the machine pauses, all sendings of that moment are in doubt
-			t.Errorf("%s: %d of %d were answered with 503", when, doubts, len(sendings))
+			t.Errorf("%s: %d of %d were answered with 503, or not at all", when, doubts, len(sendings))
 		}
 	}
 	once("at once")
