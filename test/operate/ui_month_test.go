@@ -69,7 +69,7 @@ type monthSuite struct {
 // row logs the effort, beside the effort in the earlier chat-only UI.
 func TestUIMonth(t *testing.T) {
 	tier.Long(t, tier.Area("ui"))
-	f := newUISuite(t, cluster.Options{})
+	f := newUISuite(t, cluster.Options{Quiet: true}) // the browser must keep up with 20,000 messages
 	n := &monthSuite{uiSuite: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
 	data, err := os.ReadFile("testdata/month.json")
 	if err == nil {

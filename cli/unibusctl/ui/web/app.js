@@ -122,7 +122,11 @@ function heard(e) {
   }
   if (e.is === "top" && e.data) {
     top = e.data;
-    if (top.inspects && /^#?\/?$/.test(location.hash)) { reading.abort(); return location.replace("#/cluster"); }
+    if (top.inspects && /^#?\/?$/.test(location.hash)) {
+      reading.abort();
+      addEventListener("hashchange", () => fires.fold(false), { once: true }); // the first screen shows what fires, also on a phone
+      return location.replace("#/cluster");
+    }
     const room = watched();
     for (const r of top.rooms) if (r.room === room) r.unread = 0; // or its number would flicker
     const [page] = place();
