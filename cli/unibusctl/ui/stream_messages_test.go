@@ -11,7 +11,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/wildcard"
@@ -38,7 +37,7 @@ func readerOf(subjects map[uint64]string, sorted []uint64, last uint64, requests
 		}
 		body := map[string]any{"message": map[string]any{"seq": found, "subject": subjects[found]}}
 		if found == 0 {
-			body = map[string]any{"error": map[string]any{"err_code": jetstream.JSErrCodeMessageNotFound}}
+			body = map[string]any{"error": map[string]any{"err_code": jsNoMessage}}
 		}
 		encoded, err := json.Marshal(body)
 		return &nats.Msg{Data: encoded}, err
@@ -104,7 +103,7 @@ func TestPayloadsAreBoundedText(t *testing.T) {
 	}
 }
 
-// A republished message has headers with the same names as those that the server adds. The server's headers come last.
+// A republished message has headers like those of the server, which come last.
 func TestDirectResponseTrustsOnlyServersHeaders(t *testing.T) {
 	m, err := parseDirectResponse(&nats.Msg{Header: nats.Header{nats.JSSequence: {"1", "7"}, nats.JSSubject: {"forged", "real"}, "Status": {"404"}}})
 	if err != nil || m == nil || m.Seq != 7 || m.Subject != "real" || len(m.Headers) != 3 {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
@@ -26,6 +25,12 @@ const (
 const (
 	leaderGetPrefix = "$JS.API.STREAM.MSG.GET."
 	directGetPrefix = "$JS.API.DIRECT.GET."
+)
+
+// The codes of JetStream's errors that the reader tells apart.
+const (
+	jsNoMessage      = 10037
+	jsStreamNotFound = 10059
 )
 
 // streamReader reads one stream of an application account. It only asks for the stream's state and for single messages. It never
@@ -87,15 +92,18 @@ func (r *streamReader) call(ctx context.Context, subject string, body, into any)
 		return err
 	}
 	var outcome struct {
-		Error *jetstream.APIError `json:"error"`
+		Error *struct {
+			Code        int    `json:"err_code"`
+			Description string `json:"description"`
+		} `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
 		return bus.E(bus.Unavailable, "stream %s has sent an unreadable response", r.stream)
 	}
 	switch {
-	case outcome.Error == nil, outcome.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
+	case outcome.Error == nil, outcome.Error.Code == jsNoMessage:
 		return nil
-	case outcome.Error.ErrorCode == jetstream.JSErrCodeStreamNotFound:
+	case outcome.Error.Code == jsStreamNotFound:
 		return bus.E(bus.NotFound, "there is no stream %s", r.stream)
 	}
 	return bus.E(bus.Unavailable, "cannot read stream %s: %s", r.stream, outcome.Error.Description)
