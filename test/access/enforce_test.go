@@ -840,7 +840,9 @@ func TestEnforceSilentServer(t *testing.T) {
 	w.Pause(leader, cluster.NATS)
 	select {
 	case err := <-returned:
-		if u := new(change.Unproven); err != nil && !errors.As(err, &u) {
+		// The pause can also come between the commit and the leader's acknowledgement of the write.
+		isAckLost := err != nil && strings.Contains(err.Error(), "may or may not be stored")
+		if u := new(change.Unproven); err != nil && !errors.As(err, &u) && !isAckLost {
 			t.Errorf("revoke, with its leader paused: %v", err)
 		}
 	case <-time.After(cluster.Patience):
