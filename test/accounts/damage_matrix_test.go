@@ -43,7 +43,6 @@ func TestAccountDamageMatrix(t *testing.T) {
 	s.waitForNotices(3, want)
 	s.waitHealthy()
 	s.waitForWarning("n3: its replica of shop/queue_gone was damaged, and is replaced", "cluster refill n3 --stream shop/queue_gone")
-	s.replaceSkippedReplicas(3)
 	s.wantWholeOn(3, s.streams()...)
 
 	s.replaceDisk(1)
@@ -61,9 +60,8 @@ func TestAccountDamageMatrix(t *testing.T) {
 	}
 }
 
-// replaceSkippedReplicas does what an operator must when a new replica of an interest stream has skipped messages, on an empty
-// disk or in place of a damaged replica: see TestEmptyServerSkipsMessagesOfInterestStreams. status must name each such
-// replica, and its replacement must be whole.
+// replaceSkippedReplicas does what an operator must when a new replica of an interest stream has skipped messages on an empty
+// disk: see TestEmptyServerSkipsMessagesOfInterestStreams. status must name each such replica, and its replacement must be whole.
 func (s *damageSite) replaceSkippedReplicas(node int) {
 	s.t.Helper()
 	name := fmt.Sprint("n", node)

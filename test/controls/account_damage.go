@@ -13,6 +13,11 @@ var accountDamageControls = []Control{
 		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
 	},
 	{
+		"account-interest", "the replacement of a damaged replica of an interest stream lacks confirmed messages",
+		[]Edit{{storeCheck + "/account_interest.go", "if config.Retention != interestRetention {", "if true {"}},
+		[]Test{{Dir: storeCheck, Name: "TestReplacedInterestStreamKeepsItsSettings"}},
+	},
+	{
 		"account-index", "a replica of an account that has lost a block leads, and the others lose it too",
 		[]Edit{{storeCheck + "/account_losses.go", "if isLost {", "if false && isLost {"}},
 		[]Test{{Dir: storeCheck, Name: "TestAccountDamageIsSetAside"}},

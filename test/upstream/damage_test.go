@@ -161,13 +161,14 @@ func TestDamageSpreadsFromALeader(t *testing.T) {
 	}
 }
 
-// The check of the store sets a replica aside in two ways, and relies on this for both: beside a replica that lacks
+// The check of the store sets a replica aside in three ways, and relies on this for each: beside a replica that lacks
 // confirmed messages, it elects nobody until the third one is back. Then it is filled completely.
 func TestDamageSetAsideLosesNothing(t *testing.T) {
 	tier.Long(t)
 	for name, removed := range map[string][]string{
-		"messages": {"BUS/streams/ROOM"},
-		"log":      {"BUS/streams/ROOM", "SYS/_js_/S-*/msgs", "SYS/_js_/S-*/snapshots"},
+		"messages":        {"BUS/streams/ROOM"},
+		"only the blocks": {"BUS/streams/ROOM/msgs"},
+		"log":             {"BUS/streams/ROOM", "SYS/_js_/S-*/msgs", "SYS/_js_/S-*/snapshots"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newDamagedRoom(t)

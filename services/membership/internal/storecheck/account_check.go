@@ -59,7 +59,7 @@ func (s *Store) checkAccounts(
 		}
 		before := notices[r.id()]
 		c := &replicaCheck{Store: s, replica: r, notice: before, order: orders.orderFor(r.id(), before), reread: a.mayReread}
-		if err := c.runForAccount(a); err != nil {
+		if err := errors.Join(c.runForAccount(a), c.copySettingsBack()); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.id(), err))
 		}
 		if c.notice.isNewsAfter(before) {

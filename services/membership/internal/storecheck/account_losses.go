@@ -95,7 +95,7 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
 	// Equal limits prove nothing: a program may have lowered them and raised them again, even just after the server has started.
 	isReconfigured := in.nextLedger.ConfigTime >= indexedAt.UnixNano()
-	removesWithoutLog := config.Retention == "interest" // each replica removes by itself what no consumer wants
+	removesWithoutLog := config.Retention == interestRetention // each replica removes by itself what no consumer wants
 	switch {
 	case mayHaveExpired, isReconfigured:
 		return false, nil
