@@ -8,6 +8,11 @@ const (
 // appServerControls has the controls for application accounts in the servers' configuration and in operations.
 var appServerControls = []Control{
 	{
+		"local-refused-config", "local up stops all three servers for a configuration with which none can start",
+		[]Edit{{"cli/unibusctl/local/up.go", "if !slices.Contains(keys, processKey(n.Name, natsServer)) {", "if true {"}},
+		[]Test{{Dir: "cli/unibusctl/local", Name: "TestServerIsNotStoppedForARefusedConfiguration"}},
+	},
+	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
 		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(g.Metadata.Account, g.Metadata.Stream)`, "id := g.Metadata.Stream"}},
 		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestAccountStreamDoesNotReplaceOurs"}},

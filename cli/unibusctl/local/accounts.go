@@ -194,10 +194,18 @@ func (c *Cluster) checkServerAccepts(ctx context.Context) error {
 	if c.findPrograms() != nil {
 		return nil //nolint:nilerr // without the server nothing can start, and local up says so
 	}
-	if _, err := lint.Digest(ctx, c.programs[natsServer], c.path(c.localNodes()[0].Name, "etc")); err != nil {
-		return bus.E(bus.Invalid, "nats-server refuses the new configuration, so nothing was changed: %w", err)
+	for _, n := range c.localNodes() {
+		if err := c.checkServerConfig(ctx, n.Name); err != nil {
+			return bus.E(bus.Invalid, "nats-server refuses the new configuration, so nothing was changed: %w", err)
+		}
 	}
 	return nil
+}
+
+// checkServerConfig returns the error with which nats-server refuses the configuration of a node, or nil.
+func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
+	_, err := lint.Digest(ctx, c.programs[natsServer], c.path(node, "etc"))
+	return err
 }
 
 // checkAccountsKept returns an error if a node has streams, in its store or in its running server, of an account that is not kept.

@@ -249,7 +249,7 @@ func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) err
 		if !slices.Contains(keys, processKey(n.Name, natsServer)) {
 			continue
 		}
-		if _, err := lint.Digest(ctx, c.programs[natsServer], c.path(n.Name, "etc")); err != nil {
+		if err := c.checkServerConfig(ctx, n.Name); err != nil {
 			return bus.E(bus.Invalid, "nothing was started or stopped, because nats-server refuses the configuration of %s: %w", n.Name, err).
 				WithHint("correct the line, and repeat the command; the settings of all nodes come from %s", c.path(nodeconf.CommonFile))
 		}
