@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -147,4 +148,38 @@ func TestBackupAmidWrites(t *testing.T) {
 	if state := log.CachedInfo().State; state.Msgs < 50 || state.Msgs != state.LastSeq {
 		t.Errorf("the stream has %d messages up to %d", state.Msgs, state.LastSeq)
 	}
+}
+
+// A restore succeeds right after a node has died, although the servers still give uploads to that node.
+func TestRestoreWithoutANode(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const streams, maxRounds = 4, 5
+	s := startBackupSite(t, "shop")
+	shop := s.enter(t, 1, "shop")
+	for n := range streams {
+		fillStream(t, shop, jetstream.StreamConfig{Name: fmt.Sprint("ORDERS", n), Replicas: 3}, 3)
+	}
+	s.mustCreate(t, "orders.backup")
+	s.Kill(3)
+	for range maxRounds { // one in three uploads goes to the dead node
+		for n := range streams {
+			eventually(t, "the stream to be deleted", func(ctx context.Context) error {
+				if err := shop.DeleteStream(ctx, fmt.Sprint("ORDERS", n)); !errors.Is(err, jetstream.ErrStreamNotFound) {
+					return fmt.Errorf("it was there (%w)", err)
+				}
+				return nil
+			})
+		}
+		eventually(t, "n1 to serve", func(ctx context.Context) error { return s.Healthy(ctx, 1) })
+		r := s.CLI(s.restore("orders.backup", "--account", "shop")...)
+		wantOutput(t, r, 0)
+		for n := range streams {
+			waitForMessages(t, shop, fmt.Sprint("ORDERS", n), 3)
+		}
+		if strings.Contains(r.Stdout+r.Stderr, "the servers have chosen a node that is down") {
+			return
+		}
+	}
+	t.Error("no upload went to the dead node: the servers may have learnt to avoid it")
 }

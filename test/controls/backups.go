@@ -43,6 +43,16 @@ var backupControls = []Control{
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyEntersOnlyApplicationAccounts"}},
 	},
 	{
+		"restore-stranded", "a failed upload deletes a program's older stream that has lost its leader",
+		[]Edit{{"cli/unibusctl/backup/account_stranded.go", "return isNew && isLeaderless", "return (isNew || true) && isLeaderless"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestOnlyAnUploadsOwnStreamIsStranded"}},
+	},
+	{
+		"restore-mirror", "a restored mirror skips the first new messages of its work queue",
+		[]Edit{{"cli/unibusctl/backup/account_mirrors.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestQueueContinuesAfterItsMirrors"}},
+	},
+	{
 		"backup-reads", "the key of the nightly backup, which is on every node, can delete the streams of accounts",
 		[]Edit{{"services/authcallout/callout/backup.go", "if slices.Contains(keys.Restore, req.User.NKey()) {", "if true {"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyHasOnlyItsRights"}},

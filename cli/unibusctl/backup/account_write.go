@@ -137,13 +137,22 @@ func (w *streamWriter) send(ctx context.Context) error {
 
 func (w *streamWriter) begin(ctx context.Context, consumers []restoredConsumer) error {
 	w.chooseSettings()
+	stranded := 0
 	for {
 		config, err := w.config(w.interim)
 		if err != nil {
 			return err
 		}
+		began := time.Now()
 		w.upload, err = beginUpload(ctx, w.client, w.contents(), config, consumers)
-		if w.upload != nil || !w.giveUpSetting(err) {
+		if w.upload != nil {
+			return err
+		}
+		isStranded := errors.Is(err, errNoResponse) && w.client.removeStrandedUpload(ctx, w.name(), began)
+		if isStranded && stranded < MaxStrandedUploads {
+			stranded++
+			w.restorer.logf("account %s: stream %s: the servers have chosen a node that is down; trying again", w.Account, w.Stream)
+		} else if !w.giveUpSetting(err) {
 			return err
 		}
 	}

@@ -21,9 +21,6 @@ import (
 const (
 	// maxAttempts allows for a node that dies on either side.
 	maxAttempts = 3
-	// maxStrandedUploads is how many further attempts a node may cost that has just died. Each takes 20 s, and after four minutes the servers
-	// no longer choose that node to receive a stream.
-	maxStrandedUploads = 12
 	// retryInterval is longer than the servers go on counting the space of a deleted stream.
 	retryInterval = 2 * time.Second
 	// cleanupTimeout limits the removal of a half copy after an interrupt. The next run removes what is left.
@@ -149,6 +146,7 @@ func (j *job) do(ctx context.Context) error {
 	}
 	stranded := 0
 	for attempt := 1; ; attempt++ {
+		began := time.Now()
 		err := j.copyOnce(ctx)
 		if err == nil {
 			return j.finish(ctx, Copied)
@@ -159,7 +157,7 @@ func (j *job) do(ctx context.Context) error {
 			return &verdict{Refused, tooLarge.Error()}
 		case errors.As(err, new(*verdict)), ctx.Err() != nil:
 			return err
-		case j.removeStrandedUpload(ctx) && stranded < maxStrandedUploads:
+		case j.removeStrandedUpload(ctx, began) && stranded < backup.MaxStrandedUploads:
 			stranded++
 		case attempt-stranded == maxAttempts && isRefusal(err):
 			return &verdict{Refused, err.Error()}
@@ -304,19 +302,10 @@ func (j *job) abort(ctx context.Context, upload *backup.Upload) {
 	}
 }
 
-// removeStrandedUpload deletes the stream of a failed upload if it is empty and has no leader, and reports whether it has. The servers
-// may choose a dead node to receive an upload, and the other replicas then wait for that node. Nothing is lost: this job has made the
-// stream, and as an inert one it takes no messages.
-func (j *job) removeStrandedUpload(ctx context.Context) bool {
-	if !j.isOnlyName {
-		return false
-	}
-	var s streamInfo
-	if j.run.New.Query(ctx, "STREAM.INFO."+j.name(), nil, &s) != nil || s.decodeSettings() != nil {
-		return false
-	}
-	isStranded := s.isLeaderless() && s.isInert() && s.State.LastSeq == 0
-	if !isStranded || j.run.New.DeleteStream(ctx, j.name()) != nil {
+// removeStrandedUpload deletes the stream of an attempt that began at that time, if the servers have given its upload to a dead node.
+// It reports whether it has.
+func (j *job) removeStrandedUpload(ctx context.Context, began time.Time) bool {
+	if !j.isOnlyName || !j.run.New.RemoveStrandedUpload(ctx, j.name(), began) {
 		return false
 	}
 	j.isOnlyName = false

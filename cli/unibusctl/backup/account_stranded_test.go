@@ -1,0 +1,28 @@
+package backup
+
+import (
+	"testing"
+	"time"
+)
+
+// Only the stream that the upload itself has made, and that cannot have taken a message, may be deleted.
+func TestOnlyAnUploadsOwnStreamIsStranded(t *testing.T) {
+	began := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		change     func(*streamInfo)
+		isStranded bool
+	}{
+		"given to a dead node": {func(*streamInfo) {}, true},
+		"made earlier":         {func(s *streamInfo) { s.Created = began.Add(-time.Minute) }, false},
+		"with a leader":        {func(s *streamInfo) { s.Cluster.Leader = "n1" }, false},
+		"with a message":       {func(s *streamInfo) { s.State.LastSeq = 1 }, false},
+		"with one replica":     {func(s *streamInfo) { s.Cluster.Replicas = nil }, false},
+	} {
+		s := streamInfo{Created: began}
+		s.Cluster.Replicas = []followerInfo{{Node: "n2"}, {Node: "n3"}}
+		c.change(&s)
+		if got := s.isStrandedSince(began); got != c.isStranded {
+			t.Errorf("%s: stranded is %v", name, got)
+		}
+	}
+}
