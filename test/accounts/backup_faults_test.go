@@ -173,7 +173,7 @@ func TestRestoreWithoutANode(t *testing.T) {
 		}
 		eventually(t, "n1 to serve", func(ctx context.Context) error { return s.Healthy(ctx, 1) })
 		r := s.CLI(s.restore("orders.backup", "--account", "shop")...)
-		wantOutput(t, r, 0)
+		wantOutput(t, r, 0, "it has 2 of its 3 replicas")
 		for n := range streams {
 			waitForMessages(t, shop, fmt.Sprint("ORDERS", n), 3)
 		}

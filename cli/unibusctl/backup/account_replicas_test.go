@@ -129,3 +129,22 @@ func TestListsAddUp(t *testing.T) {
 		t.Errorf("%+v", all)
 	}
 }
+
+func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
+	for name, c := range map[string]struct {
+		whole, replicas, answeringNodes int
+		isReplicated                    bool
+	}{
+		"all three":             {3, 3, 3, true},
+		"one is still copying":  {2, 3, 3, false},
+		"a node is down":        {2, 3, 2, true},
+		"one down, one copying": {1, 3, 2, false},
+		"no majority":           {1, 3, 1, false},
+		"one of two":            {1, 2, 1, false},
+		"no answer":             {0, 3, 0, false},
+	} {
+		if got := isReplicated(c.whole, c.replicas, c.answeringNodes); got != c.isReplicated {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}

@@ -67,7 +67,15 @@ func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 		}
 		_ = retry(ctx, time.Until(deadline), func() error { // the streams that remain in waiting have failed
 			byNode, _ := r.options.Login.Replicas(ctx, account)
-			if waiting = slices.DeleteFunc(waiting, func(report *StreamReport) bool { return report.isOnAllReplicas(byNode) }); len(waiting) > 0 {
+			waiting = slices.DeleteFunc(waiting, func(report *StreamReport) bool {
+				whole := report.countWholeReplicas(byNode)
+				isDone := isReplicated(whole, report.Replicas, len(byNode))
+				if isDone && whole < report.Replicas {
+					report.note("it has %d of its %d replicas, until the node that does not answer is back", whole, report.Replicas)
+				}
+				return isDone
+			})
+			if len(waiting) > 0 {
 				return errNoResponse
 			}
 			return nil
@@ -79,14 +87,18 @@ func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 	}
 }
 
-func (r *StreamReport) isOnAllReplicas(byNode map[string][]appstream.Replica) bool {
-	whole := 0
+// isReplicated reports whether enough replicas of a stream are whole: all of them, or a majority if they are all that answer.
+func isReplicated(whole, replicas, answeringNodes int) bool {
+	return whole >= replicas || (whole == answeringNodes && whole > replicas/2)
+}
+
+func (r *StreamReport) countWholeReplicas(byNode map[string][]appstream.Replica) (whole int) {
 	for _, replicas := range byNode {
 		if slices.ContainsFunc(replicas, func(held appstream.Replica) bool { return held.Name == r.name() && held.State.LastSeq >= r.LastSeq }) {
 			whole++
 		}
 	}
-	return whole >= r.Replicas
+	return whole
 }
 
 // streamWriter restores one stream.
