@@ -43,6 +43,7 @@ type RoomDiff struct {
 type holdings struct {
 	bus.UserAccess // its Rooms follow from seats
 	seats          map[bus.RoomID]seat
+	newSSO         *bus.SSOSettings // nil until a step has changed the settings of single sign-on
 }
 
 // seat is a present membership.

@@ -24,10 +24,8 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 // followSSO gives h the access that the user's groups give under the settings want.
 func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
 	account := h.User.Account
-	if h.User.RoleGroup != "" {
-		h.User.Role = bus.Member
-		h.User.RoleGroup = ""
-	}
+	h.newSSO = &want
+	followGroupRole(&h.User, want)
 	if !account.BelongsTo(want) { // they keep their rooms and grants until their access expires
 		return
 	}
@@ -39,10 +37,6 @@ func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
 		if !slices.Contains(account.Groups, g.Group) {
 			continue
 		}
-		if g.Role == bus.Auditor && h.User.Role == bus.Member {
-			h.User.Role = bus.Auditor
-			h.User.RoleGroup = g.Group
-		}
 		for _, r := range g.Rooms {
 			if r.Role.Rank() > roles[r.Room].Rank() {
 				roles[r.Room] = r.Role
@@ -51,6 +45,23 @@ func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
 	}
 	p.followGroupRooms(h, roles)
 	p.followGroupAccounts(h, want)
+}
+
+// followGroupRole makes u an auditor if u's own role is member and a group gives that role under these settings. Otherwise it leaves
+// u with their own role.
+func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
+	u.Role = ownRole(*u)
+	u.RoleGroup = ""
+	if u.Role != bus.Member || !u.Kind().UsesSSO() || !u.Account.BelongsTo(settings) {
+		return
+	}
+	for _, g := range settings.Groups {
+		if g.Role == bus.Auditor && slices.Contains(u.Account.Groups, g.Group) {
+			u.Role = bus.Auditor
+			u.RoleGroup = g.Group
+			return
+		}
+	}
 }
 
 // followGroupRooms gives h the roles that the user's groups give. It does not change memberships that were given by hand.

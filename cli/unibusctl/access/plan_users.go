@@ -147,6 +147,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		p.predictFor(h, subjectRole, func(u *holdings) {
 			u.User.Role = want.Role
 			u.User.RoleGroup = ""
+			followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
 		})
 	}
 	p.planQuota(have, want)

@@ -52,6 +52,34 @@ func TestPlanAuditors(t *testing.T) {
 	}
 }
 
+// A plan must not call a former admin a member, if a group makes them an auditor.
+func TestPlanOfAFormerAdminInAGroupOfAuditors(t *testing.T) {
+	const file = "version: 3\nusers: {ann: {}}\nsso: {issuer: 'https://id.example.org', client: unibus, groups: {security: {}}"
+	for end, want := range map[string]bus.Role{", auditors: [security]}": bus.Auditor, "}": bus.Member} {
+		s, _ := stateWithAuditors(t)
+		s.Users[0].Account = &bus.Account{Issuer: s.SSO.Issuer, Client: s.SSO.Client, Groups: []string{"security"}}
+		f, err := Parse(strings.NewReader(file + end))
+		if err != nil {
+			t.Fatal(err)
+		}
+		plan, err := MakePlan(f, s, Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got bus.Role
+		for _, step := range plan.Steps {
+			for _, e := range step.Effects {
+				if e.User == "ann" && e.Role != nil {
+					got = e.Role.After
+				}
+			}
+		}
+		if got != want {
+			t.Errorf("%q: ann ends as %q, want %q", end, got, want)
+		}
+	}
+}
+
 func TestExportAuditors(t *testing.T) {
 	s, _ := stateWithAuditors(t)
 	f := Export(s)
