@@ -8,6 +8,11 @@ const (
 // damageControls keep the damage of one disk from reaching the other nodes, and a wrong verdict from doing harm.
 var damageControls = []Control{
 	{
+		"half-deleted", "a crash during the deletion of a room is reported as damage",
+		[]Edit{{storeCheck + "/store.go", " || s.isHalfDeleted(r) {", " {"}},
+		[]Test{{Dir: storeCheck, Name: "TestCrashDuringADeletionIsNoDamage"}},
+	},
+	{
 		"set-aside", "a replica that has lost messages leads, and the healthy nodes delete them too",
 		[]Edit{{storeCheck + "/check.go", "case !isLogDamaged && !areMessagesDamaged:", "case true || isLogDamaged || areMessagesDamaged:"}},
 		[]Test{{Dir: storeCheck, Name: "TestCheckSetsDamagedReplicasAside"}},

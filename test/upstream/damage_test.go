@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"syscall"
 	"testing"
@@ -192,4 +193,25 @@ func TestDamageSetAsideLosesNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The store check reads in the log of the meta group whether a stream without Raft files was being deleted.
+func TestMetaLogNamesTheGroupOfADeletedStream(t *testing.T) {
+	tier.Long(t)
+	r := newEmptyRoom(t)
+	js := r.js(0)
+	r.fill(0, 1)
+	r.waitMessages()
+	group := filepath.Base(r.path(0, "SYS/_js_/S-*"))
+	if err := js.DeleteStream(t.Context(), "ROOM"); err != nil {
+		t.Fatal(err)
+	}
+	removal := regexp.MustCompile(`\x00\x02\{"client":[^\n]*"group":\{"name":"` + group + `"`)
+	cluster.WaitFor(t, time.Minute, "the entry", func() error {
+		log, err := os.ReadFile(r.path(0, "SYS/_js_/_meta_/msgs/*.blk"))
+		if err == nil && !removal.Match(log) {
+			err = errors.New("no entry removes the group: see isHalfDeleted in internal/storecheck of membership")
+		}
+		return err
+	})
 }

@@ -150,7 +150,7 @@ func (s *Store) inspectWithin(r *replica, stopped bool, reread func(*block) bool
 		return in, in.runForAccount()
 	}
 	err := in.run()
-	if errors.Is(err, errNotReplicated) {
+	if errors.Is(err, errNotReplicated) || s.isHalfDeleted(r) {
 		in.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
 		in.findings = nil
 		err = nil
