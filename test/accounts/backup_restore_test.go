@@ -200,7 +200,9 @@ func (s *lostSite) refuseMissingAccounts(t *testing.T) {
 	s.want(t, 0, s.restoreSite(t, "--skip-account", "shop", "--dry-run"), "account ci: stream ORDERS: 1 messages, 0 consumers would be written")
 	s.In(t).SetAccounts("ci", "shop disk=2MB streams=8")
 	s.want(t, 1, s.restoreSite(t), "account shop is too small", "disk=4MB streams=9")
-	s.In(t).WantLoginResult(team.LoginDenied, s.Admin)
+	for _, i := range s.Nodes() { // as in any cluster that still waits for its users
+		loginWorld{s.World, t}.wantLoginClosed(i, keyOf(s.Admin, nil))
+	}
 	s.In(t).SetAccounts("ci", "shop disk=4MB streams=9")
 
 	// The state backup knows that one token was revoked.
