@@ -74,6 +74,15 @@ func settingsOfCopy(name string) fields {
 	}
 }
 
+// mayLoseInterest reports whether a follower could remove a message of an interest stream that a consumer still needs. Followers get
+// the restored consumers one by one, and remove what all of those that they have so far have acknowledged.
+//
+// A stream that a mirror or a source reads is left out: while it had limits retention, that reader would not return to its own consumer.
+func mayLoseInterest(s *savedStream) bool {
+	isOfMirror := func(c streamConsumer) bool { return settingsOf(c.Config).AckPolicy == "flow_control" }
+	return s.settings.Retention == "interest" && len(s.ConsumerStates) > 1 && !slices.ContainsFunc(s.ConsumerStates, isOfMirror)
+}
+
 // interimSettings returns the changes without which the servers would refuse or alter a part of the stream. If there are any, or
 // mustFinish is set, they include the mark unfinishedKey.
 func interimSettings(s *savedStream, mustFinish bool) fields {
@@ -87,6 +96,9 @@ func interimSettings(s *savedStream, mustFinish bool) fields {
 	}
 	if settings.MaxConsumers > 0 && len(s.ConsumerStates) > settings.MaxConsumers {
 		changes["max_consumers"] = -1
+	}
+	if mayLoseInterest(s) {
+		changes["retention"] = "limits"
 	}
 	for _, c := range s.ConsumerStates {
 		consumer := settingsOf(c.Config)
