@@ -48,6 +48,11 @@ var backupControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestOnlyAnUploadsOwnStreamIsStranded"}},
 	},
 	{
+		"restore-interest", "a follower of a restored interest stream removes a message that a consumer still needs",
+		[]Edit{{"cli/unibusctl/backup/account_settings.go", "if mayLoseInterest(s) {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestInterestBeginsAfterAllConsumers"}},
+	},
+	{
 		"restore-mirror", "a restored mirror skips the first new messages of its work queue",
 		[]Edit{{"cli/unibusctl/backup/account_mirrors.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestQueueContinuesAfterItsMirrors"}},
