@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -32,6 +33,9 @@ const (
 	// contents of rooms, which may be many gigabytes.
 	backupTimeout  = 2 * time.Hour
 	restoreTimeout = 4 * time.Hour
+	// roomsGCPercent is the garbage that may pile up while rooms are read. Each of a room's three replicas sends up to 32 MiB
+	// ahead, which a client cannot lower, and Go's default would double that.
+	roomsGCPercent = 25
 )
 
 func backupCommand(a *app) *cli.Command {
@@ -197,6 +201,7 @@ func withRawState(
 			return err
 		}
 		rooms = backup.OpenRooms(nc, d.View)
+		defer debug.SetGCPercent(debug.SetGCPercent(roomsGCPercent))
 	}
 	defer rooms.Close()
 	return do(ctx, d.Live, rooms)
