@@ -127,6 +127,7 @@ type streamInfo struct {
 	Config  streamSettings `json:"config"`
 	State   streamState    `json:"state"`
 	Created time.Time      `json:"created"`
+	Now     time.Time      `json:"ts"`    // by the clock of the server that responds
 	Total   int            `json:"total"` // the number of subjects, if the request asked for them
 	Cluster struct {
 		Leader   string         `json:"leader"`

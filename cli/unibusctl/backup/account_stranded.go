@@ -13,9 +13,10 @@ import (
 // MaxStrandedUploads is how many further attempts a node that has just died may cost for one stream. Each takes uploadTimeout.
 const MaxStrandedUploads = 12
 
-// isStrandedSince reports whether an upload that began at that time has made the stream, and has left it empty and without a leader.
-func (s streamInfo) isStrandedSince(began time.Time) bool {
-	isNew := s.Created.After(began.Add(-stream.ClockTolerance))
+// isStranded reports whether an upload of that age has made the stream, and has left it empty and without a leader. It compares
+// ages and not times, because the clock of this machine may differ from those of the servers.
+func (s streamInfo) isStranded(uploadAge time.Duration) bool {
+	isNew := !s.Now.IsZero() && s.Now.Sub(s.Created) < uploadAge+stream.ClockTolerance
 	isLeaderless := s.Cluster.Leader == "" && len(s.Cluster.Replicas) > 0
 	return isNew && isLeaderless && s.State.LastSeq == 0
 }
@@ -24,7 +25,7 @@ func (s streamInfo) isStrandedSince(began time.Time) bool {
 // Nothing is lost, because the upload has made the stream, and a stream without a leader takes no messages.
 func (c *accountClient) removeStrandedUpload(ctx context.Context, name string, began time.Time) bool {
 	var info streamInfo
-	if c.query(ctx, "STREAM.INFO."+name, nil, &info) != nil || !info.isStrandedSince(began) {
+	if c.query(ctx, "STREAM.INFO."+name, nil, &info) != nil || !info.isStranded(time.Since(began)) {
 		return false
 	}
 	return c.deleteStream(ctx, name) == nil
