@@ -71,7 +71,7 @@ func (r *accountRestorer) waitForFollowers(ctx context.Context) {
 				whole := report.countWholeReplicas(byNode)
 				isDone := isReplicated(whole, report.Replicas, len(byNode))
 				if isDone && whole < report.Replicas {
-					report.note("it has %d of its %d replicas, until the node that does not answer is back", whole, report.Replicas)
+					report.note("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status", whole, report.Replicas)
 				}
 				return isDone
 			})

@@ -196,7 +196,7 @@ func (c *Cluster) checkServerAccepts(ctx context.Context) error {
 	}
 	for _, n := range c.localNodes() {
 		if err := c.checkServerConfig(ctx, n.Name); err != nil {
-			return bus.E(bus.Invalid, "nats-server refuses the new configuration, so nothing was changed: %w", err)
+			return bus.E(bus.Invalid, "nats-server refuses the new configuration of %s, so nothing was changed: %w", n.Name, err)
 		}
 	}
 	return nil
