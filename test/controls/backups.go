@@ -53,6 +53,11 @@ var backupControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestInterestBeginsAfterAllConsumers"}},
 	},
 	{
+		"restore-majority", "a restore calls a stream restored that only one of its three replicas has",
+		[]Edit{{"cli/unibusctl/backup/account_write.go", "whole == answeringNodes && whole > replicas/2", "whole == answeringNodes"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestRestoreWaitsForEachReplicaThatAnswers"}},
+	},
+	{
 		"restore-mirror", "a restored mirror skips the first new messages of its work queue",
 		[]Edit{{"cli/unibusctl/backup/account_mirrors.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestQueueContinuesAfterItsMirrors"}},

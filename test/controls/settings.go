@@ -55,4 +55,9 @@ var settings = []Control{
 		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.planGrantTo()\n", ""}},
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestExportNoticesNewGrantTo"}},
 	},
+	{
+		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
+		[]Edit{{"cli/unibusctl/access/plan_users.go", "followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
+	},
 }
