@@ -677,7 +677,11 @@ func TestEnforceRace(t *testing.T) {
 	t.Parallel()
 	const racers = 300
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{
-		cluster.Authcallout: {"UNIBUS_DELAY_REPLY": "20ms", "UNIBUS_USER_CONNECTIONS": "1000", "UNIBUS_USER_CONNECTS": "1000:1000"},
+		cluster.Authcallout: {
+			// With two workers on each node the logins last five seconds, so that even a slow revoke comes in their midst.
+			"UNIBUS_DELAY_REPLY": "100ms", "GOMAXPROCS": "2",
+			"UNIBUS_USER_CONNECTIONS": "1000", "UNIBUS_USER_CONNECTS": "1000:1000",
+		},
 	}})
 	p := w.AddUser("racer")
 	conns := make([]*wire.Conn, racers)
