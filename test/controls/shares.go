@@ -23,9 +23,14 @@ var shareControls = []Control{
 		[]Test{{Dir: ctlDir + "/lint", Name: "TestShareNeedsItsAccountsFirst"}},
 	},
 	{
-		"shared-source-after-restore", "a stream that sources through a share gets all messages twice after a restore",
+		"shared-source-after-restore", "a stream that sources through a share gets messages twice after a restore",
 		[]Edit{{ctlDir + "/backup/account_shares.go", "return s.From, s.Stream", "return s.To, name"}},
-		[]Test{{Dir: "test/accounts", Name: "TestSharesSurviveFailures", WantMessage: "messages in MERGED: it has"}},
+		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "MERGED has the orders"}},
+	},
+	{
+		"shared-consumer-position", "after a restore, a mirror behind a share skips the messages that came during the backup",
+		[]Edit{{ctlDir + "/backup/account_shares.go", "early = append(early, earlyConsumer{s, info})", "_ = info"}},
+		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "COPY has the orders"}},
 	},
 	{
 		"share-ended-on-all", "the audit log calls a share ended while a silent server still has it",

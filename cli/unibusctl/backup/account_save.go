@@ -54,14 +54,15 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(declared)), func(a bus.AppAccount) bool { return slices.Contains(skip, a) })
 	var sources []partSource
 	var all []*AccountContents
-	for _, account := range orderAccounts(names, findPrecedences(ctx, login, shares, names)) {
+	precedences, early := findPrecedences(ctx, login, shares, names)
+	for _, account := range orderAccounts(names, precedences) {
 		contents := newAccountContents(account)
 		contents.Shares = sharesTo(account, shares)
 		all = append(all, contents)
 		sources = append(sources, partSource{
 			name: accountPartPrefix + string(account), created: at,
 			forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				s := &accountSaver{client: &accountClient{account: account, login: login}, contents: contents, at: at, emit: emit}
+				s := &accountSaver{client: &accountClient{account: account, login: login}, contents: contents, at: at, emit: emit, early: early}
 				defer s.client.close()
 				return stream.Extent{}, s.save(ctx)
 			},
@@ -76,6 +77,7 @@ type accountSaver struct {
 	contents *AccountContents
 	at       time.Time
 	emit     func(stream.Record) error
+	early    []earlyConsumer
 
 	replicas    map[string][]appstream.Replica // the latest reports of the servers, by node
 	hasFoundGap bool
@@ -248,7 +250,8 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 		return
 	}
 	var unknown []string
-	saved.ConsumerStates, unknown = selectConsumers(consumers.listing, saved.LastSeq)
+	appStream := bus.AppStream{Account: s.client.account, Name: name}
+	saved.ConsumerStates, unknown = selectConsumers(withEarlyPositions(consumers.listing, appStream, s.early), saved.LastSeq)
 	saved.Consumers = len(saved.ConsumerStates)
 	if err := s.writeJSON(keyStream, saved); err != nil {
 		s.writeErr = err
@@ -257,7 +260,7 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 	s.contents.addStream(saved)
 	if lacks == "" && saved.Replicas == 1 {
 		// Nothing else shows this loss, and a complete backup would let --keep remove the last one that has those messages.
-		lacks = s.client.login.Losses()[bus.AppStream{Account: s.client.account, Name: name}.FullName()]
+		lacks = s.client.login.Losses()[appStream.FullName()]
 	}
 	if lacks != "" {
 		s.omit(Omission{Stream: name, Why: lacks, Failed: true, Partial: true})

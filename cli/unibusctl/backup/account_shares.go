@@ -34,37 +34,64 @@ func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShar
 // precedence says that one account is copied before another.
 type precedence struct{ first, then bus.AppAccount }
 
+// earlyConsumer is a shared consumer as it was before any account was copied. It delivers to a mirror or source that is copied before
+// the consumer's own account. After a restore that stream goes on from the consumer's position, and would skip the messages between
+// its own copy and a later position.
+type earlyConsumer struct {
+	share bus.AppShare
+	info  consumerInfo
+}
+
 // findPrecedences extends copyRank across accounts, for each shared consumer.
-func findPrecedences(ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount) (all []precedence) {
+func findPrecedences(
+	ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount,
+) (all []precedence, early []earlyConsumer) {
 	for _, s := range shares {
 		if s.Kind != bus.ShareConsumer || !slices.Contains(accounts, s.From) || !slices.Contains(accounts, s.To) {
 			continue
 		}
-		if feedsRewindingCopy(ctx, login, s) {
+		if info, isFound := findConsumerOfCopy(ctx, login, s); isFound {
 			all = append(all, precedence{s.To, s.From})
+			early = append(early, earlyConsumer{s, info})
 		} else {
 			all = append(all, precedence{s.From, s.To})
 		}
 	}
-	return all
+	return all, early
 }
 
-// feedsRewindingCopy reports whether a shared consumer delivers to a mirror or source that can read its messages again. If the
+// findConsumerOfCopy returns a shared consumer if it delivers to a mirror or source, from a stream that keeps what was consumed. If the
 // exporter cannot be read, the backup says so when it comes to that account.
-func feedsRewindingCopy(ctx context.Context, login AccountLogin, s bus.AppShare) bool {
+func findConsumerOfCopy(ctx context.Context, login AccountLogin, s bus.AppShare) (_ consumerInfo, isFound bool) {
 	c := &accountClient{account: s.From, login: login}
 	defer c.close()
 	var info streamInfo
 	if c.query(ctx, "STREAM.INFO."+s.Stream, nil, &info) != nil || info.Config.removesConsumed() {
-		return false
+		return consumerInfo{}, false
 	}
 	list, _ := c.list(ctx, "CONSUMER.LIST."+s.Stream, time.Now().Add(leaderTimeout))
 	for _, consumer := range list.Consumers {
 		if consumer.Name == s.Consumer {
-			return settingsOf(consumer.Config).DeliverSubject != ""
+			return consumer, settingsOf(consumer.Config).DeliverSubject != ""
 		}
 	}
-	return false
+	return consumerInfo{}, false
+}
+
+// withEarlyPositions returns the consumers of a stream, with those of early at the positions that they had then. A consumer that was
+// made again in between keeps its own position.
+func withEarlyPositions(list listing, of bus.AppStream, early []earlyConsumer) listing {
+	list.Consumers = slices.Clone(list.Consumers)
+	for i, now := range list.Consumers {
+		for _, e := range early {
+			isOfStream := e.share.From == of.Account && e.share.Stream == of.Name
+			if isOfStream && e.info.Name == now.Name && e.info.Created.Equal(now.Created) {
+				list.Consumers[i] = e.info
+				list.Consumers[i].Config = now.Config
+			}
+		}
+	}
+	return list
 }
 
 // orderAccounts returns the accounts in their order, except where a precedence demands another. If the
