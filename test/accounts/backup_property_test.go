@@ -189,9 +189,13 @@ func (r *randomStream) consume() {
 		if r.random.IntN(4) == 0 {
 			continue
 		}
+		// The servers may remove such a message although it is pending, without any backup: see
+		// TestFollowersForgetTheLastValueOfASubject in test/upstream.
+		isLastPerSubject := c.config.DeliverPolicy == jetstream.DeliverLastPerSubjectPolicy
+		mayForgetPending := isLastPerSubject && r.config.Retention == jetstream.InterestPolicy && r.config.Replicas > 1
 		r.fetch(c, 1+r.random.IntN(3), func(m jetstream.Msg, seq uint64) {
 			c.had = append(c.had, seq)
-			if r.random.IntN(3) > 0 {
+			if r.random.IntN(3) > 0 && !mayForgetPending {
 				c.unacknowledged = append(c.unacknowledged, seq)
 				return
 			}

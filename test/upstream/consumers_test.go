@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // The subject of an ack has nine tokens, a mapping splits the consumer's name, the server maps once, and it checks
@@ -134,4 +135,45 @@ func TestFenceOfConsumers(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantProbe("push", "")
+}
+
+// A consumer that begins with the last message of each subject tells its followers to skip ahead before it tells them of the last of
+// these deliveries, so they never count that message as pending. An interest stream may then remove it at any time, and so
+// TestRandomStreamsSurviveARestore leaves no such message unacknowledged.
+func TestFollowersForgetTheLastValueOfASubject(t *testing.T) {
+	tier.Long(t)
+	js := newEmptyRoom(t).js(0)
+	s := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "S", Subjects: []string{"a", "b"}})
+	for _, subject := range []string{"a", "a", "b"} {
+		if _, err := js.Publish(t.Context(), subject, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for policy, wantPending := range map[jetstream.DeliverPolicy]int{jetstream.DeliverAllPolicy: 1, jetstream.DeliverLastPerSubjectPolicy: 0} {
+		name := policy.String()
+		consumer, err := s.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: name, DeliverPolicy: policy, FilterSubject: "a", AckWait: time.Hour})
+		if err == nil {
+			_, err = consumer.Next()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		before, err := consumer.Info(t.Context())
+		if err != nil || before.NumAckPending != 1 {
+			t.Fatalf("%s: the first leader says %+v (%v)", name, before, err)
+		}
+		var after *jetstream.ConsumerInfo
+		cluster.WaitFor(t, time.Minute, "another leader of "+name, func() (err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			if after, err = consumer.Info(ctx); err != nil || (after.Cluster.Leader != "" && after.Cluster.Leader != before.Cluster.Leader) {
+				return err
+			}
+			_, err = js.Conn().RequestWithContext(ctx, "$JS.API.CONSUMER.LEADER.STEPDOWN.S."+name, nil)
+			return errors.Join(err, errors.New("the leader has not changed"))
+		})
+		if after.NumAckPending != wantPending {
+			t.Errorf("%s: the next leader has %d pending, want %d", name, after.NumAckPending, wantPending)
+		}
+	}
 }
