@@ -147,7 +147,9 @@ func (r *run) explore(ops []operation, random *rand.Rand) (steps []step) {
 	}
 	favourite, favouriteRoom := 1+random.IntN(initialUsers-1), random.IntN(len(rooms))
 	prefer := func(favourite, other int) int { return []int{favourite, other}[random.IntN(2)] }
-	for len(steps) < stepsPerSeed && r.failure == "" {
+	// A run can reach a state in which none of its operations applies any more.
+	const maxChoices = 1000 * stepsPerSeed
+	for chosen := 0; len(steps) < stepsPerSeed && r.failure == "" && chosen < maxChoices; chosen++ {
 		op := choices[random.IntN(len(choices))]
 		for range 8 { // most random arguments do not apply
 			s := step{
