@@ -1,11 +1,8 @@
 package accounts
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -130,28 +127,13 @@ func TestBackupIntoSlowPipe(t *testing.T) {
 	_, err = store.PutBytes(t.Context(), "data", data)
 	noError(t, err)
 
-	var stderr, backup bytes.Buffer
-	create := s.CLICommand(nil, "--direct", "backup", "create", "--out", "-", "--recipients-file", s.key+".pub")
-	create.Stderr = &stderr
-	pipe, err := create.StdoutPipe()
-	noError(t, err)
-	noError(t, create.Start())
 	// The pauses come in the room's messages, in its file, and in the object store.
-	for _, size := range []int64{1 << 20, 2 * partBytes, partBytes / 2} {
-		if _, err := io.CopyN(&backup, pipe, size); err != nil {
-			t.Fatalf("the backup ends after %d bytes: %v: %s", backup.Len(), errors.Join(err, create.Wait()), &stderr)
-		}
-		cluster.Hold(t, pause, "the pause", func() error { return nil })
-	}
-	_, err = io.Copy(&backup, pipe)
-	if err := errors.Join(err, create.Wait()); err != nil {
-		t.Fatalf("%v: %s", err, &stderr)
-	}
+	parts := []int64{1 << 20, 2 * partBytes, partBytes / 2}
+	size := s.createThroughPipe(t, "piped.backup", parts, func() { cluster.Hold(t, pause, "the pause", func() error { return nil }) })
 	// A second attempt at the stream would hide the effect of one pause, but would not help if every attempt met a
 	// pause. So the backup's size must show that there was only one attempt.
-	if most := (len(lines) + 6<<20 + len(data)) * 4 / 3 * 101 / 100; backup.Len() > most {
-		t.Errorf("the backup has %d bytes, and so has something twice; want at most %d", backup.Len(), most)
+	if most := (len(lines) + 6<<20 + len(data)) * 4 / 3 * 101 / 100; size > most {
+		t.Errorf("the backup has %d bytes, and so has something twice; want at most %d", size, most)
 	}
-	noError(t, os.WriteFile(filepath.Join(s.dir, "piped.backup"), backup.Bytes(), 0o600))
 	s.want(t, 0, s.read("verify", "piped.backup"), "250 messages of 1 rooms, 1 files", "stream OBJ_files: 97 messages")
 }

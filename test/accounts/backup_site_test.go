@@ -1,11 +1,13 @@
 package accounts
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -68,6 +70,30 @@ func wantOutput(t *testing.T, r cluster.Result, code int, words ...string) {
 
 func (s *backupSite) create(file string, more ...string) []string {
 	return append([]string{"--direct", "backup", "create", "--out", filepath.Join(s.dir, file), "--recipients-file", s.key + ".pub"}, more...)
+}
+
+// createThroughPipe reads a backup from a pipe into file, and returns its size. After each of parts, a number of bytes, it stops
+// reading and calls pause.
+func (s *backupSite) createThroughPipe(t *testing.T, file string, parts []int64, pause func()) (size int) {
+	t.Helper()
+	var stderr, backup bytes.Buffer
+	create := s.CLICommand(nil, "--direct", "backup", "create", "--out", "-", "--recipients-file", s.key+".pub")
+	create.Stderr = &stderr
+	pipe, err := create.StdoutPipe()
+	noError(t, err)
+	noError(t, create.Start())
+	for _, part := range parts {
+		if _, err := io.CopyN(&backup, pipe, part); err != nil {
+			t.Fatalf("the backup ends after %d bytes: %v: %s", backup.Len(), errors.Join(err, create.Wait()), &stderr)
+		}
+		pause()
+	}
+	_, err = io.Copy(&backup, pipe)
+	if err := errors.Join(err, create.Wait()); err != nil {
+		t.Fatalf("%v: %s", err, &stderr)
+	}
+	noError(t, os.WriteFile(filepath.Join(s.dir, file), backup.Bytes(), 0o600))
+	return backup.Len()
 }
 
 func (s *backupSite) restore(file string, more ...string) []string {

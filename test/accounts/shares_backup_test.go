@@ -1,14 +1,10 @@
 package accounts
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"testing"
@@ -37,23 +33,8 @@ func TestSharedCopiesAmidABackup(t *testing.T) {
 		noError(t, err)
 	}
 
-	var stderr, backup bytes.Buffer
-	create := s.CLICommand(nil, "--direct", "backup", "create", "--out", "-", "--recipients-file", s.key+".pub")
-	create.Stderr = &stderr
-	pipe, err := create.StdoutPipe()
-	noError(t, err)
-	noError(t, create.Start())
-	for _, size := range []int64{1 << 20, paddingBytes * 4 / 3} { // a backup holds messages as base64
-		if _, err := io.CopyN(&backup, pipe, size); err != nil {
-			t.Fatalf("the backup ends after %d bytes: %v: %s", backup.Len(), errors.Join(err, create.Wait()), &stderr)
-		}
-		s.publishAcknowledged(t, shop)
-	}
-	_, err = io.Copy(&backup, pipe)
-	if err := errors.Join(err, create.Wait()); err != nil {
-		t.Fatalf("%v: %s", err, &stderr)
-	}
-	noError(t, os.WriteFile(filepath.Join(s.dir, "piped.backup"), backup.Bytes(), 0o600))
+	parts := []int64{1 << 20, paddingBytes * 4 / 3} // a backup holds messages as base64
+	s.createThroughPipe(t, "piped.backup", parts, func() { s.publishAcknowledged(t, shop) })
 	s.want(t, 0, s.read("verify", "piped.backup", s.opsSigner(t)...), "stream COPY: 6 messages", "stream MERGED: 6 messages", "stream ORDERS: 9 messages")
 
 	s.loseAllDisks(t)
