@@ -1,0 +1,110 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// A mirror or source that reads a durable consumer goes on where that consumer is, and never asks for earlier messages that it lacks.
+// So a backup reads a shared consumer before the stream that it feeds (account_shares.go).
+func TestCopyGoesOnAtItsDurableConsumer(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	js, err := jetstream.New(start(t, 1, "").connect(t, 0, "bus"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	origin, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORIGIN", Subjects: []string{"a"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"MIRROR", "SOURCED"} {
+		consumer := &jetstream.StreamConsumerSource{Name: name, DeliverSubject: "to." + name}
+		_, err := origin.CreatePushConsumer(t.Context(), jetstream.ConsumerConfig{
+			Durable: name, AckPolicy: jetstream.AckFlowControlPolicy, DeliverSubject: consumer.DeliverSubject,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		config := jetstream.StreamConfig{Name: name, Mirror: &jetstream.StreamSource{Name: "ORIGIN", Consumer: consumer}}
+		if name == "SOURCED" {
+			config = jetstream.StreamConfig{Name: name, Sources: []*jetstream.StreamSource{config.Mirror}}
+		}
+		copyOneMore(t, js, config)
+		if err := js.DeleteStream(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+		if held := copyOneMore(t, js, config); held != 1 {
+			t.Errorf("the second %s has %d messages, want only the one that the first has not acknowledged", name, held)
+		}
+	}
+}
+
+// copyOneMore publishes a message to ORIGIN and creates a stream that copies through the consumer of the same name. It returns how
+// many messages that stream holds once it has acknowledged the new one.
+func copyOneMore(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (held uint64) {
+	t.Helper()
+	ack, err := js.Publish(t.Context(), "a", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied, err := js.CreateStream(t.Context(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cluster.WaitFor(t, time.Minute, "the acknowledgement of "+config.Name, func() error {
+		consumer, err := js.PushConsumer(t.Context(), "ORIGIN", config.Name)
+		if err == nil && consumer.CachedInfo().AckFloor.Stream != ack.Sequence {
+			err = fmt.Errorf("the ack floor is %+v", consumer.CachedInfo().AckFloor)
+		}
+		return err
+	})
+	info, err := copied.Info(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return info.State.Msgs
+}
+
+// A replica without a leader describes its stream, with the time of its own clock. A restore computes the age of a stranded upload
+// from that time (account_stranded.go).
+func TestLeaderlessReplicaTellsItsTime(t *testing.T) {
+	tier.Long(t)
+	r := newEmptyRoom(t)
+	created, err := r.js(0).CreateStream(t.Context(), jetstream.StreamConfig{Name: "PAIR", Replicas: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	leader, err := strconv.Atoi(strings.TrimPrefix(created.CachedInfo().Cluster.Leader, "s"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.stop(leader)
+	js := r.js((leader + 1) % 3)
+	var info *jetstream.StreamInfo
+	cluster.WaitFor(t, time.Minute, "a response without a leader", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		pair, err := js.Stream(ctx, "PAIR")
+		if err != nil {
+			return err
+		}
+		if info = pair.CachedInfo(); info.Cluster.Leader != "" {
+			return errors.New("the stream has a leader")
+		}
+		return nil
+	})
+	if len(info.Cluster.Replicas) == 0 || !info.TimeStamp.After(info.Created) {
+		t.Errorf("the replica says that it is %s, and names the replicas %+v", info.TimeStamp, info.Cluster.Replicas)
+	}
+}
