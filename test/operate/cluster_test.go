@@ -322,6 +322,7 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 // second and the last. A single node must not serve. Two must serve without waiting
 // for the third.
 func laterStartOrders(t *testing.T, c *cluster.Cluster) {
+	waitForStoreOfFiles(t, c)
 	orders := [][3]int{{1, 2, 3}, {2, 3, 1}, {3, 1, 2}}
 	if cluster.Full {
 		orders = append(orders, [3]int{3, 2, 1}, [3]int{2, 1, 3}, [3]int{1, 3, 2})
@@ -338,6 +339,27 @@ func laterStartOrders(t *testing.T, c *cluster.Cluster) {
 		c.WaitHealthy(startTimeout, order[0], order[1])
 		c.StartNode(order[2])
 		c.WaitHealthy(startTimeout)
+	}
+}
+
+// waitForStoreOfFiles waits until each replica of the store of files has an entry in its log. Nodes serve before they have made that
+// stream, and a replica that is killed with an empty log elects a leader only together with both others.
+func waitForStoreOfFiles(t *testing.T, c *cluster.Cluster) {
+	t.Helper()
+	system := c.Sys()
+	defer system.Close()
+	for _, i := range c.Nodes() {
+		request := fmt.Sprintf(`{"account":"BUS","server_name":"n%d"}`, i)
+		cluster.WaitFor(t, startTimeout, fmt.Sprintf("the store of files on n%d", i), func() error {
+			m, err := system.Request("$SYS.REQ.SERVER.PING.RAFTZ", []byte(request), 2*time.Second)
+			if err != nil {
+				return err
+			}
+			if groups := string(m.Data); !strings.Contains(groups, `"committed":`) || strings.Contains(groups, `"committed":0`) {
+				return fmt.Errorf("its Raft groups are %s", groups)
+			}
+			return nil
+		})
 	}
 }
 

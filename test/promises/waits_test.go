@@ -8,9 +8,10 @@ import (
 // missingWaits makes tests of a release wait for a condition that they took for granted, as today's tests do. Without
 // these edits they fail now and then. No edit changes an assertion.
 var missingWaits = map[string][]controls.Edit{
-	cluster.Release6: {waitForPeers},
-	cluster.Release7: {waitForPeers, waitOutLease},
-	cluster.Release8: {waitForPeers, waitOutLease},
+	cluster.Release6: {waitForPeers, waitForStoreOfFiles},
+	cluster.Release7: {waitForPeers, waitForStoreOfFiles, waitOutLease},
+	cluster.Release8: {waitForPeers, waitForStoreOfFiles, waitOutLease},
+	cluster.Release9: {waitForStoreOfFiles},
 }
 
 // patientSDKTest lets TestSDK of every release pass on a slow machine. A release's whole suite runs alone and without
@@ -43,6 +44,31 @@ var waitForPeers = controls.Edit{
 		}
 		return nil
 	})
+`,
+}
+
+// waitForStoreOfFiles lets each replica of the store of files get an entry in its log, before a new cluster is killed. A replica with
+// an empty log elects a leader only together with both others.
+var waitForStoreOfFiles = controls.Edit{
+	File: "test/operate/cluster_test.go",
+	Old:  "\nfunc laterStartOrders(t *testing.T, c *cluster.Cluster) {\n",
+	New: `
+func laterStartOrders(t *testing.T, c *cluster.Cluster) {
+	system := c.Sys()
+	for _, i := range c.Nodes() {
+		request := fmt.Sprintf("{%q:%q,%q:%q}", "account", "BUS", "server_name", fmt.Sprint("n", i))
+		cluster.WaitFor(t, time.Minute, "the store of files", func() error {
+			m, err := system.Request("$SYS.REQ.SERVER.PING.RAFTZ", []byte(request), 2*time.Second)
+			if err != nil {
+				return err
+			}
+			if groups := string(m.Data); !strings.Contains(groups, "\"committed\":") || strings.Contains(groups, "\"committed\":0") {
+				return fmt.Errorf("the Raft groups are %s", groups)
+			}
+			return nil
+		})
+	}
+	system.Close()
 `,
 }
 
