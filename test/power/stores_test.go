@@ -65,13 +65,16 @@ func (m *machines) compareReplicas(ctx context.Context, others ...string) error 
 		if err != nil {
 			return err
 		}
-		all = append(all, states)
-	}
-	for _, states := range all {
+		// This fault comes first, because it also makes the replicas differ.
 		for name, s := range states {
 			if s.FirstSeq+s.Messages > s.LastSeq+1 {
 				return fmt.Errorf("a replica of %s has messages twice: %+v", name, s)
 			}
+		}
+		all = append(all, states)
+	}
+	for _, states := range all {
+		for name := range states {
 			isOfUsers := strings.HasPrefix(name, "ROOM_") || strings.HasPrefix(name, "OBJ_") || slices.Contains(others, name)
 			if isOfUsers && (all[0][name] != all[1][name] || all[0][name] != all[2][name]) {
 				return fmt.Errorf("the replicas of %s are %+v, %+v and %+v", name, all[0][name], all[1][name], all[2][name])
