@@ -363,6 +363,13 @@ func (w *world) overflowRoom(t *testing.T) func(*testing.T) {
 	publish(t, room, "finished", "x")
 	check(t, must(finished.Next(timeout(t)))(t).Ack(timeout(t)))
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs"}))(t)
+	// The count is exact only if no node samples the queue while the jobs arrive, so they come right after a sweep.
+	cluster.WaitFor(t, time.Minute, "every node to sample both queues", func() error {
+		if sampled := w.Metric(cluster.Membership, "unibus_queues"); sampled != 6 {
+			return fmt.Errorf("together they count %v queues", sampled)
+		}
+		return nil
+	})
 	publish(t, room, "jobs", numbered("job", 12)...)
 	return func(t *testing.T) {
 		w := w.in(t)
