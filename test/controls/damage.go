@@ -35,7 +35,7 @@ var damageControls = []Control{
 	{
 		"zero-end", "after a power cut the servers cannot read the next files and messages",
 		[]Edit{{storeCheck + "/crash.go", `len(blocks) == 0 || blocks[len(blocks)-1].Fault == ""`, "len(blocks) >= 0"}},
-		[]Test{{Dir: "test/power", Name: "TestBlocksThatEndInZeros", WantMessage: "has messages twice"}},
+		[]Test{{Dir: "test/power", Name: "TestBlocksThatEndInZeros", WantMessage: "has read the zeros"}},
 	},
 	{
 		"compressed-replay", "after a crash the servers destroy a block of a compressed stream, on every node",

@@ -3,6 +3,7 @@ package power
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
@@ -38,6 +39,12 @@ func TestBlocksThatEndInZeros(t *testing.T) {
 		}
 	}
 	w.bootAndServe(w.Nodes()...)
+	// A server that reads the zeros goes on to refuse writes or to count messages twice, whichever comes first.
+	for _, i := range w.Nodes() {
+		if strings.Contains(w.LogTail(i, cluster.NATS, 10_000), "corrupt record state") {
+			t.Fatalf("the server of n%d has read the zeros as a record", i)
+		}
+	}
 	store()
 	w.verify()
 	w.finish(0)
