@@ -50,6 +50,55 @@ func TestCopyGoesOnAtItsDurableConsumer(t *testing.T) {
 	}
 }
 
+// A mirror drops a message whose sequence number it already has. So it skips the first new messages of an origin that
+// went back to an older state, as the guide to backups warns.
+func TestMirrorSkipsReusedSequenceNumbers(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	js, err := jetstream.New(start(t, 1, "").connect(t, 0, "bus"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	consumer := &jetstream.StreamConsumerSource{Name: "MIRROR", DeliverSubject: "to.MIRROR"}
+	mirror, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "MIRROR", Mirror: &jetstream.StreamSource{Name: "ORIGIN", Consumer: consumer}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, messages := range [][]string{{"old"}, {"skipped", "new"}} {
+		origin, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORIGIN", Subjects: []string{"a"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = origin.CreatePushConsumer(t.Context(), jetstream.ConsumerConfig{
+			Durable: consumer.Name, AckPolicy: jetstream.AckFlowControlPolicy, DeliverSubject: consumer.DeliverSubject,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, text := range messages {
+			if _, err := js.Publish(t.Context(), "a", []byte(text)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		cluster.WaitFor(t, 2*time.Minute, "the last message in the mirror", func() error {
+			_, err := mirror.GetMsg(t.Context(), uint64(len(messages)))
+			return err
+		})
+		if err := js.DeleteStream(t.Context(), "ORIGIN"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, want := range []string{"old", "new"} {
+		m, err := mirror.GetMsg(t.Context(), uint64(i+1))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if string(m.Data) != want {
+			t.Errorf("message %d of the mirror is %q, want %q", i+1, m.Data, want)
+		}
+	}
+}
+
 // copyOneMore publishes a message to ORIGIN and creates a stream that copies through the consumer of the same name. It returns how
 // many messages that stream holds once it has acknowledged the new one.
 func copyOneMore(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (held uint64) {
