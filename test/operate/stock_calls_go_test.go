@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -64,7 +65,7 @@ func (g *goCalls) pushConfig(name string) jetstream.ConsumerConfig {
 // try records the outcome of a call. It begins with a new consumer "pull", which delivers one message at a time.
 func (g *goCalls) try(name string, call func(ctx context.Context, pull jetstream.Consumer) error) {
 	t := g.t
-	for g.outcomes[name] = tryAgain; strings.Contains(g.outcomes[name], tryAgain); {
+	for g.outcomes[name] = "try again"; electing.MatchString(g.outcomes[name]); {
 		g.received, g.outcomes[name] = make(chan struct{}, 1), "works"
 		ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
 		pull, err := g.js.CreateConsumer(ctx, g.stream, jetstream.ConsumerConfig{Durable: "pull", MaxAckPending: 1})
@@ -80,13 +81,13 @@ func (g *goCalls) try(name string, call func(ctx context.Context, pull jetstream
 	}
 }
 
-// tryAgain is in the gateway's error when a new consumer's first election takes longer than a call.
-const tryAgain = "try again"
+// electing matches the errors for a new consumer that has no leader yet: the gateway's, and after 10 s that of nats-server.
+var electing = regexp.MustCompile(`try again|temporarily unavailable`)
 
 func (g *goCalls) createPush(config jetstream.ConsumerConfig) jetstream.PushConsumer {
 	for {
 		push, err := g.js.CreatePushConsumer(g.t.Context(), g.stream, config)
-		if err == nil || !strings.Contains(err.Error(), tryAgain) {
+		if err == nil || !electing.MatchString(err.Error()) {
 			return orFatal(push, err)(g.t)
 		}
 	}

@@ -105,6 +105,19 @@ for (const [prefix, api] of apis) {
     if (typeof value === "function" && !internal.test(name) && !calls[prefix + name]) throw new Error(`${prefix}${name} is not tried`);
   }
 }
+// The errors for a new consumer that has no leader yet: the gateway's, and after 10 s that of nats-server.
+const electing = /try again|temporarily unavailable/;
+
+/** @returns {Promise<void>} */
+async function deleteConsumers() {
+  try {
+    for (const consumer of await jsm.consumers.list(stream).next()) await jsm.consumers.delete(stream, consumer.name);
+  } catch (e) {
+    if (!electing.test(String(e))) throw e;
+    await deleteConsumers();
+  }
+}
+
 for (const [name, call] of Object.entries(calls)) {
   let outcome;
   do {
@@ -113,9 +126,8 @@ for (const [name, call] of Object.entries(calls)) {
         .then((result) => (result && result.length !== 0 ? "works" : "finds nothing"), (e) => `${e.message} ${e.cause?.message ?? ""}`),
       new Promise((resolve) => { setTimeout(resolve, 15_000, "timeout"); }),
     ]);
-    if (outcome.includes("try again")) continue; // a new consumer's first election can take longer than a call
-    for (const consumer of await jsm.consumers.list(stream).next()) await jsm.consumers.delete(stream, consumer.name);
-  } while (outcome.includes("try again"));
+  } while (electing.test(outcome));
+  await deleteConsumers();
   console.log(`${name}\t${outcome}`);
 }
 process.exit(0);

@@ -82,7 +82,8 @@ for name, _ in inspect.getmembers(type(js), inspect.iscoroutinefunction):
     assert name in calls or name.startswith("_") or name == "publish_async_completed", f"{name} is not tried"
 for name, call in calls.items():
     outcome = "try again"
-    while "try again" in outcome:  # a new consumer's first election can take longer than a call
+    # A new consumer's first election can take longer than a call.
+    while "try again" in outcome or "temporarily unavailable" in outcome:
         try:
             await js.add_consumer(stream, durable_name="pull", max_ack_pending=1)
             outcome = "works" if await asyncio.wait_for(call(), 15) else "finds nothing"
