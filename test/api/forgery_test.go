@@ -71,9 +71,12 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 		requests, copies = 100, 100
 	}
 	var making sync.WaitGroup
+	turns := make(chan struct{}, 16) // a busy node closes some of 100 new connections, which take too long for their request
 	all := make([]capturedRequest, requests)
 	for n := range all {
+		turns <- struct{}{}
 		making.Go(func() {
+			defer func() { <-turns }()
 			th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": fmt.Sprintf("rep-%d", n), "owner": "alice"})
 		})
 		// This request writes the record each time it is carried out, even if the text
