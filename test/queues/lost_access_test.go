@@ -103,18 +103,25 @@ func (w *world) checkRoomShare(t *testing.T) {
 	w.addRoom("shared", bus.Retention{MaxBytes: 4 << 20, MinAgeSeconds: 3600})
 	hog := w.addWriter("hog", "shared")
 	fill := func(p *team.Person) (stored int) {
-		nc := w.ConnectNATS(t, 1, p) // each node counts for itself
+		nc := w.ConnectNATS(t, 1, p)
+		// Each node counts for itself, and the servers pick one at random for each message. So it takes many refusals to know
+		// that all three are full.
+		const refusalsInARow = 50
+		refusals := 0
 		cluster.WaitFor(t, time.Minute, "the end of the share", func() error {
-			for {
+			for refusals < refusalsInARow {
 				result, err := team.PublishDurable(nc, "shared", p, "x", fmt.Sprint("m", stored), strings.Repeat("x", 32<<10), nil)
 				switch {
 				case strings.Contains(result.Detail, "filled your part"):
-					return nil
+					refusals++
 				case result.Seq == 0:
-					return fmt.Errorf("%+v (%w)", result, err)
+					return fmt.Errorf("after %d messages: %+v (%w)", stored, result, err)
+				default:
+					stored++
+					refusals = 0
 				}
-				stored++
 			}
+			return nil
 		})
 		return stored
 	}
