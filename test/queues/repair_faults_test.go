@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -64,7 +65,14 @@ func (s *repairScene) waitForCleanup(t *testing.T, keep bus.Retention) {
 func (s *repairScene) owns(words, verb string, args ...string) {
 	s.T.Helper()
 	args = slices.Concat([]string{"queue", verb, s.id, "work", "--yes"}, args)
-	r := team.RetryCommand(func() cluster.Result { return s.CLIEnvironment(s.environment(s.owner), nil, args...) })
+	var r cluster.Result
+	cluster.WaitFor(s.T, time.Minute, "a node that can decide", func() error {
+		r = team.RetryCommand(func() cluster.Result { return s.CLIEnvironment(s.environment(s.owner), nil, args...) })
+		if r.Code == 3 && strings.Contains(r.Stderr, "no answer from the stream: no leader") { // the lost node has led the users' bucket
+			return errors.New(r.Stderr)
+		}
+		return nil
+	})
 	if r.Code != 0 || !strings.Contains(r.Stdout+r.Stderr, words) {
 		s.T.Fatalf("unibusctl %s: want %q, got %+v", strings.Join(args, " "), words, r)
 	}
