@@ -75,6 +75,8 @@ let over = false, reading, admin; // admin: the role when the stream began
 async function listen() {
   reading?.abort();
   const mine = reading = new AbortController();
+  // The address changes a moment before hashchange opens its view, which must not hear events until then.
+  const address = location.hash;
   admin = undefined;
   for (let lost = 0; !over && !mine.signal.aborted;) {
     try {
@@ -90,7 +92,7 @@ async function listen() {
         const all = (rest + value).split("\n");
         rest = all.pop();
         for (const line of all) {
-          if (!mine.signal.aborted) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
+          if (!mine.signal.aborted && location.hash === address) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
           await breathe();
         }
       }
