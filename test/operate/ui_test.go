@@ -633,6 +633,10 @@ func (u *uiSuite) checkRevoke(t *testing.T) {
 	u.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
 	u.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
 	u.alicePage.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
+	// The line about frank's connection can come after the buttons, and would move them away from the click.
+	navigate(u.alicePage, "people/frank")
+	u.alicePage.WaitForText(15*time.Second, "frank has 1 connection")
+	u.alicePage.Wait(15*time.Second, "document.querySelector('#person').innerText.includes(' from 127.0.0.1')")
 	u.startRevoke("frank")
 	u.alicePage.Press("Shift+Tab", "Enter")
 	u.alicePage.WaitForText(15*time.Second, "Confirmed on all nodes")
