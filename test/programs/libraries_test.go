@@ -14,7 +14,8 @@ func TestWatermill(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	suite := goProgram(t, "watermill", "test", "-c")
 	a := startAccount(t, "streams=200", "consumers=200")
-	out := suite.with(a.tokenLogin(1)...).run("-test.v", "-test.parallel", "2")
+	// One test of the suite has 15 s to read 5,000 messages. That is too little beside the test with 50 subscribers.
+	out := suite.with(a.tokenLogin(1)...).run("-test.v", "-test.parallel", "1")
 	passed := regexp.MustCompile(`--- PASS: TestConformance/\w+/`).FindAllString(out, -1)
 	// The suite skips only TestReconnect, which wants a command that restarts the one server.
 	if len(passed) != 15 || strings.Count(out, "--- SKIP") != 1 {
