@@ -28,7 +28,7 @@ var accountDamageControls = []Control{
 		[]Test{{Dir: storeCheck, Name: "TestAccountRemovalIsNoDamage"}},
 	},
 	{
-		"account-level", "an older node gets a notice that it takes for one about a room",
+		"account-notice-level", "an older node gets a notice that it takes for one about a room",
 		[]Edit{{storeCheck + "/account_replicas.go", "stream.Level(level) >= stream.Level10", "stream.Level(level) >= stream.Level9"}},
 		[]Test{{Dir: storeCheck, Name: "TestAccountsHaveNoNoticesBeforeLevel10"}},
 	},

@@ -18,7 +18,12 @@ func TestTable(t *testing.T) {
 	if _, err := Apply(root, Points); err != nil {
 		t.Fatalf("test/controls/points.go no longer fits: %v", err)
 	}
+	isTaken := map[string]bool{}
 	for _, c := range Table {
+		if isTaken[c.Name] {
+			t.Errorf("test/controls/table.go: two controls are called %s, and only one can be taken away by that name", c.Name)
+		}
+		isTaken[c.Name] = true
 		files, err := Apply(root, c.Edits)
 		if err != nil {
 			t.Errorf("test/controls/table.go: %s no longer fits: %v", c.Name, err)
