@@ -383,15 +383,43 @@ func (p *Page) elementCenter(css string) (x, y any) {
 // Ctrl is a key that is held during a click.
 const Ctrl = 2
 
+// guardPress is a script that keeps a press from the page if the element has moved away from the pointer.
+const guardPress = `(css => {
+  const guard = window.pressGuard = { hasMissed: false, end: new AbortController() };
+  const options = { capture: true, signal: guard.end.signal };
+  addEventListener("pointerdown", ({ clientX: x, clientY: y }) => {
+    const box = document.querySelector(css)?.getBoundingClientRect();
+    guard.hasMissed = Boolean(box) && (x < box.left || x > box.right || y < box.top || y > box.bottom);
+  }, options);
+  for (const kind of ["pointerdown", "mousedown", "pointerup", "mouseup", "click"]) {
+    addEventListener(kind, e => { if (guard.hasMissed) { e.preventDefault(); e.stopImmediatePropagation(); } }, options);
+  }
+})(%s)`
+
 // MouseDown holds the mouse button down on an element, with the given modifier keys, until release is called.
+// Live data can move the element between aiming and pressing. Then MouseDown aims again, as a person does.
 func (p *Page) MouseDown(css string, keys int) (release func()) {
 	p.b.T.Helper()
-	x, y := p.elementCenter(css)
-	mouse := func(kind string) {
-		p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1, "modifiers": keys})
+	const maxAttempts = 5
+	quoted, _ := json.Marshal(css)
+	for range maxAttempts {
+		x, y := p.elementCenter(css)
+		mouse := func(kind string) {
+			p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1, "modifiers": keys})
+		}
+		p.Eval(fmt.Sprintf(guardPress, quoted))
+		mouse("mousePressed")
+		hasMissed := p.Eval("pressGuard.hasMissed") == true
+		if hasMissed {
+			mouse("mouseReleased")
+		}
+		p.Eval("pressGuard.end.abort()")
+		if !hasMissed {
+			return func() { mouse("mouseReleased") }
+		}
 	}
-	mouse("mousePressed")
-	return func() { mouse("mouseReleased") }
+	p.b.T.Fatalf("%s has moved away from %d clicks", css, maxAttempts)
+	return nil
 }
 
 // Click clicks on an element, as a mouse does.

@@ -633,10 +633,6 @@ func (u *uiSuite) checkRevoke(t *testing.T) {
 	u.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
 	u.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
 	u.alicePage.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
-	// The line about frank's connection can come after the buttons, and would move them away from the click.
-	navigate(u.alicePage, "people/frank")
-	u.alicePage.WaitForText(15*time.Second, "frank has 1 connection")
-	u.alicePage.Wait(15*time.Second, "document.querySelector('#person').innerText.includes(' from 127.0.0.1')")
 	u.startRevoke("frank")
 	u.alicePage.Press("Shift+Tab", "Enter")
 	u.alicePage.WaitForText(15*time.Second, "Confirmed on all nodes")
@@ -665,9 +661,20 @@ func (u *uiSuite) checkRevokeWithDeadNode(t *testing.T) {
 // checkDeadNode checks that the drawing shows a dead node within 3 s, with the command that
 // starts it.
 func (u *uiSuite) checkDeadNode(t *testing.T) {
+	// Clients choose their node by chance, and at least one has to fail over.
+	ivan := u.RegisterViaAPI(t, "ivan", bus.Member)
+	cluster.WaitFor(t, cluster.Patience, "a client on n2", func() error {
+		conn := u.Connect(t, ivan, nil)
+		if node, _ := conn.Server(); node != "n2" {
+			conn.Close()
+			return fmt.Errorf("it is on %s", node)
+		}
+		return nil
+	})
 	navigate(u.alicePage, "cluster")
 	u.alicePage.WaitForText(60*time.Second, "All 3 nodes are healthy.")
 	u.alicePage.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
+	u.alicePage.Wait(10*time.Second, "document.querySelector('#node-n2').innerText.includes('ivan')")
 	u.Kill(2)
 	took := u.alicePage.WaitForText(3*time.Second, "n2 is down. The cluster is still available.")
 	u.alicePage.WaitForText(time.Second, "unibusctl local up")
