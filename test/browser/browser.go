@@ -279,14 +279,20 @@ func (p *Page) Do(method string, params map[string]any) {
 }
 
 // HeapBytes returns the memory that scripts of the page hold, in bytes, after a garbage collection.
+// A live page makes new garbage before it is measured, so the lowest of a few samples counts. A leak is in all of them.
 func (p *Page) HeapBytes() int {
 	p.b.T.Helper()
-	var out struct{ UsedSize float64 }
-	p.Do("HeapProfiler.collectGarbage", nil)
-	if err := p.b.call(p.session, "Runtime.getHeapUsage", map[string]any{}, &out); err != nil {
-		p.b.T.Fatal(err)
+	samples := make([]int, 5)
+	for i := range samples {
+		var out struct{ UsedSize float64 }
+		p.Do("HeapProfiler.collectGarbage", nil)
+		if err := p.b.call(p.session, "Runtime.getHeapUsage", map[string]any{}, &out); err != nil {
+			p.b.T.Fatal(err)
+		}
+		samples[i] = int(out.UsedSize)
 	}
-	return int(out.UsedSize)
+	p.b.T.Logf("samples of the heap, in bytes: %v", samples)
+	return slices.Min(samples)
 }
 
 // MeasureFirstPaint reloads the page and returns the time to its first paint.
