@@ -69,13 +69,26 @@ func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory f
 	save()
 }
 
+// writeCheckpoint replaces the file durably. A power cut is when a rollback is most likely, and must not leave the file empty.
 func writeCheckpoint(file string, m lease.PersistedState) error {
 	data, err := json.Marshal(m)
-	if err == nil {
-		err = os.WriteFile(file+".new", data, 0o600)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = os.Rename(file+".new", file)
+	draft, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
 	}
-	return err
+	_, err = draft.Write(data)
+	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(draft.Name(), file); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(file))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
