@@ -216,6 +216,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		SeedFile:           control.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
+		EmptyStart:      self.EmptyStart,
 		DamagedReplicas: self.DamagedReplicas, Blocker: self.Blocker, MessageLoss: func() string { return rec.MessageLoss() },
 		UnavailableStreams: self.UnavailableStreams,
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,

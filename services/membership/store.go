@@ -28,7 +28,8 @@ These commands run as the user of nats-server.
   recover STREAM   let the nodes recover a stream without one that does not respond
   put-back STREAM  return these files to a stopped server, if no node has a better replica
 
-A stream of an application account is named ACCOUNT/STREAM.
+A stream of an application account is named ACCOUNT/STREAM. For mark, _interest_
+means the interest streams that may lack messages after a start with an empty store.
 
 `
 

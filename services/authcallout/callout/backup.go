@@ -43,8 +43,9 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 	publish := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
 		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
-		"$JS.API.STREAM.MSG.GET.*",         // a snapshot lacks the keys of a bucket that are written meanwhile
-		"$JS.API.STREAM.LEADER.STEPDOWN.*", // readers and new replicas copy from the leader, so a damaged replica must not lead
+		"$JS.API.STREAM.MSG.GET.*",             // a snapshot lacks the keys of a bucket that are written meanwhile
+		"$JS.API.STREAM.LEADER.STEPDOWN.*",     // readers and new replicas copy from the leader, so a damaged replica must not lead
+		"$JS.API.CONSUMER.LEADER.STEPDOWN.*.*", // a consumer skips the messages that its leader lacks
 	}
 	subscribe := []string{bus.BackupInboxPrefix + ".>"}
 	reason := "backup"

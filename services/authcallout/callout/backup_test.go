@@ -39,7 +39,7 @@ func (n *notedEntries) Note(e bus.AuditEntry) { *n = append(*n, e) }
 func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	snapshot := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*", "$JS.API.STREAM.SNAPSHOT.*",
-		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.LEADER.STEPDOWN.*",
+		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.LEADER.STEPDOWN.*", "$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",
 	}
 	restore := slices.Concat(snapshot, []string{
 		"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*",

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/probe"
+	"unibus.internal/services/membership/internal/emptystart"
 )
 
 const (
@@ -55,6 +56,8 @@ type HealthConfig struct {
 	Blocker            func() bus.NodeFault // why no node can serve until an operator steps in, or the zero value; may be nil
 	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
 	UnavailableStreams func() int           // the number of streams of rooms and files that work on too few nodes; may be nil
+	// EmptyStart says why the interest streams of this node may lack messages, or returns nil. It may be nil.
+	EmptyStart func() *emptystart.Status
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
 	Log        *slog.Logger
@@ -307,6 +310,8 @@ type Report struct {
 	UnavailableStreams int `json:"unavailable_streams,omitempty"` // of rooms and files: they work on too few nodes
 
 	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
+
+	EmptyStart *emptystart.Status `json:"empty_start,omitempty"` // until the interest streams of a new store are whole
 }
 
 // readinessCheck is one condition for serving. failure is empty if it holds.
@@ -424,6 +429,9 @@ func (h *Health) warning() string {
 	if h.lacksAuthService(h.cfg.Node) {
 		return "its auth service holds no lease: systemctl status unibus-authcallout"
 	}
+	if e := h.emptyStart(); e != nil && e.IsWarning {
+		return e.What + ": " + e.Next
+	}
 	if lost := h.cfg.MessageLoss(); lost != "" {
 		return lost
 	}
@@ -445,6 +453,13 @@ func (h *Health) damagedReplicas() int {
 	return h.cfg.DamagedReplicas()
 }
 
+func (h *Health) emptyStart() *emptystart.Status {
+	if h.cfg.EmptyStart == nil {
+		return nil
+	}
+	return h.cfg.EmptyStart()
+}
+
 func (h *Health) unavailableStreams() int {
 	if h.cfg.UnavailableStreams == nil {
 		return 0
@@ -455,6 +470,7 @@ func (h *Health) unavailableStreams() int {
 func (h *Health) report() (Report, bool) {
 	unavailable := h.unavailableStreams()
 	damaged := h.damagedReplicas()
+	emptyStart := h.emptyStart()
 	noAuthService := h.lacksAuthService(anyNode)
 	ok, why := h.Ready()
 	status := "ok"
@@ -482,7 +498,7 @@ func (h *Health) report() (Report, bool) {
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
-		UnavailableStreams: unavailable, NoAuthService: noAuthService,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService, EmptyStart: emptyStart,
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {

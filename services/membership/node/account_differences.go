@@ -168,14 +168,7 @@ func (n *Node) compareAccountReplicas(replicas []appstream.Replica) (found []acc
 			continue
 		}
 		key := countsKey(r)
-		all := map[string]replicaHistory{}
-		for node, h := range n.accounts.counts {
-			for _, message := range h.all {
-				if counts, ok := message[key]; ok && h.isFresh(now) {
-					all[node] = append(all[node], counts)
-				}
-			}
-		}
+		all := n.replicaHistoriesLocked(key, now)
 		hadLoss[key] = n.accounts.hadLoss[key]
 		if len(all) != r.Replicas || all[n.cfg.Node] == nil {
 			continue
@@ -189,6 +182,19 @@ func (n *Node) compareAccountReplicas(replicas []appstream.Replica) (found []acc
 	}
 	n.accounts.hadLoss = hadLoss
 	return found
+}
+
+// replicaHistoriesLocked returns the recent counts of the replicas with this countsKey, by node.
+func (n *Node) replicaHistoriesLocked(key string, now time.Time) map[string]replicaHistory {
+	all := map[string]replicaHistory{}
+	for node, h := range n.accounts.counts {
+		for _, message := range h.all {
+			if counts, ok := message[key]; ok && h.isFresh(now) {
+				all[node] = append(all[node], counts)
+			}
+		}
+	}
+	return all
 }
 
 // readRemovalSettings returns the settings of an account's streams by name, or none if they cannot be read. Programs choose their

@@ -84,7 +84,7 @@ func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, 
 func (n *Node) accountOrdersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	r := &n.recovery
 	isReason := func(text string) bool { return strings.HasSuffix(n.outOfService, text) }
-	isStopping := slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartAfterWaitText}, isReason)
+	isStopping := slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartAfterWaitText, restartAfterEmptyStartText}, isReason)
 	if isStopping {
 		r.stoppingAt = now
 	}

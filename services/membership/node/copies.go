@@ -56,6 +56,8 @@ type copyReport struct {
 	Recovers bool                   `json:"recovers,omitempty"` // false in the reports of earlier releases
 	Troubled []string               `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
 	Copies   map[string]replicaCopy `json:"copies,omitempty"`
+
+	EmptyStart *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
 }
 
 // wireReport is a health report as it is published. Earlier releases read only its first part.

@@ -254,8 +254,16 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 
 // requestStepDown asks the leader of a stream to hand over to the node successor.
 func requestStepDown(ctx context.Context, nc *nats.Conn, name, successor string) error {
-	request := fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, successor)
-	response, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+name, request)
+	return handover{streamStepDownPrefix + name, successor}.request(ctx, nc)
+}
+
+const streamStepDownPrefix = "$JS.API.STREAM.LEADER.STEPDOWN."
+
+// handover is a request that makes a stream or consumer change its leader.
+type handover struct{ subject, successor string }
+
+func (h handover) request(ctx context.Context, nc *nats.Conn) error {
+	response, err := nc.RequestWithContext(ctx, h.subject, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, h.successor))
 	if err != nil {
 		return err
 	}

@@ -101,6 +101,7 @@ type Node struct {
 	recordCounts []replica.Report // the newest counts of the users' records
 	recovery     recovery
 	accounts     accountsState
+	emptyStart   emptyStartState
 }
 
 // peerStats holds the newest measurements of a node.
@@ -173,6 +174,7 @@ func (n *Node) Run(ctx context.Context) {
 	wg.Go(func() { n.supervisor.run(ctx) })
 	wg.Go(func() { n.watchStore(ctx) })
 	wg.Go(func() { n.stepDownInAccounts(ctx) })
+	wg.Go(func() { n.followEmptyStart(ctx) })
 	wg.Go(func() { n.protectConsumers(ctx) })
 	wg.Go(func() { n.countRecords(ctx) })
 	for {

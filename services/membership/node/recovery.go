@@ -70,7 +70,9 @@ func newRecovery(cfg Config) recovery {
 func (n *Node) ownCopies() copyReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.recovery.own
+	own := n.recovery.own
+	own.EmptyStart = n.emptyStartReportLocked()
+	return own
 }
 
 func (n *Node) setPeerCopies(node string, r copyReport) {
@@ -329,6 +331,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 	r.steps = steps
 	n.planRestartAfterWaitLocked()
+	orders.EmptyStart = n.planEmptyStartLocked()
 	for name, order := range n.accountOrdersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)

@@ -17,6 +17,8 @@ const (
 	restartForDamageText = "its nats-server must restart to set damaged files aside"
 	// restartAfterWaitText needs that permit too. Nothing is damaged in this case: see account_waits.go.
 	restartAfterWaitText = "its nats-server must restart to finish the start of a replica"
+	// restartAfterEmptyStartText needs it as well: see package emptystart.
+	restartAfterEmptyStartText = "its nats-server must restart to copy its interest streams again"
 	// restartToRecoverText needs no permit, because it may be that no node can serve until the restart has happened.
 	restartToRecoverText = "its nats-server must restart to recover a stream"
 )
@@ -52,6 +54,8 @@ type restartNeed struct {
 // text returns the fault with which a node requests this restart.
 func (need restartNeed) text() string {
 	switch {
+	case need.stream == storecheck.InterestStreams:
+		return restartAfterEmptyStartText
 	case need.endsWait:
 		return restartAfterWaitText
 	case need.needsPermit:
@@ -63,7 +67,7 @@ func (need restartNeed) text() string {
 
 // isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes.
 func isPermitRequest(fault string) bool {
-	return fault == restartForDamageText || fault == restartAfterWaitText
+	return fault == restartForDamageText || fault == restartAfterWaitText || fault == restartAfterEmptyStartText
 }
 
 // restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
@@ -83,7 +87,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		return restartRequest(restartToRecoverText)
 	}
 	n.recoveryRequestedAt = time.Time{}
-	for _, text := range []string{restartForDamageText, restartAfterWaitText} {
+	for _, text := range []string{restartForDamageText, restartAfterWaitText, restartAfterEmptyStartText} {
 		if len(n.restartNeeds(text)) == 0 {
 			continue
 		}

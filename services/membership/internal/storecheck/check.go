@@ -14,6 +14,9 @@ import (
 // files. Of application accounts it reads a bounded amount. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
 // then reports the error until a later Check succeeds.
 func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
+	if err := s.keepInterestSettings(); err != nil {
+		s.log.Warn("the new store begins without the settings of interest streams", "err", err)
+	}
 	unlock, err := s.lock(ctx)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -33,6 +36,9 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Da
 
 func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
 	thoroughUntil := time.Now().Add(thorough)
+	if err := s.noteEmptyStart(); err != nil {
+		return nil, err
+	}
 	orders := s.readOrders()
 	if s.checkServerVersion(orders) != nil {
 		return nil, nil //nolint:nilerr // Watch reports it, for as long as that server runs
@@ -44,7 +50,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	if err != nil {
 		return nil, err
 	}
-	var errs []error
+	errs := []error{s.replaceNewReplicas(orders.EmptyStart, notices)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)

@@ -21,6 +21,9 @@ const orderTimeout = 12 * time.Second
 // waits for the order with which that check also replaces the Raft log. The nodes give it only if they can do without
 // this replica.
 func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
+	if name == InterestStreams {
+		return s.requestReplacement(ctx)
+	}
 	var marked DamageNotice
 	err := s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		if r == nil {

@@ -30,4 +30,6 @@
 // A stream of an application account is known as ACCOUNT/STREAM, and has stricter rules, which are in the files account_*.go. It
 // has no samples, and a finding counts as damage only if it is certain. A check before the start reads a bounded amount. With
 // fewer than three replicas no file is moved. What a crash has left is mended at every level, and notices begin at level 10.
+//
+// The files empty_*.go look after the interest streams of a store that has begun empty: see [EmptyStart].
 package storecheck

@@ -84,6 +84,8 @@ type Report struct {
 	// Stalled has the streams of application accounts whose replica has lacked the end of its Raft snapshot since before the server
 	// started, with the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`
+
+	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
 }
 
 // ReadReport reads the report file that Store.Watch writes. It also returns the time of the last check, which is the

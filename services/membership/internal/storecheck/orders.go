@@ -47,6 +47,8 @@ type Orders struct {
 	ServerVersion string           `json:"server_version,omitempty"`
 	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this level
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
+
+	EmptyStart *EmptyStartOrder `json:"empty_start,omitempty"`
 }
 
 // marksEndInAccount reports whether the server stops for a MarkEnd order.

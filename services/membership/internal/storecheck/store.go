@@ -18,6 +18,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
+// stateDirName is the directory of the check inside the store.
+const stateDirName = "_unibus"
+
 // Store checks the JetStream files of one nats-server for damage. Several processes may use the same store at once, but
 // a Store is not safe for concurrent use by multiple goroutines.
 type Store struct {
@@ -52,7 +55,7 @@ func (g raftGroupMeta) isValid() bool {
 func Open(dir, reportPath string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
-		root: root, stateDir: filepath.Join(root, "_unibus"), report: reportPath, log: log, now: now,
+		root: root, stateDir: filepath.Join(root, stateDirName), report: reportPath, log: log, now: now,
 		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]raftGroupMeta{},
 	}
 }

@@ -94,6 +94,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
 	publish := func(r Report) {
+		r.EmptyStart = s.readEmptyStart()
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
 		}
@@ -125,10 +126,12 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	}
 }
 
-// statInputs returns a value that changes when another process writes orders or a notice.
-func (s *Store) statInputs() (inputs [2]fileInfo) {
+// statInputs returns a value that changes when another process writes orders or a notice, or begins the store.
+func (s *Store) statInputs() (inputs [4]fileInfo) {
 	inputs[0], _ = stat(OrdersPath(s.report))
 	inputs[1], _ = stat(s.noticeDir(""))
+	inputs[2], _ = stat(emptyStartPath(s.root))
+	inputs[3], _ = stat(s.metaGroupFile())
 	return inputs
 }
 
@@ -155,7 +158,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	if err == nil {
 		defer unlock()
-		err = w.findReplicas()
+		err = errors.Join(w.noteEmptyStart(), w.findReplicas())
 	}
 	notices, unread := w.notices()
 	maps.Copy(notices, w.unsaved)
@@ -163,6 +166,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		return newReport(notices, err)
 	}
 	orders := w.readOrders()
+	finishErr := w.finishEmptyStart(orders.EmptyStart)
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
@@ -171,7 +175,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			w.setNotice(notices, w.followGroup(n, w.replicas[name]))
 		}
 	}
-	errs := w.followOrders(orders, notices)
+	errs := append(w.followOrders(orders, notices), finishErr)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
 		var again []*replica
