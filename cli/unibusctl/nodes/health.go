@@ -47,6 +47,8 @@ type Health struct {
 	UnavailableStreams int `json:"unavailable_streams,omitempty"`
 	// NoAuthService says that the node knows of no auth service with a lease in the whole cluster.
 	NoAuthService bool `json:"no_auth_service,omitempty"`
+	// EmptyStart is set until a node that has begun with an empty store knows that its interest streams are whole.
+	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
 }
 
 // renewThreshold is the remaining lifetime at which a certificate is due for

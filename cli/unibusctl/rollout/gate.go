@@ -29,6 +29,8 @@ type healthGate struct {
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
 	isRepair bool // if set, damage on other nodes does not fail the health check
+
+	emptyStartWarning string // of the last check
 }
 
 // checkOnce checks the cluster's health once. why describes the problem, and is empty if the cluster is healthy. The node
@@ -55,6 +57,9 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 		default:
 			return fmt.Sprintf("%s is not ready: %s", name, n.Error), nil
 		}
+	}
+	if why, g.emptyStartWarning = judgeEmptyStarts(health, except, g.WaitsForAccounts); why != "" {
+		return why, nil
 	}
 	streams, err := g.endpoints.Streams(ctx)
 	if err != nil {
@@ -117,10 +122,8 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 		}
 		if why == "" {
 			err = g.runDoctor(ctx, except)
-			if err == nil && warning != "" {
-				g.Infof("WARNING: %s", warning)
-			}
 			if err == nil {
+				g.warn(warning, g.emptyStartWarning)
 				return nil
 			}
 			why = err.Error()
@@ -132,6 +135,14 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 		if stream.Pause(ctx, gatePollInterval) != nil {
 			return bus.E(bus.Unavailable, "the gate stays closed: %s",
 				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
+		}
+	}
+}
+
+func (g *healthGate) warn(warnings ...string) {
+	for _, warning := range warnings {
+		if warning != "" {
+			g.Infof("WARNING: %s", warning)
 		}
 	}
 }

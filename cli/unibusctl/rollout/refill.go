@@ -67,6 +67,9 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		for _, name := range result.Missing {
 			c.Infof("%s: %s has no replica that can be read", name, node)
 		}
+		if err := g.requireOthersWhole(ctx, node); err != nil {
+			return false, err
+		}
 		if err := g.checkLastCopies(ctx, h); err != nil {
 			return false, err
 		}

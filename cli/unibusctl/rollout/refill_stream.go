@@ -39,6 +39,9 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.GateTimeout)
 	defer cancel()
+	if name == interestStreams {
+		return g.refillInterestStreams(ctx, h)
+	}
 	if _, isApp := nodes.ParseAppStream(name); isApp {
 		if err := g.requireAppNotices(ctx); err != nil {
 			return err

@@ -1,0 +1,27 @@
+package nodes
+
+// EmptyStart says why the interest streams of a node that has begun with an empty store may lack messages.
+type EmptyStart struct {
+	What  string `json:"what"`
+	Next  string `json:"next"`
+	Waits bool   `json:"waits,omitempty"` // no other node should restart yet; the node limits how long programs can cause that
+}
+
+// DescribeEmptyStart returns the node's EmptyStart as one line, or "".
+func (h Health) DescribeEmptyStart() string {
+	if h.EmptyStart == nil {
+		return ""
+	}
+	return h.Node + ": " + h.EmptyStart.What + "; next: " + h.EmptyStart.Next
+}
+
+// CountFilling returns how many ready nodes ask for time to complete their interest streams, and the reason of one of them.
+func CountFilling(nodes []Health) (filling int, why string) {
+	for _, n := range nodes {
+		if n.Ready && n.EmptyStart != nil && n.EmptyStart.Waits {
+			filling++
+			why = n.DescribeEmptyStart()
+		}
+	}
+	return filling, why
+}
