@@ -254,7 +254,7 @@ needs-ui:
 	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 9b939ff8
+OLDER ?= b70c1212
 ROUNDS ?= 3
 SMALL ?=
 bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

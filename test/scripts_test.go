@@ -26,7 +26,7 @@ func TestFleetGrowsFromOneMachine(t *testing.T) {
 
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Area("fleet"), tier.Alone)
-	runMake(t, "fleet", "FLEET_FROM="+cluster.Release9)
+	runMake(t, "fleet", "FLEET_FROM="+cluster.Release10)
 }
 
 func TestConvertFromLevel5(t *testing.T) {

@@ -54,6 +54,11 @@ give() {
 	for n in 1 2 3; do on "$n" "mkdir -p /var/tmp/bus && cat >'/var/tmp/bus/${1##*/}'" <"$1"; done
 }
 
+# raises_level: true if this commit has a newer level than FLEET_FROM.
+raises_level() {
+	! grep -qsxF "$(grep 'NewestLevel = ' "$repo/bus/stream/level.go")" "$(older "$FLEET_FROM")/tree/bus/stream/level.go"
+}
+
 # forward: the section "Upgrade".
 forward() {
 	local n verb
@@ -66,7 +71,11 @@ forward() {
 	cp "$work/said" "$work/staged"
 	says Upgrade 'unibusctl cluster rollout'
 	desk "${line/cluster rollout upgrade/$verb}"
-	ctl cluster status 2>&1 | grep 'cluster rollout finish' >/dev/null || fail "the status does not remind of the end"
+	if ctl cluster status 2>&1 | grep 'cluster rollout finish' >/dev/null; then
+		raises_level || fail "the status asks to finish an upgrade within one level"
+	else
+		! raises_level || fail "the status does not remind of the end"
+	fi
 	step "every node runs this release: $verb"
 }
 

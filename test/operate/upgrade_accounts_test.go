@@ -22,7 +22,7 @@ import (
 // A cluster of level 9 goes to this build, back and forward again, one whole node at a time, while a program works in an account.
 // Nothing is refused, lost or doubled meanwhile, and what the release has stored works in every mix.
 func TestUpgradeFromLevel9(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"), tier.Timed)
+	tier.Long(t, tier.Area("upgrades"), tier.Timed)
 	t.Parallel()
 	old, now := cluster.Released(t, cluster.Release9), cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop"}})

@@ -3,6 +3,9 @@ package operate
 import (
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -29,5 +32,42 @@ func refuseShareAtLevel9(t *testing.T, w *world) (check func()) {
 		if r := reload(); r.Code != 0 || !strings.Contains(r.Stderr, "works on all 3 nodes") {
 			t.Errorf("a share at level 10: %+v", r)
 		}
+	}
+}
+
+// useShare lets the account stats receive the events of shop. The returned function checks that one arrives, from n1 at n2.
+func useShare(w grantWorld) (check func()) {
+	w.t.Helper()
+	w.RenderShares("from=shop to=stats subjects=events.>")
+	w.want(0, "cluster reload --yes")
+	p := w.AddUser("sharer")
+	w.want(0, "account grant shop sharer")
+	w.want(0, "account grant stats sharer")
+	dial := func(i int, account string) (*nats.Conn, error) {
+		return w.Dial(i, append(p.Options(w.CA()), nats.Token("APP_"+account), nats.NoReconnect())...)
+	}
+	return func() {
+		w.t.Helper()
+		cluster.WaitFor(w.t, time.Minute, "an event through the share", func() error {
+			importer, err := dial(2, "stats")
+			if err != nil {
+				return err
+			}
+			defer importer.Close()
+			events, err := importer.SubscribeSync("events.sold")
+			if err != nil {
+				return err
+			}
+			exporter, err := dial(1, "shop")
+			if err != nil {
+				return err
+			}
+			defer exporter.Close()
+			if err := exporter.Publish("events.sold", nil); err != nil {
+				return err
+			}
+			_, err = events.NextMsg(time.Second)
+			return err
+		})
 	}
 }

@@ -15,28 +15,33 @@ import (
 // refuseWorkloadAtLevel9 checks that no issuer is stored yet. The returned function checks that a job logs in at level 10.
 func refuseWorkloadAtLevel9(t *testing.T, w *world) (check func()) {
 	t.Helper()
-	run := func(line string) cluster.Result {
-		return team.RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) })
+	issuer := external.StartIssuer(t)
+	grantWorld{w, t}.want(1, "issuer add ci "+issuer.URL+" --keys "+issuer.KeysFile, "level 10")
+	return func() { useWorkload(t, w)() }
+}
+
+// useWorkload stores an issuer and a workload login. The returned function checks that a job logs in on each node.
+func useWorkload(t *testing.T, w *world) (check func()) {
+	t.Helper()
+	run := func(line string) string {
+		return must(t, team.RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) }))
 	}
 	issuer := external.StartIssuer(t)
-	add := "issuer add ci " + issuer.URL + " --keys " + issuer.KeysFile
-	if r := run(add); r.Code != 1 || !strings.Contains(r.Stderr, "level 10") {
-		t.Errorf("an issuer at level 9: %+v", r)
-	}
+	run("issuer add ci " + issuer.URL + " --keys " + issuer.KeysFile)
+	run("credential create job --account shop")
+	created := run("workload create job main --issuer ci --account shop --claim repository_id=74")
+	_, audience, _ := strings.Cut(strings.TrimSpace(created), "Audience: ")
 	return func() {
 		t.Helper()
-		must(t, run(add))
-		must(t, run("credential create job --account shop"))
-		r := run("workload create job main --issuer ci --account shop --claim repository_id=74")
-		must(t, r)
-		_, audience, _ := strings.Cut(strings.TrimSpace(r.Stdout), "Audience: ")
-		cluster.WaitFor(t, cluster.Patience, "a job to log in", func() error {
-			nc, err := nats.Connect(w.NATSURL(1), nats.RootCAs(w.CA()), nats.Token(issuer.Token(audience, external.GitHubClaims())))
-			if err == nil {
-				nc.Close()
-			}
-			return err
-		})
+		for _, i := range w.Nodes() {
+			cluster.WaitFor(t, cluster.Patience, "a job to log in", func() error {
+				nc, err := nats.Connect(w.NATSURL(i), nats.RootCAs(w.CA()), nats.Token(issuer.Token(audience, external.GitHubClaims())))
+				if err == nil {
+					nc.Close()
+				}
+				return err
+			})
+		}
 	}
 }
 

@@ -30,6 +30,7 @@ var (
 		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
 		{cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
 		{cluster.Release9, stream.Level9, today.openAPI, today.metrics, today.commands},
+		{cluster.Release10, stream.Level10, today.openAPI, today.metrics, today.commands},
 	}
 	today = release{"", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
 )

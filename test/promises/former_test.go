@@ -46,7 +46,9 @@ func runFormerTests(t *testing.T, r release) {
 	var patience []controls.Edit
 	if tests == "" {
 		tests = "^TestSDK$"
-		patience = patientSDKTest
+		if r.level < stream.Level10 {
+			patience = patientSDKTest
+		}
 	} else {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
 		if r.level >= stream.Level9 {
@@ -80,9 +82,10 @@ var useTodaysPrograms = map[string]controls.Edit{
 		New: "\nfunc buildPrograms(tags, plain string) (string, error) {\n" +
 			`if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
 	},
-	cluster.Release7: replaceProgramsEnv,
-	cluster.Release8: replaceProgramsEnv,
-	cluster.Release9: replaceProgramsEnv,
+	cluster.Release7:  replaceProgramsEnv,
+	cluster.Release8:  replaceProgramsEnv,
+	cluster.Release9:  replaceProgramsEnv,
+	cluster.Release10: replaceProgramsEnv,
 }
 
 var replaceProgramsEnv = controls.Edit{

@@ -91,6 +91,8 @@ func readPipedScript(t *testing.T) (steps []step, skipped []string) {
 
 // pipedFiles are in the working directory of the script.
 var pipedFiles = map[string]string{
+	"old.conf":    "accounts { shop { users: [{user: till, password: secret}] } }\n",
+	"keys.json":   `{"keys":[{"kty":"EC","crv":"P-256","kid":"one","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}`,
 	"nodes.txt":   "n1\nn2\n",
 	"access.yaml": "rooms:\n  planned:\n    members: {admin: owner}\n",
 	"users.json":  `{"kind":"user","handle":"imported","sign_pub":"3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29","role":"member","status":"active","expires_at":null}` + "\n",

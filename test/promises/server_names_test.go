@@ -14,65 +14,9 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// newServerNames has each name that a server package of the module bus exports since level 9, and why it cannot
+// newServerNames has each name that a server package of the module bus exports since level 10, and why it cannot
 // be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{
-	"bus/stream.Level10": "each service and unibusctl ask for the level of what they store",
-
-	"bus/access.IssuerRecordKey":           "only package access reads the records, and the auth service, a restore and package change need issuers and workload logins",
-	"bus/access.IsIssuerRecord":            "the same",
-	"bus/access.DecodeIssuer":              "the same",
-	"bus/access.State.Issuer":              "the same",
-	"bus/access.State.Issuers":             "the same",
-	"bus/access.State.WorkloadLogins":      "the same",
-	"bus/access.State.WorkloadByAudience":  "the same",
-	"bus/access.Credential.WorkloadToken":  "only package access decides where a credential leads, and when its session ends",
-	"bus/access.Login.Workload":            "the same",
-	"bus/access.WorkloadSession":           "the same",
-	"bus/access.WorkloadSession.ID":        "the same",
-	"bus/access.WorkloadSession.IssuedAt":  "the same",
-	"bus/access.WorkloadSession.Seconds":   "the same",
-	"bus/access.WorkloadSession.Instance":  "the same",
-	"bus/change.Store.SetIssuer":           "only package change writes the records",
-	"bus/change.Store.RemoveIssuer":        "the same",
-	"bus/change.Store.StoreFetchedKeys":    "the same",
-	"bus/change.Store.SetWorkloadLogin":    "the same",
-	"bus/change.Store.RevokeWorkloadLogin": "the same",
-	"bus/admin.IssuerSet":                  "the API and unibusctl --direct make the same audited changes",
-	"bus/admin.IssuerRemove":               "the same",
-	"bus/admin.WorkloadSet":                "the same",
-	"bus/admin.WorkloadRevoke":             "the same",
-	"bus/admin.Live.Issuers":               "the same",
-	"bus/admin.Live.SetIssuer":             "the same",
-	"bus/admin.Live.RemoveIssuer":          "the same",
-	"bus/admin.Live.WorkloadLogins":        "the same",
-	"bus/admin.Live.SetWorkloadLogin":      "the same",
-	"bus/admin.Live.RevokeWorkloadLogin":   "the same",
-	"bus/rescue.RestoreReport.Workloads":   "a restore names the workload logins that it ends",
-
-	"bus/sys.RestoreNoticeSubject":  "bus/rescue publishes on it, and the auth service subscribes",
-	"bus/sys.RestoreNoticeInterval": "the same",
-
-	"bus/access.UserAccess":            "only package access reads the records, and bus/admin and a restore describe a user with them",
-	"bus/access.SeenBy":                "the same",
-	"bus/access.ReusableInvite.SeenBy": "a stored field, which package change writes",
-	"bus/admin.Live.UserAccess":        "unibusctl --direct needs what the API returns",
-	"bus/change.Store.InvitesSeenBy":   "only package change reads invites, and bus/admin lists them when somebody leaves",
-	"bus/change.Result.OldUser":        "bus/admin must audit the record that was written, and not a later one",
-	"bus/change.Result.NewUser":        "the same",
-
-	"bus/access.SuccessorOf":             "only package access knows where a revoke breaks a person's chain of keys, and a retry of a job asks",
-	"bus/admin.Live.AppAccountLeftovers": "the API and the commands that add or remove an account need the same list",
-
-	"bus/sys.AppSharesKey":     "the survey of accounts reads the shares from the servers' metadata, which unibusctl renders and checks",
-	"bus/sys.AppSharesIn":      "the same",
-	"bus/sys.FormatAppShares":  "the same",
-	"bus/sys.RequestAppShares": "only package sys asks the servers, and the audit log and backups need their shares",
-
-	"bus/sys.AppSurvey.SkipsConsumers": "only package sys asks the servers, and a scrape must not make them list thousands of consumers",
-
-	"bus/replica.Difference.Holder": "only package replica compares messages, and a refill must know which node has the last copy",
-}
+var newServerNames = map[string]string{}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}
@@ -83,7 +27,7 @@ const modulePrefix = "unibus.internal/"
 func TestServerPackagesExportNothingNew(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	old := serverNames(release{commit: cluster.Release9}.importablePackages(t, "./..."))
+	old := serverNames(release{commit: cluster.Release10}.importablePackages(t, "./..."))
 	now := serverNames(today.importablePackages(t, "./..."))
 	for _, problem := range checkNewNames(old, now, newServerNames) {
 		t.Error(problem)

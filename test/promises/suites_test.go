@@ -29,8 +29,13 @@ func TestSuiteOfLevel8(t *testing.T) {
 }
 
 func TestSuiteOfLevel9(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone)
+	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
 	runSuite(t, stream.Level9)
+}
+
+func TestSuiteOfLevel10(t *testing.T) {
+	tier.Long(t, tier.Area("upgrades"), tier.Alone)
+	runSuite(t, stream.Level10)
 }
 
 func runSuite(t *testing.T, level stream.Level) {

@@ -14,7 +14,7 @@ var missingWaits = map[string][]controls.Edit{
 	cluster.Release9: {waitForStoreOfFiles},
 }
 
-// patientSDKTest lets TestSDK of every release pass on a slow machine. A release's whole suite runs alone and without
+// patientSDKTest lets TestSDK of the releases before level 10 pass on a slow machine. A release's whole suite runs alone and without
 // these edits, so it keeps its limits.
 var patientSDKTest = []controls.Edit{
 	{
