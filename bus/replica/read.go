@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -60,7 +59,7 @@ type Comparison struct {
 //
 // If each is nil, Read only compares, and no payload leaves the nodes. Still it finds damaged payloads, because a server
 // reads every record from its disk and omits one with a wrong checksum. Sequence, time, subject, headers and size reveal
-// other differences.
+// other differences. The replicas of a room are always compared in that way, and only one of them sends payloads while that suffices.
 //
 // Read reports only differences that last for five seconds, because writes, limits and expiry reach the replicas at
 // different moments. It does not compare expired messages, and marks a difference with Lags if a replica that is not current
@@ -69,6 +68,8 @@ type Comparison struct {
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
 	out := Comparison{Stream: name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
 	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true}
+	r.isRoomCopy = each != nil && strings.HasPrefix(name, bus.RoomStream(""))
+	r.sharesPayloads = r.isRoomCopy
 	if err := r.loadStreamInfo(ctx); err != nil {
 		return out, err
 	}
@@ -96,6 +97,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	}
 	// Compare the differing part again before a node is reported.
 	r.callback = nil
+	r.isRoomCopy = false
+	r.sharesPayloads = false
 	period, isConfirmed := stallTimeout, false
 	for begun := time.Now(); len(found) > 0 && time.Since(begun) < period; {
 		from, to := findingRange(found)
@@ -204,6 +207,8 @@ type replicaReader struct {
 	lagging    []string      // nodes that the leader has reported as not current in each of its responses
 
 	consumerLimits jetstream.StreamConsumerLimits
+	isRoomCopy     bool // all payloads of a room are read
+	sharesPayloads bool // only one replica sends them
 
 	unexplained map[finding]bool // the findings that lag does not explain
 	hasSeenLive bool             // a message that has not expired was read
@@ -212,16 +217,6 @@ type replicaReader struct {
 	reopened                      int                       // number of times that failed replicas were reopened
 	messages, firstSeq, newestSeq uint64                    // statistics of the messages passed to the callback
 	gaps                          [][2]uint64
-}
-
-// replicaSource reads one node's replica.
-type replicaSource struct {
-	node    string
-	next    func() (stream.Message, error, bool)
-	stop    func()
-	head    stream.Message // the next message
-	hasHead bool           // head is set
-	done    bool           // the replica has no more messages
 }
 
 func (r *replicaReader) unavailable(err error) error {
@@ -276,66 +271,6 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 			return r.unavailable(errors.Join(err, ended))
 		}
 	}
-}
-
-// openSources opens a reader, starting at sequence from, on each replica that has none yet. Once two are open, it waits
-// only thirdReplicaTimeout for the third.
-func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
-	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
-	if r.filter != "" {
-		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
-	}
-	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
-	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then refuse a consumer without acks
-		start.MaxAckPending = -1
-	}
-	for began, failed := time.Now(), 0; ; {
-		missing := slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
-		if len(missing) == 0 || (len(r.sources) > 1 && time.Since(began) > thirdReplicaTimeout) {
-			return nil
-		}
-		node := missing[failed%len(missing)] // in turn: one that lacks the stream must not keep us from the next
-		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		reader, err := stream.Open(octx, r.nc, r.name, node, start)
-		cancel()
-		if err == nil && r.sources[reader.Node] == nil {
-			r.sources[reader.Node] = newSource(ctx, reader)
-			continue
-		}
-		if err == nil {
-			reader.Close()
-			err = fmt.Errorf("the replica on %s cannot be read", node)
-		}
-		if failed++; time.Since(began) > stallTimeout {
-			return r.unavailable(fmt.Errorf("two replicas are needed to compare: %w", err))
-		}
-		if ended := stream.Pause(ctx, retryInterval); ended != nil {
-			return r.unavailable(errors.Join(err, ended))
-		}
-	}
-}
-
-func newSource(ctx context.Context, reader *stream.Reader) *replicaSource {
-	next, stop := iter.Pull2(reader.Messages(ctx))
-	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
-	src.head.Pending = reader.Pending
-	reader.Idle = func(waited time.Duration) error {
-		if waited > idleTimeout {
-			return errIdle
-		}
-		return nil
-	}
-	return src
-}
-
-// errIdle ends the reading of a replica that has no more messages.
-var errIdle = errors.New("no more messages")
-
-func (r *replicaReader) close() {
-	for _, src := range r.sources {
-		src.stop()
-	}
-	r.sources = nil
 }
 
 // peekNextMessage reads the replica's next message into src.head, unless one is already there. It sets src.done at the end of the
@@ -424,6 +359,15 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 		if err != nil || next == 0 {
 			return found, err
 		}
+		if r.sharesPayloads && !r.sharePayload(next) {
+			r.sharesPayloads = false
+			r.close()
+			r.sources = map[string]*replicaSource{}
+			if err := r.openSources(ctx, from); err != nil {
+				return found, err
+			}
+			continue
+		}
 		m := r.mergeAt(next, found)
 		if r.callback != nil {
 			if err := r.callback(m); err != nil {
@@ -494,7 +438,7 @@ var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.Message {
 	var has, lacks []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
-		if src := r.sources[node]; src.hasHead && src.head.Sequence == seq {
+		if src := r.sources[node]; src.isAt(seq) {
 			src.hasHead = false
 			has = append(has, src)
 		} else {

@@ -697,6 +697,11 @@ var core = []Control{
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
 	},
 	{
+		"payload-of-one-replica", "a backup takes a room's message from the one replica that differs",
+		[]Edit{{"bus/replica/payloads.go", "if !sameMessage(src.head, headers) {", "if false && !sameMessage(src.head, headers) {"}},
+		[]Test{{Dir: "bus/replica", Name: "TestPayloadIsSharedOnlyIfHeadersAgree"}},
+	},
+	{
 		"replicas-differ", "nobody notices a damaged disk, and a refill spreads the damage",
 		[]Edit{{"bus/replica/read.go", "if len(found[f]) < maxSequences {", "if false {"}},
 		[]Test{{Dir: "bus/replica", Name: "TestMergeFindsDamagedReplica"}},
