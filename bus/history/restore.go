@@ -22,9 +22,8 @@ import (
 )
 
 const (
-	// restoreChunkSize is how many bytes of the restore archive are sent to the server at once. Each chunk is sent
-	// after the previous one is acknowledged. The server aborts the restore if writing one chunk to disk takes more
-	// than 5 s.
+	// restoreChunkSize is how many bytes of the restore archive are sent to the server at once. The server aborts
+	// the restore if writing one chunk to disk takes more than 5 s.
 	restoreChunkSize = 64 << 10
 	// maxChunkInterval is the longest pause allowed between two chunks of a restore; longer pauses are filled with
 	// padding. The server aborts a restore after 5 s of silence, and reading the next message from the backup may take
@@ -50,9 +49,8 @@ type Restore struct {
 	lastSeq uint64
 	count   uint64
 
-	chunkSubject string // subject on which the server accepts the archive
-
 	mu         sync.Mutex // guards the rest
+	window     *chunkWindow
 	archive    *s2.Writer
 	unsent     bytes.Buffer // parts of the archive that are still to be sent
 	lastSentAt time.Time
@@ -87,7 +85,8 @@ func BeginRestore(
 	if err != nil {
 		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
 	}
-	if r.chunkSubject, err = r.request(ctx, "$JS.API.STREAM.RESTORE."+r.config.Name, request, chunkAckTimeout); err != nil {
+	chunkSubject, err := r.request(ctx, "$JS.API.STREAM.RESTORE."+r.config.Name, request, chunkAckTimeout)
+	if err != nil {
 		return nil, err
 	}
 	r.archive = newArchive(&r.unsent)
@@ -100,6 +99,9 @@ func BeginRestore(
 	}
 	if err != nil {
 		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
+	}
+	if r.window, err = openChunkWindow(nc, chunkSubject); err != nil {
+		return nil, r.wrapError(err)
 	}
 	go r.keepAlive(ctx)
 	return r, nil
@@ -129,6 +131,7 @@ func (r *Restore) Abandon() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.finished = true
+	r.window.close()
 }
 
 // newArchive returns an S2 writer for the archive format that nats-server restores from. The writer starts no
@@ -137,33 +140,41 @@ func newArchive(w io.Writer) *s2.Writer {
 	return s2.NewWriter(w, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(restoreChunkSize))
 }
 
-// request sends the initial restore request or a chunk of the archive, and waits for the response. For the initial
-// request, it returns the subject to which the chunks must be sent. Its errors distinguish a missing permission from a
-// server that does not respond.
+// request sends the initial restore request or the end of the archive, and waits for the response. For the initial
+// request, it returns the subject to which the chunks must be sent.
 func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (to string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m, err := r.nc.RequestWithContext(ctx, subject, data)
-	if err != nil {
-		if last := r.nc.LastError(); last != nil && errors.Is(last, nats.ErrPermissionViolation) {
-			err = errors.Join(err, last)
-		}
-		return "", r.wrapError(err)
+	if err == nil {
+		to, err = decodeRestoreResponse(m.Data)
 	}
-	var answer struct {
+	if err != nil {
+		return "", r.wrapRequestError(err)
+	}
+	return to, nil
+}
+
+func decodeRestoreResponse(data []byte) (to string, err error) {
+	var response struct {
 		Error *jetstream.APIError `json:"error"`
 		To    string              `json:"deliver_subject"`
 	}
-	if len(m.Data) > 0 { // a chunk may get an empty answer
-		err = json.Unmarshal(m.Data, &answer)
+	if len(data) > 0 { // a chunk may get an empty response
+		err = json.Unmarshal(data, &response)
 	}
-	if answer.Error != nil {
-		err = answer.Error
+	if response.Error != nil {
+		err = response.Error
 	}
-	if err != nil {
-		return "", r.wrapError(err)
+	return response.To, err
+}
+
+// wrapRequestError tells a missing permission from a server that does not respond.
+func (r *Restore) wrapRequestError(err error) error {
+	if last := r.nc.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
+		err = errors.Join(err, last)
 	}
-	return answer.To, nil
+	return r.wrapError(err)
 }
 
 func (r *Restore) wrapError(err error) error {
@@ -227,7 +238,9 @@ func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 // sendChunks sends the buffered archive data to the server in chunks, until fewer than minBytes remain.
 func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
 	for r.sendErr == nil && r.unsent.Len() >= minBytes {
-		_, r.sendErr = r.request(ctx, r.chunkSubject, r.unsent.Next(restoreChunkSize), chunkAckTimeout)
+		if err := r.window.send(ctx, r.unsent.Next(restoreChunkSize), r.count); err != nil {
+			r.sendErr = r.wrapRequestError(err)
+		}
 		r.lastSentAt = time.Now()
 	}
 	return r.sendErr
@@ -237,6 +250,7 @@ func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
 // messages read back have the same digest as those written, and the stream has the
 // settings of the room.
 func (r *Restore) Finish(ctx context.Context) error {
+	defer r.Abandon()
 	if r.count != r.extent.Messages || r.lastSeq > r.extent.LastSeq {
 		return bus.E(bus.Invalid, "the backup has %d messages of room %s, not the %d that it declares", r.count, r.room, r.extent.Messages)
 	}
@@ -267,7 +281,10 @@ func (r *Restore) finishArchive(ctx context.Context) error {
 	if err := r.sendChunks(ctx, 1); err != nil {
 		return err
 	}
-	_, err := r.request(ctx, r.chunkSubject, nil, loadTimeout) // an empty chunk ends the archive
+	if err := r.window.drain(ctx); err != nil {
+		return r.wrapRequestError(err)
+	}
+	_, err := r.request(ctx, r.window.subject, nil, loadTimeout) // an empty chunk ends the archive
 	return err
 }
 

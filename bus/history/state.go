@@ -28,7 +28,7 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 		seen[sha256.Sum256([]byte(m.Key))] = true
 		return each(m)
 	})
-	if err != nil {
+	if err != nil || isNewest(ctx, nc, room.ID, out.LastSeq) {
 		return out, err
 	}
 	err = replica.ReadLastPerSubject(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
@@ -44,6 +44,18 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 		return each(toRecord(m))
 	})
 	return out, err
+}
+
+// isNewest reports whether the leader of a room's stream has stored nothing after seq.
+func isNewest(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
+	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	defer cancel()
+	s, err := findStream(ctx, nc, room)
+	if err != nil {
+		return false
+	}
+	info := s.CachedInfo()
+	return info.Cluster != nil && info.Cluster.Leader != "" && info.State.LastSeq == seq
 }
 
 // stateDigests maps the SHA-256 hash of each subject to the digest of that subject's newest message. It is used for
