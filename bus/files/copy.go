@@ -34,6 +34,9 @@ func (s *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 	if err != nil {
 		return nil, err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	contents := s.prefetchFiles(ctx, id, d.Blobs)
 	check := CopyChecker{Room: id}
 	for _, blob := range d.Blobs {
 		n := uint64(0)
@@ -49,7 +52,7 @@ func (s *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 			}
 			return nil
 		}
-		err := s.Read(ctx, id, blob, 0, blob.Size, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
+		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
 		if err == nil {
 			var value []byte
 			if value, err = json.Marshal(blob); err == nil {
@@ -149,7 +152,7 @@ func (s *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Ti
 }
 
 // BeginRestored starts the upload of a file from a backup. It is like Begin, but keeps the file's original creation time.
-// End the upload with FinishRestored or Abort.
+// End the upload with FinishRestored or Abort. For more than one file, [Store.Restore] is faster.
 func (s *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	u, err := s.begin(ctx, id, info)
 	if err == nil {
@@ -164,19 +167,7 @@ func (u *Upload) FinishRestored(ctx context.Context) error {
 	if _, err := u.Commit(ctx, change.Caller{}, true); err != nil {
 		return err
 	}
-	blob, err := u.store.Find(ctx, u.room, u.info.Name)
-	if err != nil {
-		return err
-	}
-	sum := sha256.New()
-	if err := u.store.Read(ctx, u.room, blob, 0, blob.Size, func(p []byte) error { sum.Write(p); return nil }); err != nil {
-		return err
-	}
-	if hex.EncodeToString(sum.Sum(nil)) != u.info.SHA256 || blob.SHA256 != u.info.SHA256 {
-		return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", u.info.Name,
-			u.room).WithHint("keep the backup")
-	}
-	return nil
+	return u.store.verifyRestored(ctx, u.room, []bus.StoredBlob{u.info})
 }
 
 // abortError wraps an error from the callback or from a damaged file, which aborts Save.

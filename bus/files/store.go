@@ -104,6 +104,8 @@ type Store struct {
 	buffers sync.Pool // pool of *[ChunkSize]byte
 	shared  slots     // see window
 
+	smallCopies, largeCopies slots // see prefetchFiles
+
 	growMu sync.Mutex // held while the full stream is enlarged
 
 	mu           sync.Mutex
@@ -118,6 +120,7 @@ func Open(cfg Config) *Store {
 	}
 	s := &Store{
 		cfg: cfg, js: stream.JetStream(cfg.Conn), shared: make(slots, cfg.ExtraChunks),
+		smallCopies: make(slots, smallCopySlots), largeCopies: make(slots, largeCopySlots),
 		pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{},
 	}
 	s.buffers.New = func() any { return new([ChunkSize]byte) }

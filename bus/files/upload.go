@@ -58,22 +58,30 @@ func (s *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 	return s.begin(ctx, id, info)
 }
 
-func (s *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	if !info.Name.IsLegacyName() && s.cfg.View.Level() < unicodeNamesLevel {
-		return nil, bus.E(bus.Conflict,
+func (s *Store) checkNameAllowed(name bus.BlobName) error {
+	if !name.IsLegacyName() && s.cfg.View.Level() < unicodeNamesLevel {
+		return bus.E(bus.Conflict,
 			"until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
 			WithHint("an operator ends it: unibusctl cluster rollout finish")
+	}
+	return nil
+}
+
+func (s *Store) newUpload(id bus.RoomID, info bus.BlobInfo, own slots) *Upload {
+	raw := make([]byte, 16)
+	_, _ = rand.Read(raw) // never fails
+	return &Upload{store: s, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)}, window: window{own, s.shared}}
+}
+
+func (s *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
+	if err := s.checkNameAllowed(info.Name); err != nil {
+		return nil, err
 	}
 	d, _, err := s.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	raw := make([]byte, 16)
-	_, _ = rand.Read(raw) // never fails
-	u := &Upload{
-		store: s, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)},
-		window: window{make(slots, uploadSlots), s.shared},
-	}
+	u := s.newUpload(id, info, make(slots, uploadSlots))
 	s.mu.Lock()
 	if _, err = s.withFile(d, u.info, s.pendingBytes[id]); err == nil {
 		s.pendingBytes[id] += info.Size
@@ -298,10 +306,14 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 	for _, blob := range old {
 		u.store.removeChunks(ctx, u.room, blob)
 	}
+	u.removeMarker(ctx)
+	return u.info.BlobInfo, nil
+}
+
+func (u *Upload) removeMarker(ctx context.Context) {
 	if err := u.store.purge(ctx, markerSubject(u.room, u.info.ID)); err != nil {
 		u.store.cfg.Log.Warn("marker not removed; the reconciler will", "room", u.room, "blob", u.info.ID, "err", err)
 	}
-	return u.info.BlobInfo, nil
 }
 
 // AlreadyExistsError returns the bus.Conflict error for an upload whose name is already used by a file in the room.

@@ -693,7 +693,7 @@ var core = []Control{
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
-		[]Edit{{"bus/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", "case false:"}},
+		[]Edit{{"bus/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", `case hex.EncodeToString(nil) != "":`}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
 	},
 	{
