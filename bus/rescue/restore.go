@@ -80,8 +80,11 @@ type SkippedRecord struct {
 // the existing records describe.
 var writeOrder = []string{PartHandles, PartRoomKeys, PartRooms, PartMembers, PartUsers}
 
-// restoreWriters is the largest number of simultaneous writes.
-const restoreWriters = 32
+// The largest numbers of simultaneous writes. Each must cross the link within stream.WriteTimeout, and room keys can be large.
+const (
+	restoreWriters = 128
+	roomKeyWriters = 32
+)
 
 // Restore writes the records of a snapshot that the cluster has never had. It changes an existing record only to revoke a
 // user, to archive a room or for o.ReviveTokens. The store's View must keep raw records, and the streams must have three replicas.
@@ -144,7 +147,11 @@ type recordSet map[string]map[string]stream.Record
 
 // readClusterRecords reads all records with which a restore could conflict.
 func readClusterRecords(ctx context.Context, v *lease.View) (recordSet, error) {
-	snap, err := snapshotRecords(ctx, v)
+	cut, err := v.Snapshot(ctx)
+	if err != nil {
+		return nil, err
+	}
+	snap, err := snapshotRecords(ctx, v.Config().Conn, cut)
 	if err != nil {
 		return nil, err
 	}
@@ -566,7 +573,11 @@ func writeAll(ctx context.Context, store *change.Store, part string, rs []stream
 	defer cancel(nil)
 	work := make(chan stream.Record)
 	var writers sync.WaitGroup
-	for range min(restoreWriters, len(rs)) {
+	limit := restoreWriters
+	if part == PartRoomKeys {
+		limit = roomKeyWriters
+	}
+	for range min(limit, len(rs)) {
 		writers.Go(func() {
 			for r := range work {
 				if err := writeRecord(ctx, store, part, r, p); err != nil {

@@ -81,24 +81,25 @@ func (s *Snapshot) Part(name string) *Part {
 //
 // Without a quorum, TakeSnapshot returns a bus.Unavailable error.
 func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
-	out, err := snapshotRecords(ctx, v)
-	if err != nil {
-		return nil, err
-	}
-	created, heads, err := audit.Heads(ctx, v.Config().Conn)
-	if err != nil {
-		return nil, err
-	}
-	out.Parts = append(out.Parts, Part{Name: PartAudit, Stream: stream.Audit, Created: created, Records: heads})
-	return out, nil
-}
-
-// snapshotRecords is like TakeSnapshot, but omits the audit log part.
-func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	cut, err := v.Snapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
+	heads := Part{Name: PartAudit, Stream: stream.Audit}
+	var headsErr error
+	var reading sync.WaitGroup
+	reading.Go(func() { heads.Created, heads.Records, headsErr = audit.Heads(ctx, v.Config().Conn) })
+	out, err := snapshotRecords(ctx, v.Config().Conn, cut)
+	reading.Wait()
+	if err := cmp.Or(err, headsErr); err != nil {
+		return nil, err
+	}
+	out.Parts = append(out.Parts, heads)
+	return out, nil
+}
+
+// snapshotRecords completes what a View has to a snapshot without the audit log part.
+func snapshotRecords(ctx context.Context, nc *nats.Conn, cut lease.Snapshot) (*Snapshot, error) {
 	records := map[string][]stream.Record{} // by bucket
 	for r := range cut.Raw() {
 		bucket, key := stream.Split(stream.Users, r.Key)
@@ -113,19 +114,17 @@ func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 		})
 	}
 	followed := len(parts)
-	for _, name := range []string{PartHandles, PartRoomKeys} {
-		p, err := syncedPart(ctx, v.Config().Conn, name)
-		if err != nil {
-			return nil, err
-		}
-		parts = append(parts, p)
-	}
+	parts = append(parts, Part{Name: PartHandles}, Part{Name: PartRoomKeys})
 	found := make([][]replica.Difference, len(parts))
 	failed := make([]error, len(parts))
 	var all sync.WaitGroup
-	all.Go(func() { found[0], failed[0] = fillFromReplicas(ctx, v.Config().Conn, cut.LastSeq, parts[:followed]) })
+	all.Go(func() { found[0], failed[0] = fillFromReplicas(ctx, nc, cut.LastSeq, parts[:followed]) })
 	for i := followed; i < len(parts); i++ {
-		all.Go(func() { found[i], failed[i] = fillFromReplicas(ctx, v.Config().Conn, math.MaxUint64, parts[i:i+1]) })
+		all.Go(func() {
+			if parts[i], failed[i] = syncedPart(ctx, nc, parts[i].Name); failed[i] == nil {
+				found[i], failed[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
+			}
+		})
 	}
 	all.Wait()
 	dropInviteSecrets(parts[0].Records)
