@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"filippo.io/age"
@@ -181,6 +182,9 @@ func recordBackup(ctx context.Context, a *app, live *admin.Live, summary backup.
 	}
 }
 
+// transferPingInterval is long, because on a slow link the response to a ping waits behind the messages of several rooms.
+const transferPingInterval = 10 * time.Second
+
 // withRawState connects to the cluster and calls do with access to the control-plane records as they are stored. If
 // busSeedPath names a seed for the NATS account BUS, do also gets access to the messages and files of rooms.
 func withRawState(
@@ -189,6 +193,14 @@ func withRawState(
 ) error {
 	ctx, cancel := a.WithTimeout(ctx, limit)
 	defer cancel()
+	dialRooms := sync.OnceValues(func() (*nats.Conn, error) {
+		reach := a.endpoints()
+		reach.Pings = transferPingInterval
+		return reach.Dial(ctx, busSeedPath, "_INBOX_membership")
+	})
+	if busSeedPath != "" {
+		go dialRooms() //nolint:errcheck // the second call returns the result; after an earlier error the process ends
+	}
 	d, err := a.openLive(ctx, liveOptions{dial: dial, raw: true, syncTimeout: initialSyncTimeout})
 	if err != nil {
 		return err
@@ -196,7 +208,7 @@ func withRawState(
 	defer d.Close()
 	var rooms *backup.Rooms
 	if busSeedPath != "" {
-		nc, err := dialMembership(a, busSeedPath)(ctx)
+		nc, err := dialRooms()
 		if err != nil {
 			return err
 		}

@@ -44,6 +44,7 @@ func BenchmarkDistance(b *testing.B) {
 		{"rooms-20-tiny", startWithRooms, distantData{20, 5, 100}},
 		{"file-large", startWithFiles, split(1, total)},
 		{"files-256KB", startWithFiles, split(4, 256<<10)},
+		{"users-1000", startWithUsers, distantData{count: 1000}},
 		{"stream-64KB", startWithStreams, split(1, 64<<10)},
 		{"stream-1KB", startWithStreams, split(1, 1<<10)},
 		{"streams-20", startWithStreams, split(20, 8<<10)},
@@ -147,6 +148,13 @@ func startWithFiles(b *testing.B, d distantData) *cluster.Cluster {
 			})
 		}
 	}
+	return w.Cluster
+}
+
+func startWithUsers(b *testing.B, d distantData) *cluster.Cluster {
+	w := newWorld(b, cluster.Options{})
+	w.AddRoom("all", w.Admin, bus.RoomOptions{})
+	w.AddUsers(d.count, "user", "all")
 	return w.Cluster
 }
 

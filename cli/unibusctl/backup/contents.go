@@ -3,18 +3,17 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
@@ -196,7 +195,21 @@ func contentSources(
 	seen := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	var mu sync.Mutex // guards seen and snap.Differences while rooms are read concurrently
 	var messages, copies []partSource
-	for _, room := range snap.UnpurgedRooms() {
+	all := snap.UnpurgedRooms()
+	hasFiles, err := mapConcurrently(all, maxConcurrentRequests, func(room bus.Room) (bool, error) {
+		if !want.Files {
+			return false, nil
+		}
+		stored, err := rooms.files.StoredBlobs(ctx, room.ID)
+		if err != nil {
+			return false, withSkipFlagHint(fmt.Errorf("cannot read the files of room %s: %w", room.ID, err), "--without-files")
+		}
+		return len(stored) > 0, nil
+	})
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	for i, room := range all {
 		if want.Messages && room.Durable {
 			messages = append(messages, partSource{
 				name:   messagesPartPrefix + string(room.ID),
@@ -214,14 +227,7 @@ func contentSources(
 				},
 			})
 		}
-		if !want.Files {
-			continue
-		}
-		stored, err := rooms.files.StoredBlobs(ctx, room.ID)
-		if err != nil {
-			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("cannot read the files of room %s: %w", room.ID, err), "--without-files")
-		}
-		if len(stored) == 0 {
+		if !hasFiles[i] {
 			continue
 		}
 		copies = append(copies, partSource{
@@ -231,13 +237,17 @@ func contentSources(
 				if err != nil {
 					return stream.Extent{}, withSkipFlagHint(err, "--without-files")
 				}
+				mu.Lock()
+				defer mu.Unlock()
 				seen.contentsFor(room.ID).setFiles(saved)
 				return stream.Extent{}, nil
 			},
 		})
 	}
-	messages, done = prefetch(messages)
-	return append(messages, copies...), seen.rooms, done, nil
+	// Files are not read beside messages: their requests have short timeouts, and would wait behind large messages.
+	messages, cancelMessages := prefetch(messages)
+	copies, cancelCopies := prefetch(copies)
+	return append(messages, copies...), seen.rooms, func() { cancelMessages(); cancelCopies() }, nil
 }
 
 // saveMessages emits the messages of a room that nobody has deleted, and returns their range. The range is
@@ -304,8 +314,11 @@ type RoomReport struct {
 	Verified bool       `json:"verified"` // written and read back, or already there
 
 	room   bus.Room
-	extent stream.Extent // range of the messages in the backup
-	files  map[string]bus.StoredBlob
+	extent stream.Extent    // range of the messages in the backup
+	files  []bus.StoredBlob // in the order of the backup
+
+	mayHaveStream bool
+	hasRoomRecord bool // the cluster has the record of the room
 
 	// dropStream deletes the room's existing stream, which is empty or left over from an interrupted restore. It is nil
 	// if there is no such stream.
@@ -315,16 +328,17 @@ type RoomReport struct {
 // contentRestorer restores the messages and files of rooms. It runs before the rooms' control-plane records are restored.
 // Until those exist, no user can access a room and no service writes to it.
 type contentRestorer struct {
-	live             *admin.Live
-	logf             func(format string, args ...any)
-	rooms            *Rooms
-	backup           *Restorable
-	merge            bool
-	onlyRoom         bus.RoomID // if set, restore only this room, even if it was purged; otherwise all rooms that were not purged
-	report           []*RoomReport
-	archivedMaxBytes map[bus.RoomID]int64 // reduced MaxBytes of rooms archived in the backup, or 0; see retentionFor
+	live     *admin.Live
+	logf     func(format string, args ...any)
+	rooms    *Rooms
+	backup   *Restorable
+	merge    bool
+	onlyRoom bus.RoomID // if set, restore only this room, even if it was purged; otherwise all rooms that were not purged
+	report   []*RoomReport
 
-	deletedFiles map[bus.RoomID]map[string]bool // cache of filesDeletedSinceBackup
+	mu               sync.Mutex                     // guards the caches below
+	archivedMaxBytes map[bus.RoomID]int64           // reduced MaxBytes of rooms archived in the backup, or 0; see retentionFor
+	deletedFiles     map[bus.RoomID]map[string]bool // cache of filesDeletedSinceBackup
 }
 
 // partName returns the name of the part of the backup that the report is about.
@@ -338,40 +352,14 @@ func (r *RoomReport) partName() string {
 // plan decides what to restore for each room, without writing anything. Unless r.merge is set, it returns a bus.Conflict error
 // if the cluster holds data that is not in the backup.
 func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
-	streams := map[string]*existingStream{}
-	for _, c := range r.backup.rooms {
-		if r.onlyRoom != "" && c.Room != r.onlyRoom {
-			continue
-		}
-		room, known, why := r.backup.snap.Restorable(r.live.View.State(), c.Room)
-		if r.onlyRoom != "" && room.Purged { // a purged room has received no messages since
-			known = false
-			why = ""
-		}
-		if c.LastSeq > 0 && want.Messages {
-			report := &RoomReport{
-				Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionWrite,
-				room: room, extent: c.Extent,
-			}
-			r.report = append(r.report, report)
-			if why != "" {
-				report.Action = ActionSkip
-				report.Reason = why
-				continue
-			}
-			switch here, err := r.readExistingStream(ctx, report); {
-			case err == nil:
-				here.hasRoomRecord = known
-				streams[report.partName()] = here
-			case bus.CodeOf(err) != bus.NotFound:
-				return err
-			}
-		}
-		if c.Files > 0 && want.Files {
-			if err := r.planFiles(ctx, c, room, why); err != nil {
-				return err
-			}
-		}
+	byRoom, err := mapConcurrently(r.backup.rooms, maxConcurrentRequests, func(c *RoomContents) ([]*RoomReport, error) { return r.planRoom(ctx, c, want) })
+	if err != nil {
+		return err
+	}
+	r.report = slices.Concat(byRoom...)
+	streams, err := r.readExistingStreams(ctx)
+	if err != nil {
+		return err
 	}
 	if err := r.compareExistingStreams(streams); err != nil || r.merge {
 		return err
@@ -385,13 +373,46 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	return nil
 }
 
+// planRoom returns the reports of one room.
+func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Contents) (reports []*RoomReport, err error) {
+	if r.onlyRoom != "" && c.Room != r.onlyRoom {
+		return nil, nil
+	}
+	room, known, why := r.backup.snap.Restorable(r.live.View.State(), c.Room)
+	if r.onlyRoom != "" && room.Purged { // a purged room has received no messages since
+		known = false
+		why = ""
+	}
+	if c.LastSeq > 0 && want.Messages {
+		report := &RoomReport{
+			Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionWrite,
+			room: room, extent: c.Extent,
+		}
+		reports = append(reports, report)
+		if why != "" {
+			report.Action = ActionSkip
+			report.Reason = why
+			return reports, nil
+		}
+		lookup, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		defer cancel()
+		_, err := history.InitialSequence(lookup, r.rooms.nc, c.Room)
+		report.mayHaveStream = !errors.Is(err, history.ErrLost) // the read of the stream tries again after any other error
+		report.hasRoomRecord = known
+	}
+	if c.Files == 0 || !want.Files {
+		return reports, nil
+	}
+	ofFiles, err := r.planFiles(ctx, c, room, why)
+	return append(reports, ofFiles...), err
+}
+
 // existingStream describes the cluster's current stream of a room that is also in the backup.
 type existingStream struct {
 	*RoomReport
 	clusterExtent stream.Extent
 	current       map[string]uint64 // in a state room, the sequence of each subject's message
 	remaining     map[uint64]bool   // in a job room, the messages of the backup's range that it still has; otherwise nil
-	hasRoomRecord bool              // the cluster has the record of the room
 	recreated     bool              // the stream was lost after the backup, and recreated at a later sequence
 	clusterDigest string            // digest of the stream's messages up to the backup's last sequence
 	backupDigest  history.Digest    // digest of the same range in the backup
@@ -403,6 +424,27 @@ func (e *existingStream) shouldHave(m stream.Record) bool {
 	isReplaced := e.current[m.Key] > m.Revision
 	isFinished := e.remaining != nil && !e.remaining[m.Revision]
 	return isInRange && !isReplaced && !isFinished
+}
+
+// readExistingStreams returns the streams that the cluster has of the planned rooms, by the names of their parts.
+func (r *contentRestorer) readExistingStreams(ctx context.Context) (map[string]*existingStream, error) {
+	read, err := mapConcurrently(r.report, maxConcurrentRooms, func(report *RoomReport) (*existingStream, error) {
+		if !report.mayHaveStream {
+			return nil, nil
+		}
+		here, err := r.readExistingStream(ctx, report)
+		if bus.CodeOf(err) == bus.NotFound {
+			return nil, nil
+		}
+		return here, err
+	})
+	streams := map[string]*existingStream{}
+	for _, here := range read {
+		if here != nil {
+			streams[here.partName()] = here
+		}
+	}
+	return streams, err
 }
 
 // readExistingStream reads the cluster's current stream of a room, for comparison with the backup. It returns a bus.NotFound
@@ -488,19 +530,18 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	return nil
 }
 
-func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) error {
+func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) (reports []*RoomReport, _ error) {
 	add := func(action, why string) *RoomReport {
-		i := slices.IndexFunc(r.report, func(report *RoomReport) bool {
+		i := slices.IndexFunc(reports, func(report *RoomReport) bool {
 			return report.Room == c.Room && report.Kind == "files" && report.Action == action && report.Reason == why
 		})
 		if i >= 0 {
-			return r.report[i]
+			return reports[i]
 		}
 		report := &RoomReport{
 			Room: c.Room, Kind: "files", Action: action, Reason: why, Verified: action == ActionSame, room: room,
-			files: map[string]bus.StoredBlob{},
 		}
-		r.report = append(r.report, report)
+		reports = append(reports, report)
 		return report
 	}
 	stored := []bus.StoredBlob{}
@@ -515,7 +556,7 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 			deleted, err = r.filesDeletedSinceBackup(ctx, c.Room)
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
 	for _, s := range c.blobs {
@@ -535,9 +576,9 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		}
 		report.Count++
 		report.Bytes += s.Size
-		report.files[s.ID] = s
+		report.files = append(report.files, s)
 	}
-	return nil
+	return reports, nil
 }
 
 // auditPageSize is the number of audit entries that one request reads.
@@ -546,6 +587,8 @@ const auditPageSize = 500
 // filesDeletedSinceBackup returns the names of a room's files that were deleted after the backup. It queries the audit
 // log, because a purge also removes the room's file list.
 func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.RoomID) (map[string]bool, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.deletedFiles != nil {
 		return r.deletedFiles[id], nil
 	}
@@ -573,85 +616,6 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 	}
 }
 
-// write restores the messages and files that plan marked with ActionWrite. It reads the backup once.
-func (r *contentRestorer) write(ctx context.Context) error {
-	writes := map[string]*RoomReport{}
-	for _, report := range r.report {
-		if report.Action == ActionWrite {
-			writes[report.partName()] = report
-		}
-	}
-	if len(writes) == 0 {
-		return nil
-	}
-	var current *RoomReport
-	var room *history.Restore
-	var files fileRestorer
-	defer func() {
-		files.abort(ctx)
-		if room != nil {
-			room.Abandon()
-		}
-	}()
-	return r.backup.scanRooms(lineHandler{
-		onPartBegin: func(part rescue.Part) (err error) {
-			current = writes[part.Name]
-			if current == nil {
-				return nil
-			}
-			if current.Kind == "files" {
-				files = fileRestorer{blobs: r.rooms.files, room: current.Room, want: current.files}
-				return nil
-			}
-			r.logf("room %s: %d messages", current.Room, current.Count)
-			if current.dropStream != nil {
-				if err := current.dropStream(ctx, r.rooms.nc, current.Room); err != nil {
-					return err
-				}
-			}
-			// An archived room's record may have the size limit of an empty stream. Update it, or later backups would
-			// copy that limit and could not be restored.
-			retention := r.retentionFor(current.room)
-			if err := change.SetReservedBytes(ctx, r.live.Store, current.Room, retention.MaxBytes); err != nil {
-				return err
-			}
-			retention = r.backup.retentionToFit(current.Room, retention)
-			extent := extendPastDeleted(current.extent, current.room.Hidden)
-			room, err = history.BeginRestore(ctx, r.rooms.nc, current.Room, retention, extent, r.rooms.view.Level())
-			return err
-		},
-		onRecord: func(_ string, m stream.Record) error {
-			switch {
-			case current == nil:
-				return nil
-			case current.Kind == "files":
-				return files.writeRecord(ctx, m)
-			case current.room.Hidden.Has(m.Revision):
-				return nil
-			}
-			return room.Write(ctx, m)
-		},
-		onPartEnd: func(string, stream.Extent) error {
-			if current == nil {
-				return nil
-			}
-			if current.Kind == "messages" {
-				if err := room.Finish(ctx); err != nil {
-					return err
-				}
-				if retention := r.retentionFor(current.room); r.backup.retentionToFit(current.Room, retention) != retention {
-					if err := history.Ensure(ctx, r.rooms.nc, current.Room, retention, current.room.Hidden,
-						r.rooms.view.Level()); err != nil {
-						return err
-					}
-				}
-			}
-			current.Verified = true
-			return nil
-		},
-	})
-}
-
 // createMissingStreams creates the streams of restored durable rooms that are new to this cluster. The recorder, which
 // normally creates streams, skips archived rooms and may report an empty room's missing stream as data loss. Rooms that
 // already existed are skipped: if their stream is missing, messages were lost, and that must stay visible.
@@ -659,20 +623,20 @@ func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	if r.rooms == nil {
 		return nil
 	}
-	for _, room := range r.backup.durableRooms() {
-		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); known {
-			continue
+	_, err := mapConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(room bus.Room) (none struct{}, err error) {
+		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known {
+			err = history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level())
 		}
-		if err := history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level()); err != nil {
-			return err
-		}
-	}
-	return nil
+		return none, err
+	})
+	return err
 }
 
 // retentionFor returns the retention with which a room's stream is restored. A room that was archived in the backup
 // gets only the space that its messages need, because its original reservation may no longer fit.
 func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.archivedMaxBytes == nil {
 		r.archivedMaxBytes = map[bus.RoomID]int64{}
 		for _, was := range r.backup.archivedRooms() {
@@ -692,53 +656,6 @@ func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
 		e.FirstSeq = e.LastSeq + 1
 	}
 	return e
-}
-
-// fileRestorer stores the files of one room, one after the other.
-type fileRestorer struct {
-	blobs *files.Store
-	room  bus.RoomID
-	want  map[string]bus.StoredBlob
-
-	id     string
-	upload *files.Upload
-}
-
-func (f *fileRestorer) writeRecord(ctx context.Context, r stream.Record) error {
-	id, what, _ := strings.Cut(r.Key, ".")
-	s, ok := f.want[id]
-	if !ok {
-		return nil
-	}
-	if f.id != id {
-		up, err := f.blobs.BeginRestored(ctx, f.room, s.BlobInfo)
-		if err != nil {
-			return err
-		}
-		f.id = id
-		f.upload = up
-	}
-	if what == files.EndRecordSuffix {
-		up := f.upload
-		f.id = ""
-		f.upload = nil
-		return up.FinishRestored(ctx)
-	}
-	buf := f.blobs.Buffer()
-	return f.upload.Write(buf, copy(buf[:], r.Value))
-}
-
-// abortTimeout limits the time for the removal of an unfinished file.
-const abortTimeout = 900 * time.Millisecond
-
-// abort removes an unfinished file, even if ctx was cancelled.
-func (f *fileRestorer) abort(ctx context.Context) {
-	if f.upload == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
-	defer cancel()
-	f.upload.Abort(ctx)
 }
 
 // SummarizeRooms sums up the contents of rooms in one line. It returns "" if there are

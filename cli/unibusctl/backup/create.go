@@ -99,31 +99,33 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	sources := snapshotSources(snap)
+	// These steps read the cursors, and only list the rest. Messages are read later, while the backup is written.
+	var cursors, ofRooms, ofAccounts []partSource
 	roomContents := func() []*RoomContents { return []*RoomContents{} }
-	if want.Messages {
-		cursors, err := cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
-		if err != nil {
-			return Summary{}, err
+	var done func()
+	err = runTogether(func() (err error) {
+		if want.Messages {
+			cursors, err = cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
 		}
-		sources = append(sources, cursors...)
-	}
-	if want.Any() {
-		more, counted, done, err := contentSources(ctx, snap, view, rooms, want)
-		if err != nil {
-			return Summary{}, err
+		return err
+	}, func() (err error) {
+		if want.Any() {
+			ofRooms, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
 		}
+		return err
+	}, func() (err error) {
+		if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
+			ofAccounts, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At)
+		}
+		return err
+	})
+	if done != nil {
 		defer done()
-		sources = append(sources, more...)
-		roomContents = counted
 	}
-	if want.Messages && snap.Level >= stream.Level9 { // before that nobody can use an account
-		var more []partSource
-		if more, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At); err != nil {
-			return Summary{}, err
-		}
-		sources = append(sources, more...)
+	if err != nil {
+		return Summary{}, err
 	}
+	sources := slices.Concat(snapshotSources(snap), cursors, ofRooms, ofAccounts)
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout

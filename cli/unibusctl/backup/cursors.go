@@ -97,20 +97,25 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 
 // cursorSources returns the backup parts that store the positions of the given rooms' consumers and of the forwarders.
 func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms []bus.Room, at time.Time) ([]partSource, error) {
-	forwarders, err := readForwarders(ctx, view)
-	if err != nil {
-		return nil, withSkipFlagHint(fmt.Errorf("cannot read the cursors of forwarders: %w", err), "--without-messages")
-	}
+	var forwarders []bus.Forward
 	var consumers []savedConsumer
-	for _, room := range rooms {
-		if view.Level() < stream.Level8 || !room.Durable || room.Encrypted || room.Status != bus.RoomActive {
-			continue
+	err := runTogether(func() (err error) {
+		if forwarders, err = readForwarders(ctx, view); err != nil {
+			return fmt.Errorf("cannot read the cursors of forwarders: %w", err)
 		}
-		more, err := readConsumers(ctx, nc, room.ID)
-		if err != nil {
-			return nil, withSkipFlagHint(err, "--without-messages")
-		}
-		consumers = append(consumers, more...)
+		return nil
+	}, func() error {
+		byRoom, err := mapConcurrently(rooms, maxConcurrentRequests, func(room bus.Room) ([]savedConsumer, error) {
+			if view.Level() < stream.Level8 || !room.Durable || room.Encrypted || room.Status != bus.RoomActive {
+				return nil, nil
+			}
+			return readConsumers(ctx, nc, room.ID)
+		})
+		consumers = slices.Concat(byRoom...)
+		return err
+	})
+	if err != nil {
+		return nil, withSkipFlagHint(err, "--without-messages")
 	}
 	return slices.Concat(
 		jsonSource(partConsumers, at, consumers, func(c savedConsumer) string { return string(c.Room) + "." + c.Config.Durable }),
@@ -168,15 +173,19 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 		}
 		return list.Err()
 	})
-	for _, name := range names {
-		if err != nil || !strings.Contains(name, "~") { // one of the services
-			continue
-		}
-		var info *jetstream.ConsumerInfo
-		switch info, err = readConsumer(ctx, nc, room, name); {
-		case errors.Is(err, jetstream.ErrConsumerNotFound):
-			err = nil
-		case err == nil && info.Config.Durable != "":
+	var infos []*jetstream.ConsumerInfo
+	if err == nil {
+		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") }) // those of the services
+		infos, err = mapConcurrently(names, maxConcurrentRequests, func(name string) (*jetstream.ConsumerInfo, error) {
+			info, err := readConsumer(ctx, nc, room, name)
+			if errors.Is(err, jetstream.ErrConsumerNotFound) {
+				return nil, nil
+			}
+			return info, err
+		})
+	}
+	for _, info := range infos {
+		if info != nil && info.Config.Durable != "" {
 			saved = append(saved, savedConsumer{room, s.CachedInfo().Created, info.Config, nextUnfinished(info)})
 		}
 	}

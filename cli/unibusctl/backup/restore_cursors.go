@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/stream"
 )
@@ -74,24 +75,35 @@ func (r *cursorRestorer) restore(ctx context.Context, out *Report) error {
 	if err := r.live.View.Barrier(ctx); err != nil {
 		return err
 	}
-	for _, c := range r.saved.consumers {
-		if err := r.restoreOne(partConsumers, c.Room, func() (string, string, error) { return r.restoreConsumer(ctx, c) }); err != nil {
-			return err
-		}
+	consumers, forwarders := r.saved.consumers, r.saved.forwarders
+	err := admin.RunConcurrently(len(consumers), maxConcurrentRestores, r.consumerName, func(i int) (*RoomReport, error) {
+		return r.restoreOne(partConsumers, consumers[i].Room, func() (string, string, error) { return r.restoreConsumer(ctx, consumers[i]) })
+	}, r.addResult)
+	if err != nil {
+		return err
 	}
-	for _, f := range r.saved.forwarders {
-		if err := r.restoreOne(partForwarders, f.Room, func() (string, string, error) { return r.restoreForwarder(ctx, f) }); err != nil {
-			return err
-		}
-	}
-	return nil
+	byUser := func(i int) string { return forwarders[i].User.Hex() } // a user's limit is checked before each write
+	return admin.RunConcurrently(len(forwarders), maxConcurrentRestores, byUser, func(i int) (*RoomReport, error) {
+		return r.restoreOne(partForwarders, forwarders[i].Room, func() (string, string, error) { return r.restoreForwarder(ctx, forwarders[i]) })
+	}, r.addResult)
 }
 
-// restoreOne calls restore for one consumer or forwarder of room id, and records the outcome. It skips rooms that are inactive
-// or not being restored.
-func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (action, why string, err error)) (err error) {
+// consumerName identifies saved consumer i after the restore, when those of a user's former keys belong to the newest one.
+func (r *cursorRestorer) consumerName(i int) string {
+	c := r.saved.consumers[i]
+	owner, name := c.owner()
+	if user, err := bus.ParseUserKey(owner); err == nil {
+		newest, _ := r.memberAfterRestore(c.Room, user)
+		owner = newest.NKey()
+	}
+	return string(c.Room) + " " + owner + " " + name
+}
+
+// restoreOne calls restore for one consumer or forwarder of room id, and returns the outcome. It skips a room that is inactive, and
+// returns nil for one that is not being restored.
+func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (action, why string, err error)) (_ *RoomReport, err error) {
 	if r.onlyRoom != "" && id != r.onlyRoom {
-		return nil
+		return nil, nil
 	}
 	action := ActionSkip
 	room, _, why := r.backup.snap.Restorable(r.live.View.State(), id)
@@ -100,18 +112,26 @@ func (r *cursorRestorer) restoreOne(kind string, id bus.RoomID, restore func() (
 	}
 	if why == "" {
 		if action, why, err = restore(); err != nil {
-			return bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("repeat the command to continue")
+			return nil, bus.E(bus.Unavailable, "the %s of room %s cannot be restored: %w", kind, id, err).WithHint("repeat the command to continue")
 		}
 	}
+	isVerified := action == ActionSame || (action == ActionWrite && !r.dryRun)
+	return &RoomReport{Room: id, Kind: kind, Count: 1, Action: action, Reason: why, Verified: isVerified}, nil
+}
+
+// addResult counts an outcome of restoreOne together with those that are like it.
+func (r *cursorRestorer) addResult(_ int, one *RoomReport) error {
+	if one == nil {
+		return nil
+	}
 	i := slices.IndexFunc(r.results, func(report *RoomReport) bool {
-		return report.Room == id && report.Kind == kind && report.Action == action && report.Reason == why
+		return report.Room == one.Room && report.Kind == one.Kind && report.Action == one.Action && report.Reason == one.Reason
 	})
 	if i < 0 {
-		i = len(r.results)
-		isVerified := action == ActionSame || (action == ActionWrite && !r.dryRun)
-		r.results = append(r.results, &RoomReport{Room: id, Kind: kind, Action: action, Reason: why, Verified: isVerified})
+		r.results = append(r.results, one)
+	} else {
+		r.results[i].Count++
 	}
-	r.results[i].Count++
 	return nil
 }
 

@@ -36,6 +36,8 @@ type Reach struct {
 	CA   string   // file with the CA of the servers' certificates
 
 	OpsSeed, SysSeed string // files of the nkeys ops and sys; may be empty
+
+	Pings time.Duration // as in sys.ConnectOptions
 }
 
 // ForInventory returns r with the URLs of an inventory, in the order of its nodes.
@@ -93,7 +95,9 @@ func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 }
 
 func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Conn, error) {
-	return sys.Connect(sys.ConnectOptions{URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Once: true})
+	return sys.Connect(sys.ConnectOptions{
+		URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Pings: r.Pings, Once: true,
+	})
 }
 
 // Varz asks the server at one URL for its VARZ. It connects with the key sys.
