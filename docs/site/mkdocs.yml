@@ -110,6 +110,7 @@ nav:
       - reference/jetstream.md
       - reference/jetstream-calls.md
       - reference/core-clients.md
+      - reference/message-loss.md
       - reference/metrics.md
       - reference/performance.md
       - reference/storage.md
