@@ -294,6 +294,7 @@ linters:
           files: ["**/cli/unibusctl/{alerts,join,messaging,pager,term,ui}/*.go"]
           list-mode: lax
           allow:
+            - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard
           deny:
             - pkg: unibus.internal/internal

@@ -86,16 +86,17 @@ func (c StreamConfig) RemovesMessages() bool {
 
 // StreamState is what one replica holds.
 type StreamState struct {
-	Messages   uint64            `json:"messages"`
-	Bytes      int64             `json:"bytes"`
-	FirstSeq   uint64            `json:"first_seq"`
-	FirstTime  time.Time         `json:"first_ts,omitzero"`
-	LastSeq    uint64            `json:"last_seq"`
-	LastTime   time.Time         `json:"last_ts,omitzero"`
-	Consumers  int               `json:"consumer_count"`
-	NumDeleted uint64            `json:"num_deleted,omitempty"`
-	Deleted    []uint64          `json:"deleted,omitempty"`  // only if the request asked for them
-	Subjects   map[string]uint64 `json:"subjects,omitempty"` // likewise
+	Messages    uint64            `json:"messages"`
+	Bytes       int64             `json:"bytes"`
+	FirstSeq    uint64            `json:"first_seq"`
+	FirstTime   time.Time         `json:"first_ts,omitzero"`
+	LastSeq     uint64            `json:"last_seq"`
+	LastTime    time.Time         `json:"last_ts,omitzero"`
+	Consumers   int               `json:"consumer_count"`
+	NumSubjects int               `json:"num_subjects,omitempty"`
+	NumDeleted  uint64            `json:"num_deleted,omitempty"`
+	Deleted     []uint64          `json:"deleted,omitempty"`  // only if the request asked for them
+	Subjects    map[string]uint64 `json:"subjects,omitempty"` // likewise
 }
 
 // StreamInfo is the response to STREAM.INFO.

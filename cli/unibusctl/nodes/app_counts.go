@@ -134,7 +134,7 @@ func newCountDoubts(before, after *appStreamInfo) (d countDoubts) {
 		return d
 	}
 	d.current = slices.DeleteFunc(before.currentNodes(), func(node string) bool { return !slices.Contains(after.currentNodes(), node) })
-	d.hasTTL = after.Config.AllowMsgTTL
+	d.hasTTL = after.Config.AllowTTL
 	d.hasInterest = after.Config.Retention == interestRetention
 	if maxAge := after.Config.MaxAge; maxAge > 0 {
 		d.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge)

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // counts returns a replica's messages, first and last sequence number at sample n.
@@ -91,9 +92,10 @@ func TestJudgeCounts(t *testing.T) {
 func TestCountDoubts(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	info := func(isCurrent bool) *appStreamInfo {
-		i := &appStreamInfo{Now: now, Config: appStreamConfig{MaxAge: time.Hour, AllowMsgTTL: true, Retention: interestRetention}}
+		i := &appStreamInfo{StreamInfo: jsapi.StreamInfo{Now: now}}
+		i.Config.Removal = jsapi.Removal{MaxAge: time.Hour, AllowTTL: true, Retention: interestRetention}
 		i.Cluster.Leader = "n1"
-		i.Cluster.Followers = []appFollower{{Name: "n2", Current: isCurrent}}
+		i.Cluster.Replicas = []jsapi.Peer{{Node: "n2", Current: isCurrent}}
 		return i
 	}
 	d := newCountDoubts(info(true), info(true))

@@ -4,11 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/jsapi"
 )
 
 // The retention policies with which a consumer's acknowledgement removes a message.
@@ -17,45 +17,18 @@ const (
 	interestRetention  = "interest"
 )
 
-// appStreamInfo is what a comparison needs of a leader's report about a stream of an application account.
+// appStreamInfo is a leader's report about a stream of an application account.
 type appStreamInfo struct {
-	Config appStreamConfig `json:"config"`
-	State  struct {
-		Messages uint64 `json:"messages"`
-		Bytes    uint64 `json:"bytes"`
-	} `json:"state"`
-	Cluster struct {
-		Leader    string        `json:"leader"`
-		Followers []appFollower `json:"replicas"`
-	} `json:"cluster"`
-	Now   time.Time `json:"ts"` // by the leader's clock
-	Error *struct {
-		Description string `json:"description"`
-	} `json:"error"`
-}
-
-type appStreamConfig struct {
-	Retention      string        `json:"retention"`
-	MaxAge         time.Duration `json:"max_age"`
-	AllowMsgTTL    bool          `json:"allow_msg_ttl"`
-	MaxConsumers   int           `json:"max_consumers"`
-	ConsumerLimits struct {
-		InactiveThreshold time.Duration `json:"inactive_threshold"`
-	} `json:"consumer_limits"`
-}
-
-type appFollower struct {
-	Name    string `json:"name"`
-	Current bool   `json:"current"`
-	Offline bool   `json:"offline"`
+	jsapi.StreamInfo
+	Error *jsapi.Error `json:"error"`
 }
 
 // currentNodes returns the leader, and the followers that have applied all of its log.
 func (i *appStreamInfo) currentNodes() []string {
 	nodes := []string{i.Cluster.Leader}
-	for _, f := range i.Cluster.Followers {
+	for _, f := range i.Cluster.Replicas {
 		if f.Current && !f.Offline {
-			nodes = append(nodes, f.Name)
+			nodes = append(nodes, f.Node)
 		}
 	}
 	return nodes

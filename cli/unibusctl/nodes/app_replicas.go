@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // Depth says how closely the replicas of a stream were compared.
@@ -221,7 +222,7 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 	if s.result.Why = whyNotRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
 		return
 	}
-	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State.Messages, s.info.State.Bytes))
+	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State.Messages, uint64(s.info.State.Bytes)))
 	if err != nil {
 		s.result.Why = err.Error()
 		return
@@ -250,7 +251,7 @@ const (
 )
 
 // whyNotRead returns why no consumer may read a stream for a comparison, or "". accountLimit limits the consumers of each stream.
-func whyNotRead(config appStreamConfig, consumers, accountLimit int, level stream.Level) string {
+func whyNotRead(config jsapi.StreamConfig, consumers, accountLimit int, level stream.Level) string {
 	isNear := func(limit int) bool { return limit > 0 && consumers+spareConsumers > limit }
 	switch inactive := config.ConsumerLimits.InactiveThreshold; {
 	case config.Retention == workQueueRetention:

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/jsapi"
 )
 
 const oddName = "shop/a'b\"$(id)`id`;|&\a"
@@ -47,23 +48,23 @@ func TestStreamNamesStayTextOnANode(t *testing.T) {
 
 // No reader takes a job, holds back a removal, or uses a consumer that a program may need.
 func TestWhyNotRead(t *testing.T) {
-	limits := func(d time.Duration) (config appStreamConfig) {
+	limits := func(d time.Duration) (config jsapi.StreamConfig) {
 		config.ConsumerLimits.InactiveThreshold = d
 		return config
 	}
 	for _, c := range []struct {
-		config    appStreamConfig
+		config    jsapi.StreamConfig
 		consumers int
 		level     stream.Level
 		want      string
 	}{
-		{appStreamConfig{MaxConsumers: -1}, 40, stream.Level10, ""},
+		{jsapi.StreamConfig{MaxConsumers: -1}, 40, stream.Level10, ""},
 		{limits(5 * time.Second), 0, stream.Level10, ""},
-		{appStreamConfig{}, 41, stream.Level10, "to spare"},
-		{appStreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
-		{appStreamConfig{Retention: workQueueRetention}, 0, stream.Level10, "work queue"},
-		{appStreamConfig{Retention: interestRetention}, 0, stream.Level10, "interest"},
-		{appStreamConfig{}, 0, stream.Level9, "upgrade"},
+		{jsapi.StreamConfig{}, 41, stream.Level10, "to spare"},
+		{jsapi.StreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
+		{jsapi.StreamConfig{Removal: jsapi.Removal{Retention: workQueueRetention}}, 0, stream.Level10, "work queue"},
+		{jsapi.StreamConfig{Removal: jsapi.Removal{Retention: interestRetention}}, 0, stream.Level10, "interest"},
+		{jsapi.StreamConfig{}, 0, stream.Level9, "upgrade"},
 		{limits(time.Second), 0, stream.Level10, "consumer_limits"},
 	} {
 		if got := whyNotRead(c.config, c.consumers, 50, c.level); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {

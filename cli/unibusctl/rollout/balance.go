@@ -85,19 +85,11 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 	return result, err
 }
 
-type leaderGroup struct {
-	Leader    string `json:"leader"`
-	Followers []struct {
-		Name    string `json:"name"`
-		Current bool   `json:"current"`
-	} `json:"replicas"`
-}
-
 type leadersJsz struct {
 	Accounts []struct {
 		Streams []struct {
-			Name  string      `json:"name"`
-			Group leaderGroup `json:"cluster"`
+			Name  string        `json:"name"`
+			Group jsapi.Cluster `json:"cluster"`
 		} `json:"stream_detail"`
 	} `json:"account_details"`
 }
@@ -137,9 +129,9 @@ func (j leadersJsz) ledBy(node, account string) (streams []*ledStream) {
 				continue
 			}
 			led := &ledStream{account: account, name: s.Name, leader: node, candidates: []string{node}}
-			for _, f := range s.Group.Followers {
+			for _, f := range s.Group.Replicas {
 				if f.Current {
-					led.candidates = append(led.candidates, f.Name)
+					led.candidates = append(led.candidates, f.Node)
 				}
 			}
 			streams = append(streams, led)
@@ -231,17 +223,17 @@ func (m *leaderMover) move(ctx context.Context, s *ledStream) error {
 	}
 }
 
-func callStream(ctx context.Context, nc *nats.Conn, verb, name, request string) (leaderGroup, error) {
+func callStream(ctx context.Context, nc *nats.Conn, verb, name, request string) (jsapi.Cluster, error) {
 	m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, []byte(request))
 	if err != nil {
-		return leaderGroup{}, err
+		return jsapi.Cluster{}, err
 	}
 	var response struct {
-		Group leaderGroup  `json:"cluster"`
-		Error *jsapi.Error `json:"error"`
+		Group jsapi.Cluster `json:"cluster"`
+		Error *jsapi.Error  `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &response); err != nil || response.Error == nil {
 		return response.Group, err
 	}
-	return leaderGroup{}, response.Error
+	return jsapi.Cluster{}, response.Error
 }

@@ -198,11 +198,11 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 	if err != nil {
 		return page, err
 	}
-	if state.SubjectCount > maxListedSubjects && filter == ">" { // the server would sort them all, for each page
-		page.TooMany = state.SubjectCount
+	if state.NumSubjects > maxListedSubjects && filter == ">" { // the server would sort them all, for each page
+		page.TooMany = state.NumSubjects
 		return page, nil
 	}
-	count := state.SubjectCount
+	count := state.NumSubjects
 	if state, err = r.readState(ctx, filter); err != nil {
 		return page, err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -37,7 +38,7 @@ func readerOf(subjects map[uint64]string, sorted []uint64, last uint64, requests
 		}
 		body := map[string]any{"message": map[string]any{"seq": found, "subject": subjects[found]}}
 		if found == 0 {
-			body = map[string]any{"error": map[string]any{"err_code": jsNoMessage}}
+			body = map[string]any{"error": map[string]any{"err_code": jsapi.CodeMessageNotFound}}
 		}
 		encoded, err := json.Marshal(body)
 		return &nats.Msg{Data: encoded}, err

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -25,12 +26,6 @@ const (
 const (
 	leaderGetPrefix = "$JS.API.STREAM.MSG.GET."
 	directGetPrefix = "$JS.API.DIRECT.GET."
-)
-
-// The codes of JetStream's errors that the reader tells apart.
-const (
-	jsNoMessage      = 10037
-	jsStreamNotFound = 10059
 )
 
 // streamReader reads one stream of an application account. It only asks for the stream's state and for single messages. It never
@@ -92,33 +87,24 @@ func (r *streamReader) call(ctx context.Context, subject string, body, into any)
 		return err
 	}
 	var outcome struct {
-		Error *struct {
-			Code        int    `json:"err_code"`
-			Description string `json:"description"`
-		} `json:"error"`
+		Error *jsapi.Error `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
 		return bus.E(bus.Unavailable, "stream %s has sent an unreadable response", r.stream)
 	}
 	switch {
-	case outcome.Error == nil, outcome.Error.Code == jsNoMessage:
+	case outcome.Error == nil, outcome.Error.ErrCode == jsapi.CodeMessageNotFound:
 		return nil
-	case outcome.Error.Code == jsStreamNotFound:
+	case outcome.Error.ErrCode == jsapi.CodeStreamNotFound:
 		return bus.E(bus.NotFound, "there is no stream %s", r.stream)
 	}
 	return bus.E(bus.Unavailable, "cannot read stream %s: %s", r.stream, outcome.Error.Description)
 }
 
-// streamState is the part of a stream's state that the reader needs.
-type streamState struct {
-	SubjectCount int               `json:"num_subjects"`
-	Subjects     map[string]uint64 `json:"subjects"` // messages by subject, up to the server's limit of 100,000 subjects
-}
-
-// readState returns the stream's state, with the subjects that match filter unless that is empty.
-func (r *streamReader) readState(ctx context.Context, filter string) (streamState, error) {
+// readState returns the stream's state, with the subjects that match filter unless that is empty. The server names at most 100,000.
+func (r *streamReader) readState(ctx context.Context, filter string) (jsapi.StreamState, error) {
 	var info struct {
-		State streamState `json:"state"`
+		State jsapi.StreamState `json:"state"`
 	}
 	err := r.call(ctx, r.infoSubject(), map[string]string{"subjects_filter": filter}, &info)
 	return info.State, err

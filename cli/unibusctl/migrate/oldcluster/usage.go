@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file reads what the old cluster's programs really use. It only sends requests that change nothing.
@@ -53,31 +54,22 @@ type Usage struct {
 type Stream struct {
 	Account string `json:"-"` // set for a login of the system account
 	Config  struct {
-		Name      string          `json:"name"`
-		Subjects  []string        `json:"subjects"`
-		Storage   string          `json:"storage"`
-		MaxBytes  int64           `json:"max_bytes"`
-		Persist   string          `json:"persist_mode"`
-		Placement *Placement      `json:"placement"`
-		Mirror    *StreamSource   `json:"mirror"`
-		Sources   []*StreamSource `json:"sources"`
+		Name      string             `json:"name"`
+		Subjects  []string           `json:"subjects"`
+		Storage   string             `json:"storage"`
+		MaxBytes  int64              `json:"max_bytes"`
+		Persist   string             `json:"persist_mode"`
+		Placement *Placement         `json:"placement"`
+		Mirror    *jsapi.Selection   `json:"mirror"`
+		Sources   []*jsapi.Selection `json:"sources"`
 	} `json:"config"`
-	State struct {
-		Bytes     int64 `json:"bytes"`
-		Consumers int   `json:"consumer_count"`
-	} `json:"state"`
+	State jsapi.StreamState `json:"state"`
 }
 
 // Placement ties a stream to some servers.
 type Placement struct {
 	Cluster string   `json:"cluster"`
 	Tags    []string `json:"tags"`
-}
-
-// StreamSource is the origin of a mirror or source.
-type StreamSource struct {
-	Name     string    `json:"name"`
-	External *struct{} `json:"external"` // set if it is in another account or domain
 }
 
 // Connection is a connection of a program or of a leaf node.
@@ -174,13 +166,10 @@ func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
 	const notEnabled, notEnabledForAccount = 10076, 10039
 	for {
 		var page struct {
-			Error *struct {
-				Code        int    `json:"err_code"`
-				Description string `json:"description"`
-			} `json:"error"`
-			Total   int      `json:"total"`
-			Streams []Stream `json:"streams"`
-			Missing []string `json:"missing"`
+			Error   *jsapi.Error `json:"error"`
+			Total   int          `json:"total"`
+			Streams []Stream     `json:"streams"`
+			Missing []string     `json:"missing"`
 		}
 		err := request(ctx, nc, "$JS.API.STREAM.LIST", fmt.Sprintf(`{"offset":%d}`, len(u.Streams)), func(data []byte) (isValid, isLast bool) {
 			return strings.Contains(string(data), "io.nats.jetstream.api") && json.Unmarshal(data, &page) == nil, true
@@ -190,7 +179,7 @@ func (u *Usage) readOwnStreams(ctx context.Context, nc *nats.Conn) error {
 			return nil
 		case err != nil:
 			return err
-		case page.Error != nil && (page.Error.Code == notEnabled || page.Error.Code == notEnabledForAccount):
+		case page.Error != nil && (page.Error.ErrCode == notEnabled || page.Error.ErrCode == notEnabledForAccount):
 			return nil
 		case page.Error != nil:
 			return errors.New(page.Error.Description)

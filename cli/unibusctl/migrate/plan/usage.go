@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/jsapi"
 )
 
 // takeUsage gives each account its streams and connections.
@@ -127,7 +128,7 @@ func (p *planner) connectedAs(kind string) (who []string) {
 func (p *planner) explainStreams(a *Account) {
 	for _, s := range a.streams {
 		who := []string{a.nameStream(s)}
-		isExternal := func(source *oldcluster.StreamSource) bool { return source != nil && source.External != nil }
+		isExternal := func(source *jsapi.Selection) bool { return source != nil && source.External != nil }
 		if isExternal(s.Config.Mirror) || slices.ContainsFunc(s.Config.Sources, isExternal) {
 			p.add(Finding{
 				Kind: CannotMove, Who: who, What: "A mirror or source of a stream in another account or domain gets no new messages.",

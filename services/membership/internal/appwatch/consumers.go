@@ -79,7 +79,7 @@ func describeConsumer(account bus.AppAccount, stream string, c *serverConsumer, 
 			Pending: c.Pending, Unacked: c.Unacked, MaxUnacked: max(c.Config.MaxUnacked, 0), Redelivered: c.Redelivered,
 			Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
 		},
-		IsSingle: len(c.Group.Peers) == 0, AckFloor: c.AckFloor.Deliveries,
+		IsSingle: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries,
 	}
 }
 

@@ -5,19 +5,20 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 var start = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 
 func newStream() *serverStream {
-	s := &serverStream{Name: "ORDERS", Created: start, Group: serverGroup{Leader: "n1"}}
+	s := &serverStream{Name: "ORDERS", Created: start, Group: jsapi.Cluster{Leader: "n1"}}
 	s.Config.Retention, s.Config.Discard, s.Config.Replicas = "limits", "old", 1
-	s.State.FirstSeq, s.State.FirstAt = 1, start
+	s.State.FirstSeq, s.State.FirstTime = 1, start
 	return s
 }
 
 func newConsumer(name string) *serverConsumer {
-	c := &serverConsumer{Name: name, Created: start, Group: serverGroup{Leader: "n1"}}
+	c := &serverConsumer{Name: name, Created: start, Group: jsapi.Cluster{Leader: "n1"}}
 	c.Config.AckWait = 30 * time.Second
 	return c
 }
@@ -53,7 +54,7 @@ func (sc *scene) finish(n uint64) {
 func TestConsumerConditions(t *testing.T) {
 	waiting := func(sc *scene) { sc.publish(50, 50) }
 	taken := func(sc *scene) { sc.publish(1, 0); sc.c.Unacked, sc.c.Delivered = 1, serverPosition{1, 1, start} }
-	limited := func(sc *scene) { sc.s.Config.MaxMessages = 50; sc.publish(50, 50) }
+	limited := func(sc *scene) { sc.s.Config.MaxMsgs = 50; sc.publish(50, 50) }
 	for _, tt := range []struct {
 		name        string
 		first, each func(*scene)
@@ -88,7 +89,7 @@ func TestConsumerConditions(t *testing.T) {
 		{"keeps up with a full stream", limited, func(sc *scene) { sc.finish(20); sc.publish(20, 20); sc.keep(50, 50) }, 600, bus.AppOK, 0},
 		{"only other subjects are removed", limited, func(sc *scene) { sc.finish(sc.c.Pending); sc.publish(100, 1); sc.keep(50, 1) }, 600, bus.AppOK, 0},
 		{
-			"its filter's messages are removed", func(sc *scene) { sc.s.Config.MaxMessages = 50; sc.publish(50, 5) },
+			"its filter's messages are removed", func(sc *scene) { sc.s.Config.MaxMsgs = 50; sc.publish(50, 5) },
 			func(sc *scene) { sc.publish(10, 0); sc.keep(50, sc.c.Pending-1) }, 30, bus.AppLosing, 3,
 		},
 		{"its messages expire", func(sc *scene) { waiting(sc); sc.s.Config.MaxAge = 10 * time.Second }, func(sc *scene) { sc.keep(0, 0) }, 20, bus.AppLosing, 50},
@@ -146,9 +147,9 @@ func TestStreamConditions(t *testing.T) {
 		{"interest", "new", 0, 0, false, bus.AppOK},
 	} {
 		s := newStream()
-		s.Config.MaxMessages, s.Config.MaxBytes = 100, 1000
+		s.Config.MaxMsgs, s.Config.MaxBytes = 100, 1000
 		s.Config.Retention, s.Config.Discard, s.Config.Sealed = tt.retention, tt.discard, tt.isSealed
-		s.State.Messages, s.State.Bytes = tt.messages, tt.bytes
+		s.State.Messages, s.State.Bytes = tt.messages, int64(tt.bytes)
 		if got := s.condition(); got != tt.want {
 			t.Errorf("%+v: %s", tt, got)
 		}

@@ -41,7 +41,7 @@ func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *c
 	case isComparable && !isSettled && !hasShrunk:
 		r.Unread = u
 	default:
-		r.Unread = unread{r.Pending, s.State.FirstSeq, s.State.FirstAt, s.State.LastSeq, r.Deliveries, r.Unacked}
+		r.Unread = unread{r.Pending, s.State.FirstSeq, s.State.FirstTime, s.State.LastSeq, r.Deliveries, r.Unacked}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/monitoring"
 )
 
@@ -24,45 +25,23 @@ type serverAccount struct {
 }
 
 type serverStream struct {
-	Name    string      `json:"name"`
-	Created time.Time   `json:"created"`
-	Group   serverGroup `json:"cluster"`
+	Name    string        `json:"name"`
+	Created time.Time     `json:"created"`
+	Group   jsapi.Cluster `json:"cluster"`
 	Config  struct {
-		Storage       string        `json:"storage"`
-		Retention     string        `json:"retention"`
-		Discard       string        `json:"discard"`
-		MaxBytes      int64         `json:"max_bytes"`
-		MaxMessages   int64         `json:"max_msgs"`
-		MaxPerSubject int64         `json:"max_msgs_per_subject"`
-		MaxAge        time.Duration `json:"max_age"`
-		Replicas      int           `json:"num_replicas"`
-		Sealed        bool          `json:"sealed"`
+		jsapi.Removal
+		Storage  string `json:"storage"`
+		Replicas int    `json:"num_replicas"`
+		Sealed   bool   `json:"sealed"`
 	} `json:"config"`
-	State struct {
-		Messages uint64    `json:"messages"`
-		Bytes    uint64    `json:"bytes"`
-		FirstSeq uint64    `json:"first_seq"`
-		FirstAt  time.Time `json:"first_ts"`
-		LastSeq  uint64    `json:"last_seq"`
-		LastAt   time.Time `json:"last_ts"`
-		Subjects int       `json:"num_subjects"`
-	} `json:"state"`
-	Consumers []serverConsumer `json:"consumer_detail"`
-}
-
-// serverGroup is a Raft group as one member sees it. With one replica, that member is the leader.
-type serverGroup struct {
-	Leader string `json:"leader"`
-	Peers  []struct {
-		Name    string `json:"name"`
-		Current bool   `json:"current"`
-	} `json:"replicas"`
+	State     jsapi.StreamState `json:"state"`
+	Consumers []serverConsumer  `json:"consumer_detail"`
 }
 
 type serverConsumer struct {
-	Name    string      `json:"name"`
-	Created time.Time   `json:"created"`
-	Group   serverGroup `json:"cluster"`
+	Name    string        `json:"name"`
+	Created time.Time     `json:"created"`
+	Group   jsapi.Cluster `json:"cluster"`
 	Config  struct {
 		Durable           isPresent       `json:"durable_name"`
 		Push              isPresent       `json:"deliver_subject"`

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
 )
 
 // nearlyFullPercent is the usage from which a stream counts as nearly full. The alerts about other limits use the same threshold.
@@ -17,16 +18,16 @@ func describeStream(account bus.AppAccount, s *serverStream, node string, wasLea
 	info := bus.AppStreamInfo{
 		Account: account, Name: s.Name, Kind: streamKind(s.Name), CreatedAt: s.Created, MeasuredAt: now,
 		Memory: s.Config.Storage == "memory", Retention: s.Config.Retention, Discard: s.Config.Discard,
-		MaxBytes: max(s.Config.MaxBytes, 0), MaxMessages: max(s.Config.MaxMessages, 0), MaxAgeSeconds: int64(s.Config.MaxAge / time.Second),
-		Messages: s.State.Messages, Bytes: s.State.Bytes, PercentFull: int(s.percentFull()), Subjects: s.State.Subjects,
+		MaxBytes: max(s.Config.MaxBytes, 0), MaxMessages: max(s.Config.MaxMsgs, 0), MaxAgeSeconds: int64(s.Config.MaxAge / time.Second),
+		Messages: s.State.Messages, Bytes: uint64(s.State.Bytes), PercentFull: int(s.percentFull()), Subjects: s.State.NumSubjects,
 		FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
 		Replicas: max(s.Config.Replicas, 1), Leader: s.Group.Leader, Condition: s.condition(),
 	}
 	info.Reserved = info.MaxBytes * int64(info.Replicas)
 	if s.State.Messages > 0 {
-		info.LastAt = s.State.LastAt
+		info.LastAt = s.State.LastTime
 	}
-	info.Nodes, info.CurrentReplicas = s.Group.members(node)
+	info.Nodes, info.CurrentReplicas = groupMembers(s.Group, node)
 	if info.Leader == "" && wasLeaderless {
 		info.Condition = bus.AppUnavailable
 	}
@@ -43,16 +44,16 @@ func streamKind(name string) bus.AppStreamKind {
 	return bus.AppPlainStream
 }
 
-// members returns the names of all members, and how many are current, as node sees them.
-func (g serverGroup) members(node string) (names []string, current int) {
+// groupMembers returns the names of all members, and how many are current, as node sees them.
+func groupMembers(g jsapi.Cluster, node string) (names []string, current int) {
 	names = []string{node}
 	current = 1
-	for _, p := range g.Peers {
-		if p.Name == node {
+	for _, p := range g.Replicas {
+		if p.Node == node {
 			continue
 		}
-		if !strings.Contains(p.Name, " ") { // for a peer that it has not met since its start, the server gives a sentence as the name
-			names = append(names, p.Name)
+		if !strings.Contains(p.Node, " ") { // for a peer that it has not met since its start, the server gives a sentence as the name
+			names = append(names, p.Node)
 		}
 		if p.Current {
 			current++
@@ -63,7 +64,7 @@ func (g serverGroup) members(node string) (names []string, current int) {
 }
 
 func (s *serverStream) percentFull() float64 {
-	return max(percentOf(float64(s.State.Bytes), s.Config.MaxBytes), percentOf(float64(s.State.Messages), s.Config.MaxMessages))
+	return max(percentOf(float64(s.State.Bytes), s.Config.MaxBytes), percentOf(float64(s.State.Messages), s.Config.MaxMsgs))
 }
 
 // percentOf returns used as a percentage of limit, or 0 if there is no limit.
@@ -79,8 +80,8 @@ func (s *serverStream) isAtLimit() bool {
 	if s.State.Messages == 0 {
 		return false
 	}
-	withOneMore := s.State.Bytes + s.State.Bytes/s.State.Messages
-	return percentOf(float64(s.State.Messages), s.Config.MaxMessages) >= 100 || percentOf(float64(withOneMore), s.Config.MaxBytes) >= 100
+	withOneMore := s.State.Bytes + s.State.Bytes/int64(s.State.Messages)
+	return percentOf(float64(s.State.Messages), s.Config.MaxMsgs) >= 100 || percentOf(float64(withOneMore), s.Config.MaxBytes) >= 100
 }
 
 func (s *serverStream) condition() bus.AppCondition {

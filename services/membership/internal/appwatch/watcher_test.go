@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/jsapi"
 )
 
 // heldServer stands for a server with the account shop, because these tests need minutes to pass and sizes that take long to create.
@@ -103,7 +104,7 @@ func transmit(t *testing.T, r report) (arrived report) {
 
 // replicate gives all nodes the stream ORDERS, with a consumer that has five messages.
 func (tr *trio) replicate(leader string) {
-	var group serverGroup
+	var group jsapi.Cluster
 	if err := json.Unmarshal([]byte(`{"replicas":[{"name":"n1"},{"name":"n2"},{"name":"n3"}]}`), &group); err != nil {
 		tr.t.Fatal(err)
 	}

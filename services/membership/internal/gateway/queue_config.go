@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/jsapi"
 	"unibus.internal/services/membership/internal/queues"
 )
 
@@ -51,11 +52,7 @@ func (g *Gateway) completeQueueConfig(
 	if existing == nil && c.DeliverPolicy != "new" {
 		return c, nil
 	}
-	var info struct {
-		State struct {
-			LastSeq uint64 `json:"last_seq"`
-		} `json:"state"`
-	}
+	var info jsapi.StreamInfo
 	if err := g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info); err != nil {
 		return c, err
 	}
