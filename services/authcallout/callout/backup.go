@@ -59,6 +59,8 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 		// A stream may hold messages that its present settings would refuse. So a restore stores the messages first,
 		// and applies those settings afterwards.
 		publish = append(publish, "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*")
+		// Consumers get their own inactive_threshold last, so that none expires during a restore.
+		publish = append(publish, "$JS.API.CONSUMER.CREATE.*.*")
 	}
 	permissions := jwt.Permissions{Pub: jwt.Permission{Allow: publish}, Sub: jwt.Permission{Allow: subscribe}}
 	return backupLogin{account.NATSAccount(), permissions}, outcome{allow: true, reason: reason}

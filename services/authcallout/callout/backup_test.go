@@ -44,6 +44,7 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	restore := slices.Concat(snapshot, []string{
 		"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*",
 		"$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>", "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*",
+		"$JS.API.CONSUMER.CREATE.*.*",
 	})
 	client := []string{newKeyFixture(t).client.pub}
 	other := []string{newTestKeyPair(t, nkeys.PrefixByteUser, 9).pub}
