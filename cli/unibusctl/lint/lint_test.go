@@ -136,7 +136,7 @@ func TestHarmlessFeatureFlags(t *testing.T) {
 		t.Errorf("another flag beside the pin:\n%s", got)
 	}
 	earlier := base.render(t)
-	earlier.replaceInFile(mainConf, "feature_flags {\n  js_ack_fc_v2: false\n}\n", "")
+	earlier.replaceInFile(mainConf, "feature_flags {\n  js_ack_fc_v2: false\n  js_snapshot_sources: true\n}\n", "")
 	if got := CheckFeatures(earlier.dir); len(got) > 0 {
 		t.Errorf("no pin: %v", got)
 	}
