@@ -47,6 +47,7 @@ type ConsumerInfo struct {
 	Config  json.RawMessage `json:"config"`
 	Created time.Time       `json:"created"`
 	Position
+	Pending        uint64  `json:"num_pending"` // not yet delivered
 	Unacknowledged int     `json:"num_ack_pending"`
 	Redelivered    int     `json:"num_redelivered"`
 	Cluster        Cluster `json:"cluster"`

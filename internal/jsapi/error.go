@@ -39,4 +39,6 @@ const (
 	CodePurgeFailed        = 10110
 	CodeStreamExists       = 10130
 	CodeConsumerExists     = 10148
+
+	CodeConsumerDoesNotExist = 10149
 )

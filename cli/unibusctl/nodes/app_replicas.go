@@ -39,6 +39,8 @@ type AppComparison struct {
 	Nodes       []string             `json:"nodes"` // the nodes whose replicas were compared; if none were, the nodes that have a replica
 	Differences []replica.Difference `json:"differences"`
 	Lost        string               `json:"lost,omitempty"` // what the node with the only replica has found: see KnownLosses
+
+	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty"`
 }
 
 func notCompared(name, why string) AppComparison {
@@ -141,6 +143,7 @@ func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (
 	}
 	if len(streams) > 0 {
 		out = append(out, c.compareStreams(ctx, a.Name, streams)...)
+		c.addSplitIdentities(ctx, a.Name, out)
 	}
 	slices.SortFunc(out, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
 	return out

@@ -15,7 +15,7 @@ import (
 // streams is their number. A stream that could not be compared does not change the exit code, but the line then names it instead
 // of saying that all data are the same.
 func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
-	var worst term.CheckResult
+	worst := evaluateIdentities(apps)
 	for _, c := range apps {
 		if v := c.evaluate(); v.Code > worst.Code {
 			worst = v

@@ -54,7 +54,11 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (nodes int, er
 	if err != nil {
 		return 0, err
 	}
-	return len(g.inventory.Nodes), g.waitUntilHealthy(ctx, "")
+	if err = g.waitUntilHealthy(ctx, ""); err == nil {
+		running, _ := g.surveyAccounts(ctx) // only for a warning
+		g.warnOfDuplicates(ctx, running)
+	}
+	return len(g.inventory.Nodes), err
 }
 
 // Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster
@@ -149,6 +153,9 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 		if err := changes.noteChangesOn(ctx, h, running); err != nil {
 			g.Infof("WARNING: cannot tell whether %s gets an account that inherits from an earlier one: %v", h.Name, err)
 		}
+	}
+	if verb != "reload" {
+		g.warnOfDuplicates(ctx, running)
 	}
 	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
 	for _, s := range addedShares {

@@ -1,0 +1,73 @@
+package appstream
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/jsapi"
+)
+
+// SplitIdentity is a stream whose replicas differ in its time of creation, as an upload to several replicas leaves it. That time
+// identifies the stream, so one that sources it copies everything again when the leader changes, or when a restart makes the times equal.
+type SplitIdentity struct {
+	Stream  string `json:"stream"` // ACCOUNT/STREAM
+	LastSeq uint64 `json:"last_seq"`
+	// Endangered are the streams of its account that would get its messages again.
+	Endangered []string `json:"endangered"`
+}
+
+// SplitIdentities returns such streams of an account, as far as the servers respond within 2 s. Like [Retentions], it is for commands.
+func SplitIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) ([]SplitIdentity, error) {
+	first, err := requestIdentities(ctx, servers, account, false)
+	suspects := findSplitIdentities(account, first)
+	if err != nil || len(suspects) == 0 {
+		return nil, err
+	}
+	// A new replica has its own time for a moment, so only what both responses show counts.
+	second, err := requestIdentities(ctx, servers, account, true)
+	return slices.DeleteFunc(findSplitIdentities(account, second), func(s SplitIdentity) bool {
+		return !slices.ContainsFunc(suspects, func(suspect SplitIdentity) bool { return suspect.Stream == s.Stream })
+	}), err
+}
+
+type identifiedReplica struct {
+	jsapi.StreamInfo
+	Name  string `json:"name"`
+	Group string `json:"stream_raft_group"` // differs in a stream that was made anew
+}
+
+func requestIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, withConfig bool) (all []identifiedReplica, err error) {
+	request := fmt.Sprintf(`{"account":%q,"streams":true,"raft":true,"config":%t}`, account.NATSAccount(), withConfig)
+	byNode, err := askForStreams[identifiedReplica](ctx, servers, request)
+	return slices.Concat(slices.Collect(maps.Values(byNode))...), err
+}
+
+func findSplitIdentities(account bus.AppAccount, all []identifiedReplica) (found []SplitIdentity) {
+	byName := map[string][]identifiedReplica{}
+	for _, r := range all {
+		byName[r.Name] = append(byName[r.Name], r)
+	}
+	names := slices.Sorted(maps.Keys(byName))
+	for _, name := range names {
+		newest := slices.MaxFunc(byName[name], func(a, b identifiedReplica) int { return cmp.Compare(a.State.LastSeq, b.State.LastSeq) })
+		if !slices.ContainsFunc(byName[name], func(r identifiedReplica) bool { return r.Group == newest.Group && !r.Created.Equal(newest.Created) }) {
+			continue
+		}
+		split := SplitIdentity{Stream: bus.AppStream{Account: account, Name: name}.FullName(), LastSeq: newest.State.LastSeq, Endangered: []string{}}
+		wouldRepeat := func(o jsapi.Origin) bool {
+			return o.Name == name && o.External == nil && o.Consumer == nil && o.StartSeq <= split.LastSeq
+		}
+		for _, reader := range names {
+			if slices.ContainsFunc(byName[reader][0].Config.Sources, wouldRepeat) {
+				split.Endangered = append(split.Endangered, reader)
+			}
+		}
+		found = append(found, split)
+	}
+	return found
+}
