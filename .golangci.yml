@@ -229,6 +229,11 @@ linters:
               desc: doctor changes no node
             - pkg: unibus.internal/cli/unibusctl/rollout
               desc: rollout may use doctor, not the other way round
+        streamio:
+          files: ["**/cli/unibusctl/streamio/*.go"]
+          deny:
+            - pkg: unibus.internal/cli
+              desc: backup and migrate build on streamio, which knows neither's files
         backup:
           files: ["**/cli/unibusctl/backup/*.go"]
           deny:

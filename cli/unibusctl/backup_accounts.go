@@ -26,10 +26,14 @@ func accountLogin(ctx context.Context, a *app, live *admin.Live, seed string) ba
 		},
 		Shares: func(ctx context.Context) ([]bus.AppShare, error) { return backup.DeclaredShares(ctx, live.View) },
 		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
-			return a.endpoints().DialForBackup(ctx, seed, account)
+			// The default error handler writes to stderr.
+			return a.endpoints().DialForBackup(ctx, seed, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		},
 		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) {
 			return backup.AccountReplicas(ctx, live.View, account)
+		},
+		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) {
+			return backup.AccountHoldings(ctx, live.View, account)
 		},
 		Losses: sync.OnceValue(func() map[string]string {
 			names, _ := live.View.Nodes(ctx) // if that fails, so does the comparison of the replicas

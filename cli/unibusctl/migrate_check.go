@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -59,12 +60,24 @@ func runMigrateCheck(ctx context.Context, a *app, sides streamcopy.Sides, self s
 		return err
 	}
 	if failure == nil {
-		a.Printf("unibus has all that the old cluster has")
+		a.Printf("%s", summarizeComparisons(check.Streams, len(sides.Streams) > 0))
+		a.Infof("compared: the counts, the first and last message, and the consumers' positions")
 	}
 	if err == nil {
 		printMovedUsers(a, check.Users)
 	}
 	return failure
+}
+
+// summarizeComparisons returns the verdict for streams without a problem. People switch their old cluster off on it.
+func summarizeComparisons(streams []streamcopy.Comparison, isSelection bool) string {
+	switch {
+	case slices.ContainsFunc(streams, func(c streamcopy.Comparison) bool { return len(c.Notes) > 0 }):
+		return "no other difference was found"
+	case isSelection:
+		return "unibus has all that the old cluster has in these streams; no others were compared"
+	}
+	return "unibus has all that the old cluster has"
 }
 
 func printComparisons(a *app, streams []streamcopy.Comparison) error {
@@ -81,7 +94,7 @@ func printComparisons(a *app, streams []streamcopy.Comparison) error {
 		}
 	})
 	for _, s := range streams {
-		for _, problem := range s.Problems {
+		for _, problem := range slices.Concat(s.Problems, s.Notes) {
 			a.Printf("%s: %s", s.Stream, problem)
 		}
 	}

@@ -13,9 +13,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/migrate/plan"
 	"unibus.internal/cli/unibusctl/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -32,15 +32,16 @@ type sidesFlags struct {
 	old     oldClusterFlags
 	account bus.AppAccount
 	streams []string
+	writes  bool // the command needs the account's lock
 }
 
 func (s *sidesFlags) flags() []cli.Flag {
 	return append(s.old.flags(),
-		&cli.StringSliceFlag{Name: "stream", Usage: "only the stream `NAME` (repeat)", Action: parseIntoList(&s.streams, backup.ParseStreamName)})
+		&cli.StringSliceFlag{Name: "stream", Usage: "only the stream `NAME` (repeat)", Action: parseIntoList(&s.streams, streamio.ParseStreamName)})
 }
 
 func migrateCopyCommand(a *app) *cli.Command {
-	var sides sidesFlags
+	sides := sidesFlags{writes: true}
 	var isFinal bool
 	return &cli.Command{
 		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy the streams of an old account into an account of unibus",
@@ -67,11 +68,7 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 		return &term.UsageError{Problem: "the list of copies is kept beside your key file, and a credential has none", Next: "unibusctl profile list"}
 	}
 	return withMemberClient(a, "streams are written with a grant for their account", func(m memberClient) error {
-		ledger, err := streamcopy.OpenLedger(a.settings.identity + ledgerSuffix + string(s.account))
-		if err != nil {
-			return err
-		}
-		old := backup.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
+		old := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
 		defer old.Close()
 		if _, err := old.Conn(ctx); err != nil { // before anything is granted
 			return err
@@ -82,12 +79,26 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
 		}
-		here := backup.NewClient(func(context.Context) (*nats.Conn, error) {
+		dial := func(option nats.Option) (*nats.Conn, error) {
 			cfg := client.DialConfig{URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: term.Program + " migrate"}
-			// The default error handler writes to stderr. Reconnects are off, because a chunk in the middle
-			// of an upload could get lost in one.
-			return client.ConnectAccount(cfg, s.account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), nats.NoReconnect())
-		})
+			// The default error handler writes to stderr.
+			return client.ConnectAccount(cfg, s.account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
+		}
+		if s.writes {
+			lock, err := dial(nats.NoEcho())
+			if err != nil {
+				return err
+			}
+			defer lock.Close()
+			if err := streamcopy.Lock(ctx, lock, s.account); err != nil {
+				return err
+			}
+		}
+		ledger, err := streamcopy.OpenLedger(a.settings.identity + ledgerSuffix + string(s.account))
+		if err != nil {
+			return err
+		}
+		here := streamio.NewClient(func(context.Context) (*nats.Conn, error) { return dial(nats.NoReconnect()) })
 		defer here.Close()
 		return do(streamcopy.Sides{Old: old, New: here, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
 	})

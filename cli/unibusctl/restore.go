@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/lint"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -56,7 +57,7 @@ func restoreCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "stream", Usage: "with --account: only the stream `NAME`", Destination: &onlyStream},
 			&cli.StringFlag{
 				Name: "as", Usage: "with --stream: restore it as a copy `NAME`, to read from",
-				Action: parseInto(&o.Accounts.As, backup.ParseStreamName),
+				Action: parseInto(&o.Accounts.As, streamio.ParseStreamName),
 			},
 			&cli.BoolFlag{
 				Name: "replace-empty", Usage: "replace an account's streams that have never had a message",

@@ -1,12 +1,13 @@
 package accounts
 
 import (
+	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -150,36 +151,51 @@ func TestBackupAmidWrites(t *testing.T) {
 	}
 }
 
-// A restore succeeds right after a node has died, although the servers still give uploads to that node.
+// A restore succeeds although a node dies with the only replica of a stream, or while that is scaled. The node gets its replica when it
+// is back.
 func TestRestoreWithoutANode(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	const streams, maxRounds = 4, 5
 	s := startBackupSite(t, "shop")
 	shop := s.enter(t, 1, "shop")
-	for n := range streams {
-		fillStream(t, shop, jetstream.StreamConfig{Name: fmt.Sprint("ORDERS", n), Replicas: 3}, 3)
-	}
-	s.mustCreate(t, "orders.backup")
-	s.Kill(3)
-	for range maxRounds { // one in three uploads goes to the dead node
-		for n := range streams {
-			eventually(t, "the stream to be deleted", func(ctx context.Context) error {
-				if err := shop.DeleteStream(ctx, fmt.Sprint("ORDERS", n)); !errors.Is(err, jetstream.ErrStreamNotFound) {
-					return fmt.Errorf("it was there (%w)", err)
-				}
-				return nil
+	acknowledge(t, fillStream(t, shop, jetstream.StreamConfig{Name: "JOBS", Replicas: 3, Retention: jetstream.WorkQueuePolicy}, 5), 0, 0)
+	before := dumpStream(t, shop, "JOBS")
+	s.mustCreate(t, "jobs.backup")
+	waitForHolders := func(isEnough func(count int) bool) (holders []int) {
+		cluster.WaitFor(t, time.Minute, "the replicas of JOBS", func() error {
+			holders = slices.DeleteFunc(s.Nodes(), func(node int) bool {
+				_, err := os.Stat(filepath.Join(s.StoreDir(node), "jetstream", "APP_shop", "streams", "JOBS"))
+				return err != nil
 			})
+			if !isEnough(len(holders)) {
+				return fmt.Errorf("they are on %d", holders)
+			}
+			return nil
+		})
+		return holders
+	}
+	for _, replicas := range []int{1, 3} {
+		noError(t, shop.DeleteStream(t.Context(), "JOBS"))
+		waitForHolders(func(count int) bool { return count == 0 })
+		var output bytes.Buffer
+		restore := s.CLICommand(nil, s.restore("jobs.backup", "--account", "shop")...)
+		restore.Stdout, restore.Stderr = &output, &output
+		noError(t, restore.Start())
+		lost := waitForHolders(func(count int) bool { return count > 0 })[0]
+		waitForHolders(func(count int) bool { return count >= replicas })
+		s.Kill(lost)
+		if err := restore.Wait(); strings.Contains(output.String(), "its replicas cannot be compared") { // the command's own node was lost
+			s.want(t, 0, s.restore("jobs.backup", "--account", "shop"), "it has 2 of its 3 replicas")
+		} else if err != nil || !strings.Contains(output.String(), "it has 2 of its 3 replicas") {
+			t.Fatalf("with %d replicas, n%d has died: %v\n%s", replicas, lost, err, &output)
 		}
-		eventually(t, "n1 to serve", func(ctx context.Context) error { return s.Healthy(ctx, 1) })
-		r := s.CLI(s.restore("orders.backup", "--account", "shop")...)
-		wantOutput(t, r, 0, "it has 2 of its 3 replicas")
-		for n := range streams {
-			waitForMessages(t, shop, fmt.Sprint("ORDERS", n), 3)
-		}
-		if strings.Contains(r.Stdout+r.Stderr, "the servers have chosen a node that is down") {
-			return
+		t.Log(&output)
+		s.StartNode(lost)
+		s.WaitHealthy(2 * time.Minute)
+		shop = s.enter(t, lost, "shop")
+		makeLeader(t, shop, "JOBS", lost)
+		if after := dumpStream(t, shop, "JOBS"); !slices.Equal(after, before) {
+			t.Errorf("n%d has %q, want %q", lost, after, before)
 		}
 	}
-	t.Error("no upload went to the dead node: the servers may have learnt to avoid it")
 }

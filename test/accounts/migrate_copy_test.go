@@ -191,7 +191,8 @@ func runFinal(s copySite) {
 	before := s.describeOld()
 	s.wantDone("--final", map[string]string{
 		"GROWS": "copied", "READ": "copied", "EDITED": "copied", "ANEW": "copied", "BACKUP": "copied", "ALL": "copied",
-		"CACHE": "activated", "JOBS": "activated", "KV_settings": "activated", "OBJ_invoices": "activated", "SEALED": "activated",
+		"JOBS":  "copied", // its unacknowledged job may have been delayed since
+		"CACHE": "activated", "INTEREST": "activated", "KV_settings": "activated", "OBJ_invoices": "activated", "SEALED": "activated",
 	})
 	if after := s.describeOld(); !slices.Equal(before, after) {
 		t.Errorf("the old cluster was\n%s\nand is\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))

@@ -43,23 +43,33 @@ var backupControls = []Control{
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyEntersOnlyApplicationAccounts"}},
 	},
 	{
-		"restore-stranded", "a failed upload deletes a program's older stream that has lost its leader",
-		[]Edit{{"cli/unibusctl/backup/account_stranded.go", "return isNew && isLeaderless", "return (isNew || true) && isLeaderless"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestOnlyAnUploadsOwnStreamIsStranded"}},
+		"restore-stranded", "a failed upload deletes a stream that may have taken messages, and has lost its leader",
+		[]Edit{{streamIODir + "/cleanup.go", "return !isWhole", "return true"}},
+		[]Test{{Dir: streamIODir, Name: "TestFailedUploadRemovesOnlyItsOwn"}},
 	},
 	{
 		"restore-interest", "a follower of a restored interest stream removes a message that a consumer still needs",
-		[]Edit{{"cli/unibusctl/backup/account_settings.go", "if mayLoseInterest(s) {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestInterestBeginsAfterAllConsumers"}},
+		[]Edit{{streamIODir + "/interim.go", "if w.mayLoseInterest() {", "if false {"}},
+		[]Test{{Dir: streamIODir, Name: "TestInterimSettings"}},
+	},
+	{
+		"restore-identity", "a stream that sources a restored one copies everything again when leaders change",
+		[]Edit{{streamIODir + "/interim.go", "return w.own().Replicas > 1 && w.rights.updatesStreams", "return false"}},
+		[]Test{{Dir: "test/accounts", Name: "TestStreamIsMovedInAndRestored", WantMessage: "want the new order"}},
+	},
+	{
+		"restore-threshold", "a consumer expires during a restore, and takes its messages along",
+		[]Edit{{streamIODir + "/consumer_settings.go", "own.InactiveThreshold + holdTime", "own.InactiveThreshold"}},
+		[]Test{{Dir: "test/accounts", Name: "TestNoConsumerExpiresBeforeTheEnd", WantMessage: "consumer not found"}},
 	},
 	{
 		"restore-majority", "a restore calls a stream restored that only one of its three replicas has",
-		[]Edit{{"cli/unibusctl/backup/account_write.go", "whole == answeringNodes && whole > replicas/2", "whole == answeringNodes"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestRestoreWaitsForEachReplicaThatAnswers"}},
+		[]Edit{{streamIODir + "/replicas.go", "whole == answeringNodes && whole > replicas/2", "whole == answeringNodes"}},
+		[]Test{{Dir: streamIODir, Name: "TestRestoreWaitsForEachReplicaThatAnswers"}},
 	},
 	{
 		"restore-mirror", "a restored mirror skips the first new messages of its work queue",
-		[]Edit{{"cli/unibusctl/backup/account_mirrors.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
+		[]Edit{{"cli/unibusctl/backup/account_origins.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestQueueContinuesAfterItsMirrors"}},
 	},
 	{
@@ -74,7 +84,7 @@ var backupControls = []Control{
 	},
 	{
 		"restore-sources", "a stream with sources has all their messages twice after a restore",
-		[]Edit{{"cli/unibusctl/backup/account_write.go", "e = withoutSourceIdentity(e, w.isRestoredOrigin)", ""}},
+		[]Edit{{streamIODir + "/sources.go", "return WithoutSourceIdentity(m)", "return m"}},
 		[]Test{{Dir: "test/accounts", Name: "TestRestoredStreamsGoOn", WantMessage: "SOURCED: context deadline exceeded: {Msgs:11"}},
 	},
 	{
@@ -94,13 +104,13 @@ var backupControls = []Control{
 	},
 	{
 		"backup-pipe", "a backup into a pipe that pauses loses its snapshot",
-		[]Edit{{"cli/unibusctl/backup/account_snapshot.go", "keepAliveInterval = time.Second", "keepAliveInterval = time.Hour"}},
+		[]Edit{{streamIODir + "/snapshot.go", "keepAliveInterval = time.Second", "keepAliveInterval = time.Hour"}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupIntoSlowPipe", WantMessage: "has something twice"}},
 	},
 	{
 		"restore-start", "a restored consumer gets the stream's whole history",
-		[]Edit{{"cli/unibusctl/backup/account_consumers.go", "position, doubt = s.findStart()", ""}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestConsumersBeginWhereTheyBegan"}},
+		[]Edit{{streamIODir + "/starts.go", "position, doubt = s.findStart()", ""}},
+		[]Test{{Dir: streamIODir, Name: "TestConsumersBeginWhereTheyBegan"}},
 	},
 	{
 		"restore-tokens", "a restore lets a login token work again that has leaked and was revoked",

@@ -24,7 +24,7 @@ var shareControls = []Control{
 	},
 	{
 		"shared-source-after-restore", "a stream that sources through a share gets messages twice after a restore",
-		[]Edit{{ctlDir + "/backup/account_shares.go", "return s.From, s.Stream", "return s.To, name"}},
+		[]Edit{{ctlDir + "/backup/account_origins.go", "return s.From, o.Name", "return s.To, o.Name"}},
 		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "MERGED has the orders"}},
 	},
 	{

@@ -1,6 +1,9 @@
 package controls
 
-const streamCopyDir = "cli/unibusctl/migrate/streamcopy"
+const (
+	streamCopyDir = "cli/unibusctl/migrate/streamcopy"
+	streamIODir   = "cli/unibusctl/streamio"
+)
 
 // streamCopyControls guard the copy of streams from a plain NATS cluster.
 var streamCopyControls = []Control{
@@ -21,7 +24,7 @@ var streamCopyControls = []Control{
 	},
 	{
 		"copy-source-position", "a moved stream gets the messages of its source again that it has removed",
-		[]Edit{{streamCopyDir + "/sources.go", "p.reached = end\n", "\n"}},
-		[]Test{{Dir: streamCopyDir, Name: "TestCorrectPosition"}},
+		[]Edit{{streamIODir + "/sources.go", "p.Reached = end\n", "\n"}},
+		[]Test{{Dir: streamIODir, Name: "TestSourceGoesOnWhereItWas"}},
 	},
 }

@@ -112,10 +112,10 @@ func TestFieldsAreDocumented(t *testing.T) {
 	others := []string{ // the browser, and formats of files
 		"ui/", "consequence/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
-		"backup/account_client.go", "backup/account_consumers.go", "backup/account_part.go", "backup/account_snapshot.go", "backup/account_upload.go",
-		"access/workloads.go", "backup/account_mirrors.go", "migrate/oldconf/", "migrate/streamcopy/ledger.go",
+		"backup/account_part.go", "streamio/",
+		"access/workloads.go", "migrate/oldconf/", "migrate/streamcopy/ledger.go",
 		"nodes/app_info.go", "nodes/app_losses.go", "rollout/balance.go", // responses of servers and nodes
-		"migrate/oldcluster/", "migrate/streamcopy/plan.go", "migrate/streamcopy/sources.go", "migrate/streamcopy/stream.go",
+		"migrate/oldcluster/", "migrate/streamcopy/stream.go",
 		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
 	}
 	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica")) +

@@ -1,11 +1,7 @@
 package upstream
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -51,7 +47,7 @@ func TestCopyGoesOnAtItsDurableConsumer(t *testing.T) {
 }
 
 // A mirror drops a message whose sequence number it already has. So it skips the first new messages of an origin that
-// went back to an older state, as the guide to backups warns.
+// went back to an older state, unless the restore lets that continue after the mirror.
 func TestMirrorSkipsReusedSequenceNumbers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -123,37 +119,4 @@ func copyOneMore(t *testing.T, js jetstream.JetStream, config jetstream.StreamCo
 		t.Fatal(err)
 	}
 	return info.State.Msgs
-}
-
-// A replica without a leader describes its stream, with the time of its own clock. A restore computes the age of a stranded upload
-// from that time (account_stranded.go).
-func TestLeaderlessReplicaTellsItsTime(t *testing.T) {
-	tier.Long(t)
-	r := newEmptyRoom(t)
-	created, err := r.js(0).CreateStream(t.Context(), jetstream.StreamConfig{Name: "PAIR", Replicas: 2})
-	if err != nil {
-		t.Fatal(err)
-	}
-	leader, err := strconv.Atoi(strings.TrimPrefix(created.CachedInfo().Cluster.Leader, "s"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.stop(leader)
-	js := r.js((leader + 1) % 3)
-	var info *jetstream.StreamInfo
-	cluster.WaitFor(t, time.Minute, "a response without a leader", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-		defer cancel()
-		pair, err := js.Stream(ctx, "PAIR")
-		if err != nil {
-			return err
-		}
-		if info = pair.CachedInfo(); info.Cluster.Leader != "" {
-			return errors.New("the stream has a leader")
-		}
-		return nil
-	})
-	if len(info.Cluster.Replicas) == 0 || !info.TimeStamp.After(info.Created) {
-		t.Errorf("the replica says that it is %s, and names the replicas %+v", info.TimeStamp, info.Cluster.Replicas)
-	}
 }

@@ -23,7 +23,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// These tests cover what the backup of application accounts relies on (cli/unibusctl/backup/account_*.go).
+// These tests cover what the backup of application accounts relies on (cli/unibusctl/streamio).
 
 func callAPI(nc *nats.Conn, subject, request string, into any) error {
 	m, err := nc.Request(subject, []byte(request), 10*time.Second)
@@ -112,7 +112,7 @@ func TestSnapshotLacksAReplacedMessage(t *testing.T) {
 	}
 }
 
-// A sourced message names its origin, its position there and, as the sixth word, the origin's identity (account_sources.go).
+// A sourced message names its origin, its position there and, as the sixth word, the origin's identity (streamio/sources.go).
 func TestSourceHeaderEndsWithAnIdentity(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

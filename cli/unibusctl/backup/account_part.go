@@ -11,6 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file has the format of the part account:<name>, which holds the streams of one application account.
@@ -86,39 +88,17 @@ func (o Omission) Describe(account bus.AppAccount) string {
 // that no setting is lost which this program does not know.
 type savedStream struct {
 	StreamContents
-	SHA256         string           `json:"sha256"` // of the messages, as entries
-	Config         json.RawMessage  `json:"config"`
-	ConsumerStates []streamConsumer `json:"consumer_states"`
-	Created        time.Time        `json:"created,omitzero"` // when a program or a restore created the stream
+	SHA256         string              `json:"sha256"` // of the messages, as entries
+	Config         json.RawMessage     `json:"config"`
+	ConsumerStates []streamio.Consumer `json:"consumer_states"`
+	Created        time.Time           `json:"created,omitzero"` // when a program or a restore created the stream
+	// Sources is nil in backups of earlier releases, whose positions are only in the headers of messages.
+	Sources *streamio.SourcePositions `json:"source_positions,omitempty"`
 
 	attempt  uint64
-	settings streamSettings
+	settings jsapi.StreamConfig
 	records  span // where its messages are in the backup
 	sizes    messageSizes
-	checksum checksum
-}
-
-// streamConsumer is a consumer as nats-server restores it.
-type streamConsumer struct {
-	Name   string          `json:"name"`
-	Config json.RawMessage `json:"config"`
-	State  consumerState   `json:"state"`
-
-	// The remaining fields tell where the consumer has started: see account_consumers.go. Backups of level 9 may lack them.
-	Created        time.Time    `json:"created,omitzero"`
-	Reached        sequencePair `json:"reached,omitzero"` // the last delivery; State is rewound to the ack floor
-	Unacknowledged int          `json:"unacknowledged,omitempty"`
-	Redelivered    int          `json:"redelivered,omitempty"`
-}
-
-type consumerState struct {
-	Delivered sequencePair `json:"delivered"`
-	AckFloor  sequencePair `json:"ack_floor"`
-}
-
-type sequencePair struct {
-	Consumer uint64 `json:"consumer_seq"`
-	Stream   uint64 `json:"stream_seq"`
 }
 
 // accountValidator checks the parts of accounts while they are read, and collects their descriptions.
@@ -193,7 +173,6 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	v.read = nil
 	s.records = v.records
 	s.sizes = read.sizes
-	s.checksum = read.checksum
 	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // the two differ if the stream was being scaled
 	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
 	switch {

@@ -13,7 +13,9 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file finds out whether the copy of a stream lacks messages that a replica still holds.
@@ -24,6 +26,7 @@ import (
 // after settleTimeout, as shown by the counts that it reports after the copy.
 
 const (
+	retryInterval = 250 * time.Millisecond
 	// settleTimeout is how long a replica may take to remove what its leader has removed.
 	settleTimeout = 15 * time.Second
 	// shortSettleTimeout replaces settleTimeout once a gap is known, because a bad disk may have damaged hundreds of streams.
@@ -47,15 +50,16 @@ type replicaSearch struct {
 	saver *accountSaver
 	name  string
 
-	abandoned   []string // nodes whose replicas were not whole
-	outvoted    []string // the abandoned nodes that all other replicas contradicted
-	failedOn    string   // the leader that could not finish the last snapshot
+	replicas    map[string][]appstream.Replica // the reports of the servers, by node
+	abandoned   []string                       // nodes whose replicas were not whole
+	outvoted    []string                       // the abandoned nodes that all other replicas contradicted
+	failedOn    string                         // the leader that could not finish the last snapshot
 	differences []replica.Difference
 }
 
 // replicaOn returns the replica in the node's latest report.
 func (r *replicaSearch) replicaOn(node string) (appstream.Replica, bool) {
-	all := r.saver.replicas[node]
+	all := r.replicas[node]
 	i, found := slices.BinarySearchFunc(all, r.name, func(held appstream.Replica, name string) int { return cmp.Compare(held.Name, name) })
 	if !found {
 		return appstream.Replica{}, false
@@ -63,9 +67,23 @@ func (r *replicaSearch) replicaOn(node string) (appstream.Replica, bool) {
 	return all[i], true
 }
 
-func (r *replicaSearch) refreshReplicas(ctx context.Context) {
-	// A node that is absent from the result counts as silent.
-	r.saver.replicas, _ = r.saver.client.login.Replicas(ctx, r.saver.client.account)
+// fetchReplicas returns new reports of the servers, in which a silent node is absent. They tell of all streams of the account, so the
+// copies that wait meanwhile share the next ones.
+func (s *accountSaver) fetchReplicas(ctx context.Context) map[string][]appstream.Replica {
+	wanted := time.Now()
+	s.replicasMu.Lock()
+	defer s.replicasMu.Unlock()
+	if !s.replicasAt.After(wanted) {
+		s.replicasAt = time.Now()
+		s.replicas, _ = s.login.Replicas(ctx, s.contents.Account)
+	}
+	return s.replicas
+}
+
+func (s *accountSaver) latestReplicas() map[string][]appstream.Replica {
+	s.replicasMu.Lock()
+	defer s.replicasMu.Unlock()
+	return s.replicas
 }
 
 // isPlainlyWhole reports whether the leader has sent all that it counted, and each follower has reported the same
@@ -89,11 +107,12 @@ func (r *replicaSearch) isPlainlyWhole(c *streamCopy) bool {
 
 // findGap compares a copy with the replicas until they agree with it, or have had the time to.
 func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
+	r.replicas = r.saver.latestReplicas()
 	if r.isPlainlyWhole(c) {
 		return gap{}
 	}
 	timeout := settleTimeout
-	if r.saver.hasFoundGap {
+	if r.saver.hasFoundGap.Load() {
 		timeout = shortSettleTimeout
 	}
 	check := newCopyCheck(c, r.outvoted)
@@ -101,7 +120,7 @@ func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
 		isLast := time.Now().After(deadline)
 		now, err := r.observe(ctx, check)
 		switch {
-		case errors.Is(err, errStreamDeleted):
+		case errors.Is(err, streamio.ErrStreamDeleted):
 			return gap{}
 		case err != nil:
 			return gap{what: "its copy could not be compared with its replicas: " + err.Error()}
@@ -114,7 +133,7 @@ func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
 		}
 		if isLast || stream.Pause(ctx, retryInterval) != nil {
 			found := check.verdict(now, r.abandoned)
-			r.saver.hasFoundGap = r.saver.hasFoundGap || found.what != ""
+			r.saver.hasFoundGap.CompareAndSwap(false, found.what != "")
 			return found
 		}
 	}
@@ -122,36 +141,36 @@ func (r *replicaSearch) findGap(ctx context.Context, c *streamCopy) gap {
 
 // observation is what the servers say about a stream at about one moment.
 type observation struct {
-	leader   streamInfo
+	leader   jsapi.StreamInfo
 	replicas map[string]appstream.Replica // by node, with the leader's
 	consumed uint64                       // the stream is to remove all messages up to this one
 }
 
 func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now observation, err error) {
 	client := r.saver.client
-	if now.leader, err = client.waitForLeader(ctx, r.name); err != nil {
+	if now.leader, err = client.WaitForLeader(ctx, r.name); err != nil {
 		return now, err
 	}
 	state := now.leader.State
 	// New messages may have replaced older ones, and the counts cannot tell which. So ask for the list of deleted messages.
 	if check.isLeaderSuspect && state.LastSeq > check.end && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
-		var detailed streamInfo
-		if client.call(ctx, "STREAM.INFO."+r.name, fields{"deleted_details": true}, &detailed) == nil && detailed.Cluster.Leader != "" {
+		var detailed jsapi.StreamInfo
+		if client.Call(ctx, "STREAM.INFO."+r.name, jsapi.Fields{"deleted_details": true}, &detailed) == nil && detailed.Cluster.Leader != "" {
 			now.leader = detailed
 		}
 	}
 	if len(now.leader.Cluster.Replicas) == 0 {
 		return now, nil
 	}
-	r.refreshReplicas(ctx)
+	r.replicas = r.saver.fetchReplicas(ctx)
 	now.replicas = map[string]appstream.Replica{}
-	for node := range r.saver.replicas {
+	for node := range r.replicas {
 		if held, ok := r.replicaOn(node); ok {
 			now.replicas[node] = held
 		}
 	}
-	if now.leader.Config.removesConsumed() && check.observations > 0 {
-		if list, err := client.listOnce(ctx, "CONSUMER.LIST."+r.name); err == nil && len(list.Missing) == 0 {
+	if now.leader.Config.RemovesConsumed() && check.observations > 0 {
+		if list, err := client.ListOnce(ctx, "CONSUMER.LIST."+r.name); err == nil && len(list.Missing) == 0 {
 			now.consumed = consumedUpTo(now.leader.Config, list.Consumers)
 		}
 	}
@@ -160,8 +179,8 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (now obse
 
 // consumedUpTo returns the sequence up to which nobody will get a message any more. A follower that has missed an acknowledgement
 // keeps such a message for minutes.
-func consumedUpTo(s streamSettings, consumers []consumerInfo) uint64 {
-	takesAll := func(c consumerInfo) bool { return !settingsOf(c.Config).isFiltered() }
+func consumedUpTo(s jsapi.StreamConfig, consumers []jsapi.ConsumerInfo) uint64 {
+	takesAll := func(c jsapi.ConsumerInfo) bool { return !jsapi.ConsumerConfigOf(c.Config).IsFiltered() }
 	if s.Retention == "workqueue" && !slices.ContainsFunc(consumers, takesAll) { // it keeps jobs for consumers that are yet to come
 		return 0
 	}
@@ -174,7 +193,7 @@ func consumedUpTo(s streamSettings, consumers []consumerInfo) uint64 {
 
 // copyCheck collects what observations say about one copy. A suspicion is dropped as soon as one observation contradicts it.
 type copyCheck struct {
-	sequences *sequenceSet
+	sequences *streamio.SequenceSet
 	end       uint64   // the leader's last sequence when the copy began
 	outvoted  []string // nodes that are known to be damaged
 
@@ -199,20 +218,20 @@ func (c *copyCheck) surplus(held sys.ReplicaState, consumed uint64) uint64 {
 		return 0
 	}
 	mayBeOutside := excess(held.LastSeq, c.end) + from - held.FirstSeq
-	return excess(excess(held.Messages, mayBeOutside), c.sequences.countIn(from, c.end))
+	return excess(excess(held.Messages, mayBeOutside), c.sequences.CountIn(from, c.end))
 }
 
 // unreadOn is like surplus, for the leader. The result is exact if the leader has listed its deleted messages.
-func (c *copyCheck) unreadOn(leader streamState) uint64 {
+func (c *copyCheck) unreadOn(leader jsapi.StreamState) uint64 {
 	if len(leader.Deleted) == 0 {
-		return c.surplus(leader.counts(), 0)
+		return c.surplus(countsOf(leader), 0)
 	}
-	notCopied := excess(c.end+1, leader.FirstSeq) - c.sequences.countIn(leader.FirstSeq, c.end)
+	notCopied := excess(c.end+1, leader.FirstSeq) - c.sequences.CountIn(leader.FirstSeq, c.end)
 	deleted := slices.DeleteFunc(slices.Sorted(slices.Values(leader.Deleted)), func(seq uint64) bool { return seq < leader.FirstSeq || seq > c.end })
-	return excess(notCopied, uint64(len(deleted))-c.sequences.countOf(deleted))
+	return excess(notCopied, uint64(len(deleted))-c.sequences.CountOf(deleted))
 }
 
-func (s streamState) counts() sys.ReplicaState {
+func countsOf(s jsapi.StreamState) sys.ReplicaState {
 	return sys.ReplicaState{Messages: s.Messages, FirstSeq: s.FirstSeq, LastSeq: s.LastSeq}
 }
 
@@ -237,10 +256,10 @@ func (c *copyCheck) stanceOf(node string, now observation) stance {
 	leader, isLeaderKnown := now.replicas[now.leader.Cluster.Leader]
 	settings := now.leader.Config
 	// If replicas remove in step, two with the same first and last message also have the same messages in between.
-	removesInStep := isLeaderKnown && !settings.removesConsumed() && !settings.AllowTTL
+	removesInStep := isLeaderKnown && !settings.RemovesConsumed() && !settings.AllowTTL
 	isLeaderStuck := isLeaderKnown && leader.State.LastSeq == c.end && held.LastSeq > c.end
 	isOldestLacking := held.Messages > 0 && held.FirstSeq > now.consumed && held.FirstSeq <= c.end &&
-		c.sequences.countIn(held.FirstSeq, held.FirstSeq) == 0
+		c.sequences.CountIn(held.FirstSeq, held.FirstSeq) == 0
 	switch {
 	case c.surplus(held, now.consumed) > 0:
 		return holdsMore
@@ -302,7 +321,7 @@ func (c *copyCheck) isSettled(now observation) bool {
 	if c.isLeaderSuspect || len(by[holdsMore]) > 0 {
 		return false
 	}
-	return len(by[agrees]) > 0 || !slices.ContainsFunc(now.leader.Cluster.Replicas, func(f followerInfo) bool { return !f.Offline })
+	return len(by[agrees]) > 0 || !slices.ContainsFunc(now.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return !f.Offline })
 }
 
 // verdict judges the suspicions that have lasted. It proposes no node in abandoned.
@@ -322,10 +341,10 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 	case len(by[holdsMore]) > 0, found.isOutvoted:
 		found.what = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(opposed, " and "))
 		candidates = opposed
-	case len(now.replicas) < 2 && slices.ContainsFunc(now.leader.Cluster.Replicas, func(f followerInfo) bool { return f.Current }):
+	case len(now.replicas) < 2 && slices.ContainsFunc(now.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current }):
 		found.what = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
-	own := now.leader.State.counts()
+	own := countsOf(now.leader.State)
 	for _, node := range candidates {
 		held := now.replicas[node].State
 		hasLess := !slices.Contains(opposed, node) && excess(own.Messages, held.Messages) > c.unread+distance(own, held)
@@ -339,7 +358,7 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 
 // noteFailure moves the leader away from a replica whose server has twice failed to load a message. A single
 // failure may be due to a purge.
-func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failure error) {
+func (r *replicaSearch) noteFailure(ctx context.Context, info jsapi.StreamInfo, failure error) {
 	leader := info.Cluster.Leader
 	isUnreadable := strings.Contains(failure.Error(), "couldn't load next message") && !strings.Contains(failure.Error(), "closed")
 	isRepeated := r.failedOn == leader
@@ -348,7 +367,7 @@ func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failur
 		return
 	}
 	r.failedOn = leader
-	i := slices.IndexFunc(info.Cluster.Replicas, func(f followerInfo) bool { return f.Current && !slices.Contains(r.abandoned, f.Node) })
+	i := slices.IndexFunc(info.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current && !slices.Contains(r.abandoned, f.Node) })
 	if isRepeated && i >= 0 {
 		// If the leader does not move, the next attempts fail and say why.
 		_ = r.moveLeader(ctx, leader, gap{what: leader + " cannot read its replica", better: info.Cluster.Replicas[i].Node})
@@ -358,14 +377,14 @@ func (r *replicaSearch) noteFailure(ctx context.Context, info streamInfo, failur
 // moveLeader returns nil once the stream has another leader.
 func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap) error {
 	client := r.saver.client
-	err := client.call(ctx, "STREAM.LEADER.STEPDOWN."+r.name, fields{"placement": fields{"preferred": found.better}}, nil)
-	if errors.Is(err, errNoResponse) { // a server does not respond to a forbidden request
+	err := client.Call(ctx, "STREAM.LEADER.STEPDOWN."+r.name, jsapi.Fields{"placement": jsapi.Fields{"preferred": found.better}}, nil)
+	if errors.Is(err, streamio.ErrNoResponse) { // a server does not respond to a forbidden request
 		err = errors.New("no server responds, or the auth services are too old to allow it")
 	}
 	if err == nil {
-		err = retry(ctx, leaderTimeout, func() error {
-			var info streamInfo
-			if client.call(ctx, "STREAM.INFO."+r.name, nil, &info) != nil || cmp.Or(info.Cluster.Leader, leader) == leader {
+		err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
+			var info jsapi.StreamInfo
+			if client.Call(ctx, "STREAM.INFO."+r.name, nil, &info) != nil || cmp.Or(info.Cluster.Leader, leader) == leader {
 				return errors.New("no other node was elected")
 			}
 			return nil
@@ -378,7 +397,10 @@ func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap
 	if found.isOutvoted {
 		r.outvoted = append(r.outvoted, leader)
 	}
-	name := string(client.account) + "/" + r.name
+	name := string(r.saver.contents.Account) + "/" + r.name
 	r.differences = append(r.differences, replica.Difference{Stream: name, Node: leader, Found: found.what})
 	return nil
 }
+
+// excess returns by how much a exceeds b, or 0.
+func excess(a, b uint64) uint64 { return a - min(a, b) }

@@ -1,45 +1,14 @@
 package backup
 
 import (
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
 )
-
-func TestSequenceSet(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 1))
-	for range 200 {
-		var set sequenceSet
-		var members, others []uint64
-		for seq := uint64(1); seq < 40; seq++ {
-			if random.IntN(3) > 0 {
-				set.add(seq)
-				members = append(members, seq)
-			}
-			if random.IntN(2) > 0 {
-				others = append(others, seq)
-			}
-		}
-		count := func(isCounted func(uint64) bool) uint64 {
-			return uint64(len(slices.DeleteFunc(slices.Clone(members), func(seq uint64) bool { return !isCounted(seq) })))
-		}
-		from, to := random.Uint64N(45), random.Uint64N(45)
-		n := 1 + random.IntN(45)
-		got := [3]uint64{set.countIn(from, to), set.countOf(others), set.nthLast(uint64(n))}
-		want := [3]uint64{
-			count(func(seq uint64) bool { return seq >= from && seq <= to }),
-			count(func(seq uint64) bool { return slices.Contains(others, seq) }),
-			members[max(0, len(members)-n)],
-		}
-		if got != want {
-			t.Fatalf("%d, with %d to %d, %d and %d: %d, want %d", members, from, to, others, n, got, want)
-		}
-	}
-}
 
 // Each case has a copy of the messages 1 to 100 without 41 to 50, from n1, and what the three nodes report after it.
 func TestGapVerdicts(t *testing.T) {
@@ -84,10 +53,10 @@ func TestGapVerdicts(t *testing.T) {
 		},
 		"no reports": {reports: [][3]held{{copied}}, what: "could not be compared"},
 	} {
-		made := &streamCopy{start: streamState{Messages: max(c.counted, 90), LastSeq: 100}, ofSnapshot: 90}
+		made := &streamCopy{start: jsapi.StreamState{Messages: max(c.counted, 90), LastSeq: 100}, ofSnapshot: 90}
 		for seq := uint64(1); seq <= 100; seq++ {
 			if seq <= 40 || seq > 50 {
-				made.sequences.add(seq)
+				made.sequences.Add(seq)
 			}
 		}
 		check := newCopyCheck(made, nil)
@@ -98,14 +67,14 @@ func TestGapVerdicts(t *testing.T) {
 			if c.retention != "" {
 				now.leader.Config.Retention = c.retention
 			}
-			now.leader.State = streamState{Messages: report[0].Messages, FirstSeq: report[0].FirstSeq, LastSeq: report[0].LastSeq}
+			now.leader.State = jsapi.StreamState{Messages: report[0].Messages, FirstSeq: report[0].FirstSeq, LastSeq: report[0].LastSeq}
 			now.leader.Cluster.Leader = "n1"
 			for i, node := range []string{"n1", "n2", "n3"} {
 				if report[i].LastSeq > 0 {
 					now.replicas[node] = appstream.Replica{State: report[i]}
 				}
 				if i > 0 {
-					now.leader.Cluster.Replicas = append(now.leader.Cluster.Replicas, followerInfo{Node: node, Current: node != c.notCurrent})
+					now.leader.Cluster.Replicas = append(now.leader.Cluster.Replicas, jsapi.Peer{Node: node, Current: node != c.notCurrent})
 				}
 			}
 			check.update(now)
@@ -116,35 +85,6 @@ func TestGapVerdicts(t *testing.T) {
 		}
 		if !strings.Contains(found.what, c.what) || (found.what == "") != (c.what == "") || found.better != c.better {
 			t.Errorf("%s: %+v, want %q and %q", name, found, c.what, c.better)
-		}
-	}
-}
-
-// When lists are combined, only an item that no list has had counts as missing.
-func TestListsAddUp(t *testing.T) {
-	info := func(name string) streamInfo { return streamInfo{Config: streamSettings{Name: name}} }
-	first := listing{Streams: []streamInfo{info("SCALED"), info("DELETED")}, Missing: []string{"ELECTED", "DOWN"}}
-	all := listing{Streams: []streamInfo{info("ELECTED")}, Missing: []string{"SCALED", "NEW", "DOWN"}}.after(first)
-	if len(all.Streams) != 2 || all.Streams[1].Config.Name != "SCALED" || !slices.Equal(all.Missing, []string{"DOWN"}) {
-		t.Errorf("%+v", all)
-	}
-}
-
-func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
-	for name, c := range map[string]struct {
-		whole, replicas, answeringNodes int
-		isReplicated                    bool
-	}{
-		"all three":             {3, 3, 3, true},
-		"one is still copying":  {2, 3, 3, false},
-		"a node is down":        {2, 3, 2, true},
-		"one down, one copying": {1, 3, 2, false},
-		"no majority":           {1, 3, 1, false},
-		"one of two":            {1, 2, 1, false},
-		"no answer":             {0, 3, 0, false},
-	} {
-		if got := isReplicated(c.whole, c.replicas, c.answeringNodes); got != c.isReplicated {
-			t.Errorf("%s: %v", name, got)
 		}
 	}
 }

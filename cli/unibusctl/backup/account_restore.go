@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -48,6 +48,8 @@ type StreamReport struct {
 	Notes []string `json:"notes,omitempty"` // how it differs from the backup
 
 	saved        *savedStream
+	sources      []streamio.SourcePosition
+	isLiving     bool // the cluster had a stream of its name, which answered
 	isReplaced   bool // an empty stream is deleted first
 	isUnfinished bool // an interrupted restore has written it, but may not have given it its settings
 }
@@ -55,16 +57,17 @@ type StreamReport struct {
 // name returns the stream's name in the cluster.
 func (r *StreamReport) name() string { return cmp.Or(r.As, r.Stream) }
 
-// contents describes the stream as it is written.
-func (r *StreamReport) contents() StreamContents {
-	s := r.StreamContents
-	s.Stream = r.name()
-	return s
+// original describes the stream as it is to be written.
+func (r *StreamReport) original() streamio.Stream {
+	return streamio.Stream{
+		Config: r.saved.settings, Created: r.saved.Created, Extent: r.Extent, Bytes: r.Bytes,
+		LargestMessage: r.saved.sizes.stored, Consumers: r.consumers(),
+	}
 }
 
 // consumers returns the consumers to restore. A copy under another name gets none, because they would deliver its
 // messages a second time.
-func (r *StreamReport) consumers() []streamConsumer {
+func (r *StreamReport) consumers() []streamio.Consumer {
 	if r.As != "" {
 		return nil
 	}
@@ -92,21 +95,39 @@ type accountRestorer struct {
 	// interruptedSince returns when an unfinished restore of the same streams from this backup began, or the zero time. It may be nil.
 	interruptedSince func(context.Context) (time.Time, error)
 
-	clients map[bus.AppAccount]*accountClient
-	mu      sync.Mutex // guards the reports' Action while streams are written
+	clients map[bus.AppAccount]*streamio.Client
+	living  map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster had, and that stay
 	report  []*StreamReport
+
+	up, down link
+	logMu    sync.Mutex
+}
+
+// client may be called only during the plan.
+func (r *accountRestorer) client(account bus.AppAccount) *streamio.Client {
+	if r.clients[account] == nil {
+		r.clients[account] = r.options.Login.client(account)
+	}
+	return r.clients[account]
+}
+
+func (r *accountRestorer) reader(report *StreamReport) streamio.ReadFunc {
+	return func(each func(streamio.Message) error) error {
+		return r.backup.readMessages(report.saved, func(m streamio.Message) error { return each(report.renameSubject(m)) })
+	}
 }
 
 func (r *accountRestorer) close() {
 	for _, c := range r.clients {
-		c.close()
+		c.Close()
 	}
 }
 
 // plan decides about each stream of accounts without writing anything, and adds the result to out. It returns a bus.Conflict
 // error if an account is not declared or too small.
 func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents, out *Report) error {
-	r.clients = map[bus.AppAccount]*accountClient{}
+	r.clients = map[bus.AppAccount]*streamio.Client{}
+	r.living = map[bus.AppAccount][]jsapi.StreamInfo{}
 	var declared map[string]sys.AppAccounts
 	for _, a := range accounts {
 		isSkipped := slices.Contains(r.options.Skip, a.Account)
@@ -140,9 +161,18 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 		}
 	}
 	out.Streams = r.report
-	var err error
+	err := r.planOrigins(ctx)
+	if err != nil {
+		return err
+	}
 	out.MissingShares, err = r.findMissingShares(ctx, accounts)
 	return err
+}
+
+func (r *StreamReport) fail(err error) {
+	r.Action = ActionFail
+	r.Verified = false
+	r.Reason = withHint(err)
 }
 
 func (r *StreamReport) skip(format string, args ...any) {
@@ -150,88 +180,11 @@ func (r *StreamReport) skip(format string, args ...any) {
 	r.Reason = fmt.Sprintf(format, args...)
 }
 
-// maxDiskOverrun is about what an account can store before all servers know that it is full.
-const maxDiskOverrun = 32 << 20
-
-// declareHint tells how to give an account a row or other limits.
-const declareHint = "in nodes.env, and apply that with deploy stage and cluster rollout reload (on one machine: local account add); or add --skip-account %s"
-
-func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, streams []*StreamReport) error {
-	for _, node := range slices.Sorted(maps.Keys(declared)) {
-		if _, ok := declared[node][account]; ok {
-			continue
-		}
-		return bus.E(bus.Conflict, "the backup has streams of account %s, which %s does not declare; they need %s%s",
-			account, node, strings.Join(needsOf(streams, accountUsage{}).beyond(accountLimits{}), " "), adviseHeadroom(streams, accountUsage{})).
-			WithHint("declare it "+declareHint, account)
-	}
-	return nil
-}
-
-// needsOf returns the limits that an account needs for the streams to be written. The disk must hold both all that is stored and
-// all that max_bytes reserves.
-func needsOf(streams []*StreamReport, now accountUsage) accountLimits {
-	needs := accountLimits{Streams: now.Streams}
-	for _, report := range streams {
-		if report.Action != ActionWrite {
-			continue
-		}
-		now.Stored += report.Bytes * int64(report.Replicas)
-		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
-		if !report.isReplaced {
-			needs.Streams++
-		}
-		if !report.isReplaced && report.As == "" {
-			now.Reserved += max(report.saved.settings.MaxBytes, 0) * int64(report.Replicas)
-		}
-	}
-	needs.Disk = max(now.Stored, now.Reserved)
-	return needs
-}
-
-// adviseHeadroom returns a clause that names the disk limit which the streams to be written need in order to discard their old
-// messages when full. It returns "" if the account has that much. This is only advice, because a backup must always fit into the
-// account that it was made from.
-func adviseHeadroom(streams []*StreamReport, now accountUsage) string {
-	// What is stored already may or may not be within a reservation, so this errs on the large side.
-	space := bus.AppReservation{Reserved: now.Reserved, Unreserved: now.Stored}
-	for _, report := range streams {
-		if report.Action != ActionWrite {
-			continue
-		}
-		switch maxBytes := report.saved.settings.MaxBytes; {
-		case maxBytes <= 0 || report.As != "":
-			space.Unreserved += report.Bytes * int64(report.Replicas)
-		case !report.isReplaced:
-			space.Reserved += maxBytes * int64(report.Replicas)
-		}
-	}
-	if now.Limits.Disk < 0 || !space.LacksHeadroom(now.Limits.Disk) {
-		return ""
-	}
-	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages", (space.Needed()+1<<20-1)>>20)
-}
-
-// beyond returns the values of l that exceed limits, as they are written in the inventory.
-func (l accountLimits) beyond(limits accountLimits) (words []string) {
-	if limits.Disk >= 0 && l.Disk > limits.Disk {
-		words = append(words, fmt.Sprintf("disk=%dMB", (l.Disk+1<<20-1)>>20))
-	}
-	if limits.Streams >= 0 && l.Streams > limits.Streams {
-		words = append(words, fmt.Sprintf("streams=%d", l.Streams))
-	}
-	if limits.Consumers >= 0 && l.Consumers > limits.Consumers {
-		words = append(words, fmt.Sprintf("consumers=%d", l.Consumers))
-	}
-	return words
-}
-
 func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccount, streams []*StreamReport) error {
-	c := &accountClient{account: account, login: r.options.Login}
-	r.clients[account] = c
-	var list listing
-	err := retry(ctx, leaderTimeout, func() (err error) {
-		list, err = c.listOnce(ctx, "STREAM.LIST")
+	c := r.client(account)
+	var list streamio.Listing
+	err := streamio.Retry(ctx, streamio.LeaderTimeout, func() (err error) {
+		list, err = c.ListOnce(ctx, "STREAM.LIST")
 		return err
 	})
 	if err != nil {
@@ -242,45 +195,31 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 			return err
 		}
 	}
+	r.living[account] = slices.DeleteFunc(list.Streams, func(s jsapi.StreamInfo) bool {
+		return slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.isReplaced && report.name() == s.Config.Name })
+	})
 	if !slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.Action == ActionWrite }) {
 		return nil
 	}
-	if err := checkMaxPayload(ctx, c, streams); err != nil {
+	if err := checkMaxPayload(ctx, c, account, streams); err != nil {
 		return err
 	}
-	var usage accountUsage
-	if err := c.query(ctx, "INFO", nil, &usage); err != nil {
+	var usage jsapi.AccountInfo
+	if err := c.Query(ctx, "INFO", nil, &usage); err != nil {
 		return accountError(account, err)
 	}
 	needs := needsOf(streams, usage)
-	lacking := needs.beyond(usage.Limits)
+	lacking := beyond(needs, usage.Limits)
 	if len(lacking) == 0 {
 		return nil
 	}
 	why := ""
-	if beyond := needs.Disk - usage.Limits.Disk; beyond > 0 && beyond <= max(maxDiskOverrun, usage.Limits.Disk/10) {
+	if overrun := needs.Disk - usage.Limits.Disk; overrun > 0 && overrun <= max(maxDiskOverrun, usage.Limits.Disk/10) {
 		why = " (a full account exceeds its limit a little, which a restore may not)"
 	}
 	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
 		account, strings.Join(lacking, " "), why, adviseHeadroom(streams, usage)).
 		WithHint("raise its limits "+declareHint, account)
-}
-
-// checkMaxPayload returns a bus.Conflict error if the servers would refuse a message of the backup, because max_payload was higher
-// when the message was stored.
-func checkMaxPayload(ctx context.Context, c *accountClient, streams []*StreamReport) error {
-	nc, err := c.conn(ctx)
-	if err != nil {
-		return accountError(c.account, err)
-	}
-	for _, report := range streams {
-		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
-			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
-				report.Stream, c.account, size, (size+1<<20-1)>>20).
-				WithHint("raise it in nats.conf, and apply that with deploy stage and cluster rollout reload; or add --skip-account %s", c.account)
-		}
-	}
-	return nil
 }
 
 func accountError(account bus.AppAccount, err error) error {
@@ -290,13 +229,13 @@ func accountError(account bus.AppAccount, err error) error {
 	return bus.E(bus.Unavailable, "account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
 }
 
-func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, report *StreamReport, list listing) error {
-	i := slices.IndexFunc(list.Streams, func(s streamInfo) bool { return s.Config.Name == report.name() })
+func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, report *StreamReport, list streamio.Listing) error {
+	i := slices.IndexFunc(list.Streams, func(s jsapi.StreamInfo) bool { return s.Config.Name == report.name() })
 	isMissing := slices.Contains(list.Missing, report.name())
 	if i < 0 && !isMissing {
 		return nil
 	}
-	isEmpty, err := c.isEmpty(ctx, report.name(), 0)
+	isEmpty, err := c.IsEmpty(ctx, report.name(), 0)
 	backupHasMore := isMissing || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
 	switch {
 	case err != nil:
@@ -309,32 +248,6 @@ func (r *accountRestorer) planStream(ctx context.Context, c *accountClient, repo
 		return r.planExistingStream(ctx, c, report, list.Streams[i])
 	}
 	return ctx.Err()
-}
-
-// isEmpty reports whether a listed stream has never had a message. That includes a stream that is listed but that no server has, which
-// a failed restore leaves behind. A server also answers "not found" while it starts or lacks a leader, so that answer counts only once
-// it has lasted for the time patience.
-func (c *accountClient) isEmpty(ctx context.Context, name string, patience time.Duration) (isEmpty bool, err error) {
-	trustedFrom := time.Now().Add(patience)
-	err = retry(ctx, leaderTimeout+patience, func() error {
-		var info streamInfo
-		err := c.call(ctx, "STREAM.INFO."+name, nil, &info)
-		switch isAbsent := jsapi.HasErrCode(err, jsapi.CodeStreamNotFound); {
-		case isAbsent && time.Now().Before(trustedFrom):
-			return errNoResponse
-		case isAbsent:
-			isEmpty = true
-			return nil
-		case err != nil:
-			trustedFrom = time.Now().Add(patience)
-			return err
-		case info.Cluster.Leader == "" && info.State.LastSeq == 0: // another replica may have more
-			return errNoLeader
-		}
-		isEmpty = info.State.LastSeq == 0
-		return nil
-	})
-	return isEmpty, err
 }
 
 func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
@@ -353,10 +266,11 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 // planExistingStream finds out whether a stream that exists in the cluster is the same as in the backup. It counts
 // as the same if it has all messages of the backup, or if an interrupted restore has written it and it lacks only
 // messages that its limits or consumers remove.
-func (r *accountRestorer) planExistingStream(ctx context.Context, c *accountClient, report *StreamReport, here streamInfo) error {
+func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, here jsapi.StreamInfo) error {
+	report.isLiving = true
 	isMarked := here.Config.Metadata[unfinishedKey] == report.saved.SHA256
 	isOwn := isMarked
-	if !isOwn && r.interruptedSince != nil && here.Config.removesMessages() {
+	if !isOwn && r.interruptedSince != nil && here.Config.RemovesMessages() {
 		began, err := r.interruptedSince(ctx)
 		if err != nil {
 			return err
@@ -365,7 +279,8 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *accountClie
 	}
 	if here.State.LastSeq >= report.LastSeq && (isOwn || here.State.Messages >= report.Messages) {
 		missing, err := r.compare(ctx, c, report)
-		if err == nil && (missing == 0 || isOwn) {
+		mayLack := isOwn && report.As == "" && report.saved.settings.RemovesMessages()
+		if err == nil && (missing == 0 || mayLack) {
 			report.Action = ActionSame
 			report.Verified = missing == 0
 			report.isUnfinished = isMarked
@@ -428,6 +343,7 @@ func (r *Restorable) RestoreAccount(
 		if err := streams.write(ctx); err != nil {
 			return bus.Change{}, err
 		}
+		streams.releaseConsumers(ctx)
 		failure = out.StreamsError() // recorded in the audit log, where a repeated restore learns that this one is unfinished
 		return bus.Change{Verified: failure == nil}, failure
 	})

@@ -10,12 +10,14 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/klauspost/compress/s2"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -62,8 +64,8 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 		sources = append(sources, partSource{
 			name: accountPartPrefix + string(account), created: at,
 			forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				s := &accountSaver{client: &accountClient{account: account, login: login}, contents: contents, at: at, emit: emit, early: early}
-				defer s.client.close()
+				s := &accountSaver{client: login.client(account), login: login, contents: contents, at: at, emit: emit, early: early}
+				defer s.client.Close()
 				return stream.Extent{}, s.save(ctx)
 			},
 		})
@@ -73,15 +75,19 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 
 // accountSaver writes the part of one account.
 type accountSaver struct {
-	client   *accountClient
+	client   *streamio.Client
+	login    AccountLogin
 	contents *AccountContents
 	at       time.Time
 	emit     func(stream.Record) error
 	early    []earlyConsumer
 
+	replicasMu  sync.Mutex
+	replicasAt  time.Time                      // when they were requested
 	replicas    map[string][]appstream.Replica // the latest reports of the servers, by node
-	hasFoundGap bool
+	hasFoundGap atomic.Bool
 
+	// These, and contents, belong to the stream whose turn it is.
 	attempt  uint64
 	writeErr error // writing the backup has failed; unlike an error of the cluster, that ends the backup
 }
@@ -115,12 +121,17 @@ func (s *accountSaver) save(ctx context.Context) error {
 		s.omit(Omission{Why: withHint(err), Failed: true})
 	}
 	// Consumers are read first, so that none is ahead of the copy of its stream.
-	consumers := s.listConsumers(ctx, streams)
-	for i, info := range streams {
-		if s.writeErr != nil || ctx.Err() != nil {
-			break
-		}
-		s.saveStream(ctx, info.Config.Name, &consumers[i])
+	savers := make([]*streamSaver, len(streams))
+	var surveying sync.WaitGroup
+	if slices.ContainsFunc(streams, func(info jsapi.StreamInfo) bool { return info.Config.Replicas > 1 }) {
+		surveying.Go(func() { s.fetchReplicas(ctx) })
+	}
+	streamio.ForEach(streams, maxConcurrentLists, func(i int, info jsapi.StreamInfo) {
+		savers[i] = &streamSaver{accountSaver: s, listed: info, consumers: s.listConsumers(ctx, info)}
+	})
+	surveying.Wait()
+	for _, wave := range streamio.InWaves(savers, isCopiedAfter) {
+		s.saveTogether(ctx, wave)
 	}
 	return cmp.Or(s.writeErr, ctx.Err())
 }
@@ -134,9 +145,9 @@ func withHint(err error) string {
 	return err.Error()
 }
 
-// listStreams returns the streams to copy, in their order, and reports the others.
-func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
-	list, err := s.client.list(ctx, "STREAM.LIST", time.Now().Add(leaderTimeout))
+// listStreams returns the streams to copy, and reports the others.
+func (s *accountSaver) listStreams(ctx context.Context) ([]jsapi.StreamInfo, error) {
+	list, err := s.client.List(ctx, "STREAM.LIST", time.Now().Add(streamio.LeaderTimeout))
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +155,7 @@ func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
 	for _, name := range list.Missing {
 		missing[name] = true
 	}
-	var streams []streamInfo
+	var streams []jsapi.StreamInfo
 	listed := map[string]bool{} // a stream created during the listing can make another appear on two pages
 	for _, info := range list.Streams {
 		name := info.Config.Name
@@ -161,88 +172,35 @@ func (s *accountSaver) listStreams(ctx context.Context) ([]streamInfo, error) {
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
 		s.omit(Omission{Stream: name, Why: whyUnreachable, Failed: true})
 	}
-	slices.SortStableFunc(streams, func(a, b streamInfo) int { return copyRank(a.Config) - copyRank(b.Config) })
 	return streams, nil
 }
 
-// copyRank orders the streams so that no message gets lost between an origin and a stream that mirrors or sources it. The copy of the
+// isCopiedAfter orders the streams so that no message gets lost between an origin and a stream that mirrors or sources it. The copy of the
 // mirror or sourcing stream must not be ahead of its origin's, or it would skip new messages after a restore. But an origin that
 // removes what it has delivered comes first, or a message could be in neither copy.
-func copyRank(s streamSettings) int {
-	switch {
-	case s.removesConsumed():
-		return 0
-	case s.Mirror != nil || len(s.Sources) > 0:
-		return 1
-	}
-	return 2
+func isCopiedAfter(s, other *streamSaver) bool {
+	own, others := &s.listed.Config, &other.listed.Config
+	return (others.Follows(own.Name) && !own.RemovesConsumed()) || (own.Follows(others.Name) && others.RemovesConsumed())
 }
 
 // listedConsumers are the consumers of one stream.
 type listedConsumers struct {
-	listing
+	streamio.Listing
 	err           error
 	streamCreated time.Time // tells their stream from a later one of its name
 }
 
-func (c *accountClient) listConsumers(ctx context.Context, info streamInfo) listedConsumers {
+func (s *accountSaver) listConsumers(ctx context.Context, info jsapi.StreamInfo) listedConsumers {
 	out := listedConsumers{streamCreated: info.Created}
-	out.listing, out.err = c.list(ctx, "CONSUMER.LIST."+info.Config.Name, time.Now().Add(leaderTimeout))
+	out.Listing, out.err = s.client.List(ctx, "CONSUMER.LIST."+info.Config.Name, time.Now().Add(streamio.LeaderTimeout))
 	return out
 }
 
-func (s *accountSaver) listConsumers(ctx context.Context, streams []streamInfo) []listedConsumers {
-	out := make([]listedConsumers, len(streams))
-	slots := make(chan struct{}, maxConcurrentLists)
-	var all sync.WaitGroup
-	for i, info := range streams {
-		slots <- struct{}{}
-		all.Go(func() {
-			defer func() { <-slots }()
-			out[i] = s.client.listConsumers(ctx, info)
-		})
-	}
-	all.Wait()
-	return out
-}
-
-// selectConsumers returns the consumers to restore with messages up to lastSeq, and the names of those whose position is unknown.
-func selectConsumers(list listing, lastSeq uint64) (kept []streamConsumer, unknown []string) {
-	unknown = slices.Clone(list.Missing)
-	namelessTransient := 0
-	for _, c := range list.Consumers {
-		settings := settingsOf(c.Config)
-		isDown := c.Name == ""
-		switch {
-		case settings.isTransient() && isDown && settings.Name == "":
-			namelessTransient++
-		case settings.isTransient():
-			unknown = slices.DeleteFunc(unknown, func(name string) bool { return name == settings.Name })
-		case isDown:
-		case slices.ContainsFunc(kept, func(other streamConsumer) bool { return other.Name == c.Name }):
-		default:
-			state := c.consumerState
-			if c.Unacknowledged > 0 { // the server does not say which ones
-				state.Delivered = state.AckFloor
-			}
-			state.Delivered.Stream = min(state.Delivered.Stream, lastSeq)
-			state.AckFloor.Stream = min(state.AckFloor.Stream, lastSeq)
-			kept = append(kept, streamConsumer{
-				Name: c.Name, Config: c.Config, State: state,
-				Created: c.Created, Reached: c.Delivered, Unacknowledged: c.Unacknowledged, Redelivered: c.Redelivered,
-			})
-		}
-	}
-	if len(unknown) == namelessTransient {
-		return kept, nil
-	}
-	slices.Sort(unknown)
-	return kept, unknown
-}
-
-func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *listedConsumers) {
+func (s *streamSaver) saveStream(ctx context.Context) {
+	name, consumers := s.listed.Config.Name, &s.consumers
 	saved, lacks, err := s.copyWhole(ctx, name, consumers)
-	if errors.Is(err, errStreamDeleted) {
+	s.takeTurn()
+	if errors.Is(err, streamio.ErrStreamDeleted) {
 		return
 	}
 	if err != nil {
@@ -250,8 +208,8 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 		return
 	}
 	var unknown []string
-	appStream := bus.AppStream{Account: s.client.account, Name: name}
-	saved.ConsumerStates, unknown = selectConsumers(withEarlyPositions(consumers.listing, appStream, s.early), saved.LastSeq)
+	appStream := bus.AppStream{Account: s.contents.Account, Name: name}
+	saved.ConsumerStates, unknown = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.early), saved.LastSeq)
 	saved.Consumers = len(saved.ConsumerStates)
 	if err := s.writeJSON(keyStream, saved); err != nil {
 		s.writeErr = err
@@ -260,7 +218,7 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 	s.contents.addStream(saved)
 	if lacks == "" && saved.Replicas == 1 {
 		// Nothing else shows this loss, and a complete backup would let --keep remove the last one that has those messages.
-		lacks = s.client.login.Losses()[appStream.FullName()]
+		lacks = s.login.Losses()[appStream.FullName()]
 	}
 	if lacks != "" {
 		s.omit(Omission{Stream: name, Why: lacks, Failed: true, Partial: true})
@@ -275,27 +233,27 @@ func (s *accountSaver) saveStream(ctx context.Context, name string, consumers *l
 
 // copyWhole copies a stream from its leader, and again from another replica if that replica has more messages. Only the last attempt
 // counts. lacks says why even the last attempt may not have all messages.
-func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, lacks string, err error) {
-	search := replicaSearch{saver: s, name: name}
+func (s *streamSaver) copyWhole(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, lacks string, err error) {
+	search := replicaSearch{saver: s.accountSaver, name: name}
 	listedCreated := consumers.streamCreated
 	for attempt := 1; ; attempt++ {
 		// A request for a snapshot gets no response if the stream is gone or has no leader. waitForLeader tells the two cases apart.
-		info, err := s.client.waitForLeader(ctx, name)
+		info, err := s.client.WaitForLeader(ctx, name)
 		if err != nil {
 			return nil, "", err
 		}
 		isLast := attempt == maxCopyAttempts
 		if isLast && !info.Created.Equal(listedCreated) && info.Created.After(s.at) { // a program keeps recreating the stream
-			return nil, "", errStreamDeleted
+			return nil, "", streamio.ErrStreamDeleted
 		}
 		if !info.Created.Equal(consumers.streamCreated) || jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) {
-			*consumers = s.client.listConsumers(ctx, info)
+			*consumers = s.listConsumers(ctx, info)
 		}
 		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLast {
 			continue
 		}
 		copied, err := s.copyMessages(ctx, info)
-		if s.writeErr != nil || (err != nil && isLast) {
+		if err != nil && (isLast || ctx.Err() != nil || s.hasFailedToWrite()) {
 			return nil, "", err
 		}
 		if err != nil {
@@ -305,6 +263,7 @@ func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *li
 		found := search.findGap(ctx, copied)
 		switch {
 		case found.what == "":
+			s.takeTurn()
 			s.contents.differences = append(s.contents.differences, search.differences...)
 			return copied.saved, "", nil
 		case isLast:
@@ -321,14 +280,14 @@ func (s *accountSaver) copyWhole(ctx context.Context, name string, consumers *li
 }
 
 // copyMessages makes one attempt to write the messages of a stream.
-func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*streamCopy, error) {
-	s.attempt++
+func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo) (*streamCopy, error) {
+	s.beginAttempt(before.State.Bytes)
 	name := before.Config.Name
 	c := &streamCopy{saver: s, name: name, before: before, tally: newTally(), seed: maphash.MakeSeed()}
-	if before.Config.replacesMessages() {
+	if before.Config.ReplacesMessages() {
 		c.subjects = map[uint64]bool{}
 	}
-	start, err := s.client.snapshot(ctx, name, smallChunkBytes, c.add)
+	start, err := s.client.Snapshot(ctx, name, streamio.SmallChunkBytes, c.add)
 	c.start = start.State
 	c.ofSnapshot = c.messages
 	if err == nil && c.subjects != nil && c.messages < start.State.Messages {
@@ -338,12 +297,12 @@ func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*st
 		err = c.flush()
 	}
 	if wanted := before.Config; err == nil && before.Cluster.Desired != nil { // during scaling or a move, a snapshot still has the old settings
-		start.Config, err = withFields(start.Config, fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
+		start.Config = jsapi.WithFields(start.Config, jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
 	}
 	if err != nil {
 		return nil, err
 	}
-	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created}
+	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
 	saved.Stream = name
 	saved.Bytes = c.bytes
 	saved.Replicas = before.Config.Replicas
@@ -358,29 +317,29 @@ func (s *accountSaver) copyMessages(ctx context.Context, before streamInfo) (*st
 // streamCopy is one attempt to copy the messages of a stream.
 type streamCopy struct {
 	*tally
-	saver *accountSaver
+	saver *streamSaver
 	name  string
 	batch []byte
 
-	before     streamInfo
-	start      streamState  // of the leader, when its snapshot began
-	ofSnapshot uint64       // the number of messages in the snapshot
-	sequences  sequenceSet  // of all messages
-	saved      *savedStream // the result
+	before     jsapi.StreamInfo
+	start      jsapi.StreamState    // of the leader, when its snapshot began
+	ofSnapshot uint64               // the number of messages in the snapshot
+	sequences  streamio.SequenceSet // of all messages
+	saved      *savedStream         // the result
 
 	subjects map[uint64]bool // hashes of the subjects that the copy has; nil unless the stream replaces messages
 	seed     maphash.Seed
 }
 
-func (c *streamCopy) add(e entry) error {
+func (c *streamCopy) add(e streamio.Message) error {
 	if err := c.tally.add(e); err != nil {
 		return err
 	}
-	c.sequences.add(e.seq)
+	c.sequences.Add(e.Seq)
 	if c.subjects != nil {
-		c.subjects[maphash.String(c.seed, e.name)] = true
+		c.subjects[maphash.String(c.seed, e.Subject)] = true
 	}
-	c.batch = e.appendTo(c.batch)
+	c.batch = e.AppendTo(c.batch)
 	if len(c.batch) < batchBytes {
 		return nil
 	}
@@ -393,19 +352,19 @@ func (c *streamCopy) flush() error {
 	}
 	block := s2.Encode(nil, c.batch)
 	c.batch = c.batch[:0]
-	return c.saver.write(keyMessages, block)
+	return c.saver.writeMessages(block)
 }
 
 // addReplacements adds the messages that have replaced others during the snapshot, which ended at sequence end. Without them, a
 // key that was written before the snapshot reached it would have no value at all.
 func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
 	client := c.saver.client
-	subjects, last, err := client.subjects(ctx, c.name)
+	subjects, last, err := client.Subjects(ctx, c.name)
 	if err != nil {
 		return err
 	}
 	for next := end + 1; next <= last; next = c.last + 1 {
-		e, found, err := client.message(ctx, c.name, fields{"seq": next, "next_by_subj": ">"})
+		e, found, err := client.NextMessage(ctx, c.name, next)
 		if err != nil {
 			return err
 		}
@@ -418,12 +377,12 @@ func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
 	}
 	// A key that was replaced yet again is still missing, and reading on in order might never catch up with it. So fetch the last
 	// message of each missing subject.
-	var latest []entry
+	var latest []streamio.Message
 	for _, subject := range subjects {
 		if c.subjects[maphash.String(c.seed, subject)] {
 			continue
 		}
-		e, found, err := client.message(ctx, c.name, fields{"last_by_subj": subject})
+		e, found, err := client.Message(ctx, c.name, jsapi.Fields{"last_by_subj": subject})
 		if err != nil {
 			return err
 		}
@@ -432,7 +391,7 @@ func (c *streamCopy) addReplacements(ctx context.Context, end uint64) error {
 			c.subjects[maphash.String(c.seed, subject)] = true
 		}
 	}
-	slices.SortFunc(latest, func(a, b entry) int { return cmp.Compare(a.seq, b.seq) })
+	slices.SortFunc(latest, func(a, b streamio.Message) int { return cmp.Compare(a.Seq, b.Seq) })
 	for _, e := range latest {
 		if err := c.add(e); err != nil {
 			return err

@@ -8,20 +8,22 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file has what a backup and a restore must know of the shares between accounts.
 
 // DeclaredShares returns the shares that any server of view's cluster has.
 func DeclaredShares(ctx context.Context, view *lease.View) (shares []bus.AppShare, err error) {
-	err = retry(ctx, leaderTimeout, func() error {
+	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
 		names, err := view.Nodes(ctx)
 		if err != nil {
 			return err
 		}
 		var responded int
 		if shares, responded, err = sys.RequestAppShares(ctx, view.Config().Conn, names); responded == 0 {
-			return errNoResponse
+			return streamio.ErrNoResponse
 		}
 		return err
 	})
@@ -39,10 +41,10 @@ type precedence struct{ first, then bus.AppAccount }
 // its own copy and a later position.
 type earlyConsumer struct {
 	share bus.AppShare
-	info  consumerInfo
+	info  jsapi.ConsumerInfo
 }
 
-// findPrecedences extends copyRank across accounts, for each shared consumer.
+// findPrecedences extends isCopiedAfter across accounts, for each shared consumer.
 func findPrecedences(
 	ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount,
 ) (all []precedence, early []earlyConsumer) {
@@ -62,25 +64,25 @@ func findPrecedences(
 
 // findConsumerOfCopy returns a shared consumer if it delivers to a mirror or source, from a stream that keeps what was consumed. If the
 // exporter cannot be read, the backup says so when it comes to that account.
-func findConsumerOfCopy(ctx context.Context, login AccountLogin, s bus.AppShare) (_ consumerInfo, isFound bool) {
-	c := &accountClient{account: s.From, login: login}
-	defer c.close()
-	var info streamInfo
-	if c.query(ctx, "STREAM.INFO."+s.Stream, nil, &info) != nil || info.Config.removesConsumed() {
-		return consumerInfo{}, false
+func findConsumerOfCopy(ctx context.Context, login AccountLogin, s bus.AppShare) (_ jsapi.ConsumerInfo, isFound bool) {
+	c := login.client(s.From)
+	defer c.Close()
+	var info jsapi.StreamInfo
+	if c.Query(ctx, "STREAM.INFO."+s.Stream, nil, &info) != nil || info.Config.RemovesConsumed() {
+		return jsapi.ConsumerInfo{}, false
 	}
-	list, _ := c.list(ctx, "CONSUMER.LIST."+s.Stream, time.Now().Add(leaderTimeout))
+	list, _ := c.List(ctx, "CONSUMER.LIST."+s.Stream, time.Now().Add(streamio.LeaderTimeout))
 	for _, consumer := range list.Consumers {
 		if consumer.Name == s.Consumer {
-			return consumer, settingsOf(consumer.Config).DeliverSubject != ""
+			return consumer, jsapi.ConsumerConfigOf(consumer.Config).DeliverSubject != ""
 		}
 	}
-	return consumerInfo{}, false
+	return jsapi.ConsumerInfo{}, false
 }
 
 // withEarlyPositions returns the consumers of a stream, with those of early at the positions that they had then. A consumer that was
 // made again in between keeps its own position.
-func withEarlyPositions(list listing, of bus.AppStream, early []earlyConsumer) listing {
+func withEarlyPositions(list streamio.Listing, of bus.AppStream, early []earlyConsumer) streamio.Listing {
 	list.Consumers = slices.Clone(list.Consumers)
 	for i, now := range list.Consumers {
 		for _, e := range early {
@@ -137,17 +139,4 @@ func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*Acc
 	}
 	running, err := r.options.Login.Shares(ctx)
 	return slices.DeleteFunc(saved, func(s bus.AppShare) bool { return slices.Contains(running, s) }), err
-}
-
-// findOrigin returns the stream that a sourceHeader in the writer's account names. For an origin behind a shared consumer,
-// nats-server adds hashes of the API prefix and the consumer to the name (stream.go, composeIName).
-func (w *streamWriter) findOrigin(name string) (account bus.AppAccount, streamName string) {
-	for _, a := range w.restorer.backup.accounts {
-		for _, s := range sharesTo(w.Account, a.Shares) {
-			if s.Kind == bus.ShareConsumer && name == s.Stream+":"+sys.PeerID(s.APIPrefix())+":C="+sys.PeerID(s.Consumer) {
-				return s.From, s.Stream
-			}
-		}
-	}
-	return w.Account, name
 }

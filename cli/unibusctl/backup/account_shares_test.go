@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 func TestOrderOfAccounts(t *testing.T) {
@@ -21,8 +23,8 @@ func TestOrderOfAccounts(t *testing.T) {
 }
 
 func TestOnlyTheSharedConsumerGetsItsEarlyPosition(t *testing.T) {
-	consumer := func(name string, created int64, position uint64) consumerInfo {
-		c := consumerInfo{Name: name, Created: time.Unix(created, 0)}
+	consumer := func(name string, created int64, position uint64) jsapi.ConsumerInfo {
+		c := jsapi.ConsumerInfo{Name: name, Created: time.Unix(created, 0)}
 		c.AckFloor.Stream = position
 		return c
 	}
@@ -30,7 +32,7 @@ func TestOnlyTheSharedConsumerGetsItsEarlyPosition(t *testing.T) {
 	early := []earlyConsumer{{bus.AppShare{From: "shop", Stream: "ORDERS"}, consumer("mirror", 1, 5)}}
 	for name, c := range map[string]struct {
 		of   bus.AppStream
-		now  consumerInfo
+		now  jsapi.ConsumerInfo
 		want uint64
 	}{
 		"the shared one":  {orders, consumer("mirror", 1, 9), 5},
@@ -39,7 +41,7 @@ func TestOnlyTheSharedConsumerGetsItsEarlyPosition(t *testing.T) {
 		"another stream":  {bus.AppStream{Account: "shop", Name: "JOBS"}, consumer("mirror", 1, 9), 9},
 		"another account": {bus.AppStream{Account: "ci", Name: "ORDERS"}, consumer("mirror", 1, 9), 9},
 	} {
-		got := withEarlyPositions(listing{Consumers: []consumerInfo{c.now}}, c.of, early)
+		got := withEarlyPositions(streamio.Listing{Consumers: []jsapi.ConsumerInfo{c.now}}, c.of, early)
 		if position := got.Consumers[0].AckFloor.Stream; position != c.want {
 			t.Errorf("%s: the position is %d, want %d", name, position, c.want)
 		}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -16,61 +15,17 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/jsapi"
 )
-
-func sampleEntries() []entry {
-	return []entry{
-		{name: "orders.new", nanos: 1, seq: 4, header: []byte("NATS/1.0\r\nA: b\r\n\r\n"), data: []byte("one")},
-		{name: "orders.\xff", nanos: 2, seq: 7, header: []byte{}, data: []byte{}},
-	}
-}
-
-func encodeEntries(entries []entry) (b []byte) {
-	for _, e := range entries {
-		b = e.appendTo(b)
-	}
-	return b
-}
-
-func compress(t *testing.T, plain []byte) *bytes.Buffer {
-	var out bytes.Buffer
-	w := s2.NewWriter(&out)
-	if _, err := w.Write(plain); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
-	return &out
-}
-
-// A snapshot that is cut short is refused, wherever the cut is.
-func TestSnapshotMustBeWhole(t *testing.T) {
-	entries := slices.Concat([]entry{{name: "state.json", data: []byte("{}")}}, sampleEntries(), []entry{{}})
-	whole := append([]byte(archiveMagic), encodeEntries(entries)...)
-	var got []entry
-	err := readArchive(compress(t, whole), func(e entry) error {
-		got = append(got, e)
-		return nil
-	})
-	if err != nil || !reflect.DeepEqual(got, sampleEntries()) {
-		t.Fatalf("%+v: %v", got, err)
-	}
-	for size := range whole {
-		if readArchive(compress(t, whole[:size]), func(entry) error { return nil }) == nil {
-			t.Errorf("%d of %d bytes pass for a snapshot", size, len(whole))
-		}
-	}
-}
 
 func FuzzReadBatch(f *testing.F) {
 	f.Add(encodeEntries(sampleEntries()))
 	f.Add(bytes.Repeat([]byte{0xff}, 60))
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		size := 0
-		err := readBatch(s2.Encode(nil, plain), func(e entry) error {
-			size += len(e.name) + len(e.header) + len(e.data)
+		err := readBatch(s2.Encode(nil, plain), func(e streamio.Message) error {
+			size += len(e.Subject) + len(e.Header) + len(e.Data)
 			return nil
 		})
 		if err == nil && size > len(plain) {
@@ -147,65 +102,22 @@ func TestAccountPartIsChecked(t *testing.T) {
 	}
 }
 
-// A sourced message loses the identity of its origin only if the origin is the stream that the backup has.
-func TestSourceIdentity(t *testing.T) {
-	report := func(account bus.AppAccount, name, action string) *StreamReport {
-		return &StreamReport{Account: account, StreamContents: StreamContents{Stream: name, Extent: stream.Extent{LastSeq: 9}}, Action: action}
-	}
-	reports := []*StreamReport{
-		report("shop", "NEW", ActionWrite), report("shop", "SAME", ActionSame), report("shop", "OTHER", ActionSkip), report("ci", "CI", ActionWrite),
-	}
-	w := &streamWriter{StreamReport: reports[0], restorer: &accountRestorer{backup: &Restorable{}, report: reports}}
-	for position, wantIdentity := range map[string]string{"NEW 9": "", "SAME 1": "", "NEW 10": " id", "OTHER 1": " id", "CI 1": " id"} {
-		const header = "NATS/1.0\r\nA: b\r\nNats-Stream-Source: %s > > a.b%s\r\nC: d\r\n\r\n"
-		got := withoutSourceIdentity(entry{header: fmt.Appendf(nil, header, position, " id")}, w.isRestoredOrigin)
-		if want := fmt.Sprintf(header, position, wantIdentity); string(got.header) != want {
-			t.Errorf("%q, want %q", got.header, want)
-		}
-	}
-}
-
-// No consumer is ahead of an unacknowledged message or of its stream's copy, and the consumers of watchers are neither
-// saved nor reported as missing.
-func TestConsumerPositions(t *testing.T) {
-	var list listing
-	err := json.Unmarshal([]byte(`{"missing":["lost","watch2","silent"],"consumers":[
-		{"name":"busy","config":{"durable_name":"busy"},"num_ack_pending":2,
-			"delivered":{"consumer_seq":8,"stream_seq":8},"ack_floor":{"consumer_seq":5,"stream_seq":5}},
-		{"name":"ahead","config":{"durable_name":"ahead","mem_storage":true},
-			"delivered":{"consumer_seq":12,"stream_seq":12},"ack_floor":{"consumer_seq":12,"stream_seq":12}},
-		{"name":"watch1","config":{"name":"watch1","mem_storage":true}},
-		{"config":{"name":"watch2","mem_storage":true}},
-		{"config":{"name":"lost","durable_name":"lost"}}]}`), &list)
-	if err != nil {
-		t.Fatal(err)
-	}
-	kept, unknown := selectConsumers(list, 10)
-	var got []string
-	for _, c := range kept {
-		got = append(got, fmt.Sprint(c.Name, c.State))
-	}
-	if !slices.Equal(got, []string{"busy{{5 5} {5 5}}", "ahead{{12 10} {12 10}}"}) || !slices.Equal(unknown, []string{"lost", "silent"}) {
-		t.Errorf("kept %q, unknown %q", got, unknown)
-	}
-}
-
 func TestLimitsThatARestoreNeeds(t *testing.T) {
 	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
 		return &StreamReport{
 			Action: action, StreamContents: StreamContents{Bytes: bytes, Replicas: replicas, Consumers: consumers},
-			saved: &savedStream{settings: streamSettings{Removal: jsapi.Removal{MaxBytes: maxBytes}}},
+			saved: &savedStream{settings: jsapi.StreamConfig{Removal: jsapi.Removal{MaxBytes: maxBytes}}},
 		}
 	}
 	stored := report(ActionWrite, 2<<20, -1, 3, 4)
 	reserved := report(ActionWrite, 0, 7<<20, 1, 0)
 	streams := []*StreamReport{stored, reserved, report(ActionSame, 1<<30, -1, 3, 99)}
-	for want, usage := range map[string]accountUsage{
-		"":                               {Limits: accountLimits{7 << 20, 2, 4}},
-		"disk=7MB streams=2 consumers=4": {Limits: accountLimits{7<<20 - 1, 1, 3}},
-		"disk=9MB streams=3":             {Stored: 2<<20 + 1, Streams: 1, Limits: accountLimits{7 << 20, 2, -1}},
+	for want, usage := range map[string]jsapi.AccountInfo{
+		"":                               {Limits: jsapi.AccountLimits{Disk: 7 << 20, Streams: 2, Consumers: 4}},
+		"disk=7MB streams=2 consumers=4": {Limits: jsapi.AccountLimits{Disk: 7<<20 - 1, Streams: 1, Consumers: 3}},
+		"disk=9MB streams=3":             {Disk: 2<<20 + 1, Streams: 1, Limits: jsapi.AccountLimits{Disk: 7 << 20, Streams: 2, Consumers: -1}},
 	} {
-		if got := strings.Join(needsOf(streams, usage).beyond(usage.Limits), " "); got != want {
+		if got := strings.Join(beyond(needsOf(streams, usage), usage.Limits), " "); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -213,10 +125,10 @@ func TestLimitsThatARestoreNeeds(t *testing.T) {
 	if err := checkDeclared("shop", declared, streams); !strings.Contains(fmt.Sprint(err), "n2 does not declare; they need disk=7MB") {
 		t.Errorf("an account that one server lacks: %v", err)
 	}
-	if got := adviseHeadroom(streams, accountUsage{}); !strings.Contains(got, "disk=17MB leaves the headroom") {
+	if got := adviseHeadroom(streams, jsapi.AccountInfo{}); !strings.Contains(got, "disk=17MB leaves the headroom") {
 		t.Errorf("6 MB stored and 7 MB reserved: %q", got)
 	}
-	if got := adviseHeadroom(streams, accountUsage{Limits: accountLimits{Disk: 17 << 20}}) + adviseHeadroom(streams[:1], accountUsage{}); got != "" {
+	if got := adviseHeadroom(streams, jsapi.AccountInfo{Limits: jsapi.AccountLimits{Disk: 17 << 20}}) + adviseHeadroom(streams[:1], jsapi.AccountInfo{}); got != "" {
 		t.Errorf("with headroom, or without max_bytes: %q", got)
 	}
 }
@@ -250,4 +162,18 @@ func TestRepairAsksAboutTokens(t *testing.T) {
 			t.Errorf("revive %v: %+v: %v", revive, written.LoginTokens(), err)
 		}
 	}
+}
+
+func sampleEntries() []streamio.Message {
+	return []streamio.Message{
+		{Subject: "orders.new", Nanos: 1, Seq: 4, Header: []byte("NATS/1.0\r\nA: b\r\n\r\n"), Data: []byte("one")},
+		{Subject: "orders.\xff", Nanos: 2, Seq: 7, Header: []byte{}, Data: []byte{}},
+	}
+}
+
+func encodeEntries(entries []streamio.Message) (b []byte) {
+	for _, e := range entries {
+		b = e.AppendTo(b)
+	}
+	return b
 }

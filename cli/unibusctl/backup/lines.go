@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/streamio"
 )
 
 // This file reads the lines of a backup's decrypted payload.
@@ -216,7 +217,7 @@ func (b *decodedBackup) scanRooms(h lineHandler) error {
 }
 
 // readMessages calls each for the messages of an account's stream, and reads nothing else of the backup.
-func (b *decodedBackup) readMessages(s *savedStream, each func(entry) error) error {
+func (b *decodedBackup) readMessages(s *savedStream, each func(streamio.Message) error) error {
 	for l, err := range decodeLines(io.NewSectionReader(b.payload, s.records.start, s.records.end-s.records.start)) {
 		if err == nil && l.Key == keyMessages {
 			err = readBatch(l.Data, each)

@@ -194,7 +194,9 @@ func (r *Restorable) Restore(
 		return out, err
 	}
 	out.ElapsedMS = time.Since(started).Milliseconds()
-	return out, WaitReplicas(ctx, live.Conn)
+	err = WaitReplicas(ctx, live.Conn)
+	streams.releaseConsumers(ctx)
+	return out, err
 }
 
 func countRevived(tokens []rescue.RestoredToken) (n int) {

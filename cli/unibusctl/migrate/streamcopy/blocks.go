@@ -16,7 +16,8 @@ import (
 
 	"github.com/minio/highwayhash"
 
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file reads the snapshots of nats-server before 2.15, which are the files of a stream's directory.
@@ -60,7 +61,7 @@ func forEachFile(r io.Reader, each func(name string, content io.Reader) error) e
 }
 
 // readBlocks calls each for the messages in a snapshot of the named stream, also for some that were deleted.
-func readBlocks(r io.Reader, stream string, each func(backup.Message) error) error {
+func readBlocks(r io.Reader, stream string, each func(streamio.Message) error) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
 		index, isBlock := strings.CutSuffix(path.Base(name), ".blk")
 		if !isBlock || path.Dir(name) != "msgs" {
@@ -86,7 +87,7 @@ func readBlocks(r io.Reader, stream string, each func(backup.Message) error) err
 }
 
 // readRecord returns the next message, whose sequence is 0 if the record is not a message. It returns io.EOF only between records.
-func readRecord(r io.Reader, checksum hash.Hash64) (m backup.Message, err error) {
+func readRecord(r io.Reader, checksum hash.Hash64) (m streamio.Message, err error) {
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return m, err
@@ -122,13 +123,13 @@ func readRecord(r io.Reader, checksum hash.Hash64) (m backup.Message, err error)
 	if !bytes.Equal(checksum.Sum(nil), body[end:]) {
 		return m, errDamagedRecord
 	}
-	return backup.Message{
+	return streamio.Message{
 		Subject: string(subject), Seq: seq, Nanos: int64(order.Uint64(head[12:])), Header: content[:headerBytes], Data: content[headerBytes:],
 	}, nil
 }
 
 // readConsumerFiles adds the states of the consumers in a snapshot to states.
-func readConsumerFiles(r io.Reader, states map[string]backup.ConsumerState) error {
+func readConsumerFiles(r io.Reader, states map[string]jsapi.ConsumerState) error {
 	return forEachFile(r, func(name string, content io.Reader) error {
 		if isState, _ := path.Match("obs/*/o.dat", name); !isState { // the pattern is valid
 			return nil
@@ -143,7 +144,7 @@ func readConsumerFiles(r io.Reader, states map[string]backup.ConsumerState) erro
 
 // decodeConsumerState reads the file o.dat: varints of the ack floor and the last delivery, and then the pending and the redelivered
 // messages, counted from the ack floor.
-func decodeConsumerState(data []byte) (s backup.ConsumerState, ok bool) {
+func decodeConsumerState(data []byte) (s jsapi.ConsumerState, ok bool) {
 	const magicAndVersion = "\x16\x02"
 	rest, ok := bytes.CutPrefix(data, []byte(magicAndVersion))
 	r := bytes.NewReader(rest)
@@ -157,14 +158,14 @@ func decodeConsumerState(data []byte) (s backup.ConsumerState, ok bool) {
 		ok = ok && err == nil
 		return n
 	}
-	s.AckFloor = backup.Sequences{Consumer: unsigned(), Stream: unsigned()}
-	s.Delivered = backup.Sequences{Consumer: unsigned(), Stream: unsigned()}
-	s.Pending = map[uint64]backup.PendingMessage{}
+	s.AckFloor = jsapi.SequencePair{Consumer: unsigned(), Stream: unsigned()}
+	s.Delivered = jsapi.SequencePair{Consumer: unsigned(), Stream: unsigned()}
+	s.Pending = map[uint64]jsapi.PendingMessage{}
 	if pending := unsigned(); pending > 0 {
 		base := signed()
 		for ; ok && pending > 0; pending-- {
 			seq := s.AckFloor.Stream + unsigned()
-			s.Pending[seq] = backup.PendingMessage{Sequence: s.AckFloor.Consumer + unsigned(), Timestamp: (base - signed()) * int64(time.Second)}
+			s.Pending[seq] = jsapi.PendingMessage{Sequence: s.AckFloor.Consumer + unsigned(), Timestamp: (base - signed()) * int64(time.Second)}
 		}
 	}
 	s.Redelivered = map[uint64]uint64{}

@@ -8,8 +8,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file compares the streams of both sides. It changes nothing.
@@ -21,6 +22,8 @@ type Comparison struct {
 	New       *Extent              `json:"new"` // nil if unibus lacks it, or it does not answer
 	Consumers []ConsumerComparison `json:"consumers"`
 	Problems  []string             `json:"problems"`
+	// Notes are differences that need not be faults, and what could not be compared.
+	Notes []string `json:"notes,omitempty"`
 	// IsUnknown is set if a side has not answered.
 	IsUnknown bool `json:"unknown,omitempty"`
 }
@@ -47,7 +50,7 @@ type Position struct {
 	Unacknowledged int    `json:"unacknowledged"`
 }
 
-func positionOf(c backup.Consumer) Position {
+func positionOf(c jsapi.ConsumerInfo) Position {
 	return Position{Delivered: c.Delivered.Stream, AckFloor: c.AckFloor.Stream, Unacknowledged: c.Unacknowledged}
 }
 
@@ -58,7 +61,7 @@ func Check(ctx context.Context, s Sides) ([]Comparison, error) {
 		return nil, err
 	}
 	all := make([]Comparison, len(names))
-	forEach(names, maxConcurrentQueries, func(i int, name string) {
+	streamio.ForEach(names, maxConcurrentQueries, func(i int, name string) {
 		c := &all[i]
 		*c = Comparison{Stream: name, Consumers: []ConsumerComparison{}, Problems: []string{}}
 		if err := s.compare(ctx, c, slices.Contains(hereNames, name)); err != nil {
@@ -73,16 +76,22 @@ func (c *Comparison) addProblem(format string, args ...any) {
 	c.Problems = append(c.Problems, fmt.Sprintf(format, args...))
 }
 
+func (c *Comparison) addNote(format string, args ...any) {
+	c.Notes = append(c.Notes, fmt.Sprintf(format, args...))
+}
+
 func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err error) {
 	var p pair
+	var hereErr error
+	if isListed { // first, so that what expires meanwhile is not missed here
+		p.here, hereErr = fetchCopy(ctx, s.New, c.Stream)
+	}
 	if p.old, err = fetchStream(ctx, s.Old, c.Stream); err != nil {
 		return s.explainOld(ctx, err)
 	}
 	c.Old = &Extent{Messages: p.old.State.Messages, LastSeq: p.old.State.LastSeq}
-	if isListed {
-		if p.here, err = fetchCopy(ctx, s.New, c.Stream); err != nil {
-			return fmt.Errorf("unibus: %w", err)
-		}
+	if hereErr != nil {
+		return fmt.Errorf("unibus: %w", hereErr)
 	}
 	if p.here == nil {
 		c.addProblem("unibus lacks it")
@@ -92,7 +101,13 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 		p.record = &found
 	}
 	c.compareStates(p)
+	if len(c.Problems) == 0 {
+		if err := s.compareMessages(ctx, c, p); err != nil {
+			return err
+		}
+	}
 	c.compareConsumers(p)
+	c.noteOriginsAndReplicas(p.here)
 	return s.compareEnds(ctx, c, p)
 }
 
@@ -114,11 +129,19 @@ func (c *Comparison) compareStates(p pair) {
 			return
 		}
 	}
-	switch {
-	case here.LastSeq < old.LastSeq:
+	if here.LastSeq < old.LastSeq {
 		c.addProblem("it ends with message %d in the old cluster, and with %d in unibus", old.LastSeq, here.LastSeq)
-	case here.Messages < old.Messages && !p.here.settings.removesMessages():
-		c.addProblem("it has %s in the old cluster, and %d in unibus", term.Pluralize(old.Messages, "message"), here.Messages)
+	}
+}
+
+func (c *Comparison) noteOriginsAndReplicas(here *streamInfo) {
+	for _, o := range here.originInfos() {
+		if !isConnected(o) {
+			c.addNote("in unibus it gets nothing from its origin %s", o.Name)
+		}
+	}
+	if here.Config.Replicas < replicas {
+		c.addNote("in unibus it has only %s", term.Pluralize(here.Config.Replicas, "replica"))
 	}
 }
 
@@ -134,9 +157,13 @@ func (c *Comparison) compareConsumers(p pair) {
 		// one has acknowledged.
 		isBehind := here.Delivered.Stream < old.AckFloor.Stream && here.Delivered.Consumer < old.AckFloor.Consumer
 		switch {
-		case !exists && settingsOf(old.Config).InactiveThreshold == 0:
+		case !exists && jsapi.ConsumerConfigOf(old.Config).InactiveThreshold == 0:
 			c.addProblem("unibus lacks its consumer %s", old.Name)
-		case exists && isBehind:
+		case !exists:
+			c.addNote("unibus lacks its consumer %s, which may have expired", old.Name)
+		case streamio.IsHeld(here) && !p.here.isInert():
+			c.addProblem("its consumer %s lacks its inactive_threshold, until a final run has finished", old.Name)
+		case isBehind:
 			c.addProblem("its consumer %s has acknowledged up to message %d in the old cluster, and is at %d in unibus",
 				old.Name, old.AckFloor.Stream, here.Delivered.Stream)
 		}
@@ -187,7 +214,8 @@ func Differences(all []Comparison) error {
 	}
 	if len(differing) > 0 {
 		return bus.E(bus.Conflict, "not moved completely: %s", strings.Join(differing, ", ")).
-			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final")
+			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final; " +
+				"to replace a copy that was changed in unibus, delete it there first")
 	}
 	if len(unknown) > 0 {
 		return bus.E(bus.Unavailable, "not compared: %s", strings.Join(unknown, ", ")).WithHint("repeat the command")

@@ -5,13 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"time"
 
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/cli/unibusctl/term"
 	"unibus.internal/internal/jsapi"
 )
@@ -23,8 +22,6 @@ const (
 	maxAttempts = 3
 	// retryInterval is longer than the servers go on counting the space of a deleted stream.
 	retryInterval = 2 * time.Second
-	// cleanupTimeout limits the removal of a half copy after an interrupt. The next run removes what is left.
-	cleanupTimeout = 5 * time.Second
 	// settleTimeout limits the wait for restored consumers to show their state.
 	settleTimeout = 20 * time.Second
 	// progressBytes is how much is copied between two reports of the progress.
@@ -41,18 +38,20 @@ func (v *verdict) Error() string { return v.why }
 
 type job struct {
 	pair
-	run        *run
-	step       step
-	result     Result
-	isOnlyName bool              // unibus lists the stream, but no server has it
-	originEnds map[string]uint64 // the last sequences of its origins in the old account
+	run            *run
+	step           step
+	result         Result
+	isOnlyName     bool              // unibus lists the stream, but no server has it
+	hasEarlyReader bool              // a mirror or source of it is copied at the same time
+	originEnds     map[string]uint64 // the last sequences of its origins in the old account
 
 	// These fields are set anew by each attempt.
-	changes            fields
-	canBeFinal         bool
-	hasOverdueMessages bool
-	progress           int64
-	mustReadOneByOne   bool
+	writer           *streamio.Writer
+	canBeFinal       bool
+	sent             uint64 // messages
+	lastSent         streamio.Message
+	progress         int64
+	mustReadOneByOne bool
 }
 
 func (j *job) name() string { return j.result.Stream }
@@ -98,7 +97,7 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 		return nil
 	}
 	j.originEnds = map[string]uint64{}
-	for _, o := range j.old.settings.origins() {
+	for _, o := range j.old.Config.Origins() {
 		if o.External != nil {
 			continue
 		}
@@ -133,6 +132,9 @@ func (j *job) findOriginEnds(ctx context.Context, group []*job) error {
 
 // do takes the steps that the plan has left.
 func (j *job) do(ctx context.Context) error {
+	if err := j.waitForReaders(ctx); err != nil {
+		return err
+	}
 	if j.step == stepActivate {
 		// Fetch the stream again, because it may have changed since the plan.
 		old, err := fetchStream(ctx, j.run.Old, j.name())
@@ -141,27 +143,29 @@ func (j *job) do(ctx context.Context) error {
 		}
 		if j.record.Old.equal(old.fingerprint()) {
 			j.result.Notes = j.record.Notes
+			j.writer = j.newWriter(maps.Clone(j.record.Changes))
 			return j.finish(ctx, Activated)
 		}
 	}
-	stranded := 0
 	for attempt := 1; ; attempt++ {
-		began := time.Now()
 		err := j.copyOnce(ctx)
 		if err == nil {
 			return j.finish(ctx, Copied)
 		}
-		tooLarge, isTooLarge := errors.AsType[*backup.TooLargeError](err)
+		if j.writer != nil && streamio.IsUnreachable(err) {
+			j.writer.RemoveStranded(ctx)
+		}
+		tooLarge, isTooLarge := errors.AsType[*streamio.TooLargeError](err)
 		switch {
+		case jsapi.HasErrCode(err, jsapi.CodeStreamExists):
+			return &verdict{Refused, "somebody has made it in unibus meanwhile"}
 		case isTooLarge:
 			return &verdict{Refused, tooLarge.Error()}
 		case errors.As(err, new(*verdict)), ctx.Err() != nil:
 			return err
-		case j.removeStrandedUpload(ctx, began) && stranded < backup.MaxStrandedUploads:
-			stranded++
-		case attempt-stranded == maxAttempts && isRefusal(err):
+		case attempt == maxAttempts && streamio.IsRefusal(err):
 			return &verdict{Refused, err.Error()}
-		case attempt-stranded == maxAttempts:
+		case attempt == maxAttempts:
 			return err
 		}
 		j.run.addProgress(-j.progress)
@@ -172,7 +176,26 @@ func (j *job) do(ctx context.Context) error {
 }
 
 // copyOnce makes an inert copy, reads it back, and puts it into the ledger.
-func (j *job) copyOnce(ctx context.Context) (err error) {
+func (j *job) copyOnce(ctx context.Context) error {
+	if err := j.transfer(ctx); err != nil {
+		return err
+	}
+	if err := j.writer.Replicate(ctx); err != nil {
+		return err
+	}
+	j.takeNotes()
+	return j.recordCopy(ctx)
+}
+
+func (j *job) takeNotes() {
+	j.result.Notes = append(j.result.Notes, j.writer.Notes...)
+	j.writer.Notes = nil
+}
+
+// transfer returns when one replica has all messages.
+func (j *job) transfer(ctx context.Context) error {
+	j.run.transfers <- struct{}{}
+	defer func() { <-j.run.transfers }()
 	j.progress = 0
 	j.result.Notes = nil
 	if len(j.originEnds) > 0 {
@@ -183,19 +206,17 @@ func (j *job) copyOnce(ctx context.Context) (err error) {
 		return j.run.explainOld(ctx, err)
 	}
 	j.old = old
-	j.canBeFinal = j.run.Final || !old.settings.isSelfDriven()
-	j.chooseChanges()
+	j.canBeFinal = j.run.Final || !old.Config.IsSelfDriven()
+	j.writer = j.newWriter(j.chooseChanges())
 	r, err := newReader(ctx, j.run.Old, old)
 	if err != nil {
 		return j.run.explainOld(ctx, err)
 	}
 	r.isOneByOne = r.isOneByOne || j.mustReadOneByOne
-	consumers, err := j.placeConsumers(ctx, r)
-	if err != nil {
+	if err := j.placeConsumers(ctx, r); err != nil {
 		return j.run.explainOld(ctx, err)
 	}
-	positions, err := j.findSourcePositions(ctx, r)
-	if err != nil {
+	if j.writer.Sources, err = j.findSources(ctx, r); err != nil {
 		return j.run.explainOld(ctx, err)
 	}
 	if err := j.checkOriginsUnused(ctx); err != nil {
@@ -204,112 +225,49 @@ func (j *job) copyOnce(ctx context.Context) (err error) {
 	if err := j.removeEarlier(ctx); err != nil {
 		return err
 	}
-	sent, err := j.send(ctx, r, consumers, positions)
-	if err != nil {
+	j.isOnlyName = true // from now on unibus may list the stream, even if the upload fails
+	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, r, add) }); err != nil {
 		return err
 	}
-	return j.verify(ctx, sent, consumers)
-}
-
-// sentMessages describes what has gone to unibus.
-type sentMessages struct {
-	empty, checksum backup.Checksum
-	count           uint64
-	last            backup.Message
-}
-
-// send returns when the copy's leader has all messages.
-func (j *job) send(ctx context.Context, r *reader, consumers []backup.PlacedConsumer, positions []sourcePosition) (sent sentMessages, err error) {
-	upload, err := j.beginUpload(ctx, consumers)
-	if upload == nil {
-		return sent, err
+	messages, isSame, err := j.writer.ReadBack(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("the copy cannot be read back: %w", err)
+	case !isSame:
+		return j.compareRest(messages, j.sent)
 	}
-	defer upload.Close()
-	j.isOnlyName = true // from now on unibus lists the stream, even if the upload fails
-	sent.empty = backup.NewChecksum()
-	sent.checksum = sent.empty
+	return nil
+}
+
+// send calls add for the messages of the old stream, and returns nil only if they were all.
+func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) error) error {
+	j.sent = 0
 	var unreported int64
 	var uploadErr error
-	if err == nil {
-		err = r.read(ctx, func(m backup.Message) error {
-			if m, uploadErr = upload.Add(ctx, withPositions(m, positions)); uploadErr != nil {
-				return uploadErr
-			}
-			sent.checksum.Add(m)
-			sent.count++
-			sent.last = m
-			if unreported += m.StoredBytes(); unreported >= progressBytes {
-				j.addProgress(unreported)
-				unreported = 0
-			}
-			return nil
-		})
-		j.mustReadOneByOne = r.isOneByOne
-		if err != nil && uploadErr == nil {
-			err = j.run.explainOld(ctx, err)
+	err := r.read(ctx, func(m streamio.Message) error {
+		j.sent++
+		j.lastSent = m
+		if unreported += m.StoredBytes(); unreported >= progressBytes {
+			j.addProgress(unreported)
+			unreported = 0
 		}
-	}
-	if err == nil {
-		err = j.checkOld(ctx, sent.count)
-	}
-	if err != nil {
-		j.abort(ctx, upload)
-		return sent, err
+		uploadErr = add(m)
+		return uploadErr
+	})
+	j.mustReadOneByOne = r.isOneByOne
+	switch {
+	case uploadErr != nil:
+		return uploadErr
+	case err != nil:
+		return j.run.explainOld(ctx, err)
 	}
 	j.addProgress(j.old.State.Bytes - j.progress)
-	j.result.Notes = append(j.result.Notes, upload.Notes()...)
-	return sent, upload.Finish(ctx)
+	return j.checkOld(ctx, j.sent)
 }
 
 func (j *job) addProgress(bytes int64) {
 	j.progress += bytes
 	j.run.addProgress(bytes)
-}
-
-func (j *job) beginUpload(ctx context.Context, consumers []backup.PlacedConsumer) (*backup.Upload, error) {
-	config, err := j.inertConfig()
-	if err != nil {
-		return nil, err
-	}
-	// An interrupt must not cancel this request at once: without its response, the stream that it creates could not be removed.
-	beginning, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
-	upload, err := j.run.New.BeginUpload(beginning, j.transfer(), config, consumers)
-	if upload == nil && !isRefusal(err) { // the servers may have begun, although the response is lost
-		j.isOnlyName = true
-	}
-	if jsapi.HasErrCode(err, jsapi.CodeStreamExists) {
-		return upload, &verdict{Refused, "somebody has made it in unibus meanwhile"}
-	}
-	return upload, err
-}
-
-// abort removes what the servers have of an unfinished upload, also after an interrupt. That is safe, because the upload has created the
-// stream, and the stream takes no messages until the upload is finished.
-func (j *job) abort(ctx context.Context, upload *backup.Upload) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-	// The next two requests may get no response if the stream is listed but no server has it, so they get only part of the time.
-	asking, cancelAsking := context.WithTimeout(ctx, cleanupTimeout/3)
-	defer cancelAsking()
-	upload.Abort(asking)
-	if s, err := fetchState(asking, j.run.New, j.name(), nil); err == nil && (pair{here: s}).describeOwnData() != "" {
-		return
-	}
-	if j.run.New.DeleteStream(ctx, j.name()) == nil {
-		j.isOnlyName = false
-	}
-}
-
-// removeStrandedUpload deletes the stream of an attempt that began at that time, if the servers have given its upload to a dead node.
-// It reports whether it has.
-func (j *job) removeStrandedUpload(ctx context.Context, began time.Time) bool {
-	if !j.isOnlyName || !j.run.New.RemoveStrandedUpload(ctx, j.name(), began) {
-		return false
-	}
-	j.isOnlyName = false
-	return true
 }
 
 // checkOld returns an error if the old stream has not given all of its messages, or if somebody uses it during the final run.
@@ -338,7 +296,7 @@ func (j *job) checkOldUnused(ctx context.Context) error {
 	switch {
 	case use == "":
 		return nil
-	case j.old.settings.AllowSchedules && now.State.LastSeq > j.old.State.LastSeq:
+	case j.old.Config.AllowSchedules && now.State.LastSeq > j.old.State.LastSeq:
 		j.note("its schedules, or programs, go on storing messages in the old cluster")
 		return nil
 	}
@@ -359,35 +317,14 @@ func (j *job) checkOriginsUnused(ctx context.Context) error {
 	return nil
 }
 
-// verify reads the copy back, and puts it into the ledger.
-func (j *job) verify(ctx context.Context, sent sentMessages, consumers []backup.PlacedConsumer) error {
-	lastSeq := j.old.State.LastSeq
-	checksum := sent.empty
-	var messages uint64
-	err := j.run.New.Snapshot(ctx, j.name(), backup.SnapshotReader{
-		Tar: func(io.Reader) error { return errors.New("the snapshot has an unknown format") },
-		Entry: func(m backup.Message) error {
-			if m.Seq > 0 && m.Seq <= lastSeq {
-				checksum.Add(m)
-				messages++
-			}
-			return nil
-		},
-	})
-	if err != nil {
-		return fmt.Errorf("the copy cannot be read back: %w", err)
-	}
-	if checksum != sent.checksum {
-		if err := j.compareRest(ctx, messages, sent.count); err != nil {
-			return err
-		}
-	}
+// recordCopy checks the consumers of the copy, and puts it into the ledger.
+func (j *job) recordCopy(ctx context.Context) error {
 	var here *streamInfo
-	err = backup.Retry(ctx, settleTimeout, func() (err error) {
+	err := streamio.Retry(ctx, settleTimeout, func() (err error) {
 		if here, err = fetchStream(ctx, j.run.New, j.name()); err != nil {
 			return err
 		}
-		return checkPositions(consumers, here)
+		return j.writer.CheckPositions(here.consumers)
 	})
 	if err != nil {
 		return err
@@ -399,24 +336,24 @@ func (j *job) verify(ctx context.Context, sent sentMessages, consumers []backup.
 			return err
 		}
 	}
-	j.record = &record{Old: j.old.fingerprint(), Copy: here.fingerprint(), CanBeFinal: j.canBeFinal, Notes: j.result.Notes, Changes: j.changes}
-	if sent.count > 0 && sent.last.Seq == here.State.LastSeq {
-		j.record.LastStored = time.Unix(0, sent.last.Nanos)
+	j.record = &record{Old: j.old.fingerprint(), Copy: here.fingerprint(), CanBeFinal: j.canBeFinal, Notes: j.result.Notes, Changes: maps.Clone(j.writer.Changes)}
+	if j.sent > 0 && j.lastSent.Seq == here.State.LastSeq {
+		j.record.LastStored = time.Unix(0, j.lastSent.Nanos)
 	}
 	return j.run.Ledger.put(j.name(), *j.record)
 }
 
 // compareRest checks a copy that differs from what was sent. The only difference allowed is that the copy lacks messages
 // which its own settings have removed.
-func (j *job) compareRest(ctx context.Context, messages, sent uint64) error {
-	s := j.old.settings
-	isFilling := s.isSelfDriven() && s.hasLimits()
+func (j *job) compareRest(messages, sent uint64) error {
+	s := j.old.Config
+	isFilling := s.IsSelfDriven() && s.HasLimits()
 	// A live stream, which a rehearsal reads, may exceed its limits over the time of the copy.
-	mayRemove := s.expires() || s.removesConsumed() || isFilling || (!j.run.Final && s.removesMessages())
+	mayRemove := s.Expires() || s.RemovesConsumed() || isFilling || (!j.run.Final && s.RemovesMessages())
 	if messages >= sent || !mayRemove {
 		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", messages, term.Pluralize(sent, "message"))
 	}
-	if !s.expires() {
+	if !s.Expires() {
 		j.canBeFinal = j.canBeFinal && j.run.Final
 	}
 	j.note("its own limits or retention have removed %d of its messages in unibus", sent-messages)
@@ -457,13 +394,13 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	if err := j.checkNothingTaken(ctx); err != nil {
 		return err
 	}
-	if j.here == nil || len(j.here.settings.Subjects) == 0 || slices.Equal(j.here.settings.Subjects, []string{backup.UnusedSubject(j.name())}) {
+	if j.here == nil || len(j.here.Config.Subjects) == 0 || slices.Equal(j.here.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) {
 		return nil
 	}
 	before := j.here
-	changes := closedSettings(before.settings)
-	maps.Copy(changes, inertMark(before.settings, before.State.LastSeq))
-	if err := j.update(ctx, before, changes); err != nil {
+	changes := streamio.ClosedSettings(j.name())
+	maps.Copy(changes, inertMark(before.State.LastSeq).AddTo(before.Config))
+	if err := j.run.New.UpdateStream(ctx, before.Config.With(changes)); err != nil {
 		return err
 	}
 	after, err := fetchState(ctx, j.run.New, j.name(), nil)
@@ -472,7 +409,7 @@ func (j *job) closeEarlier(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
-	return cmp.Or[error](j.update(ctx, before, nil), err, &verdict{Refused, "a program has just written to it in unibus"})
+	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config), err, &verdict{Refused, "a program has just written to it in unibus"})
 }
 
 // checkNothingTaken returns an error if the stream in unibus may have taken messages from an origin that removes what it has delivered,
@@ -481,7 +418,7 @@ func (j *job) checkNothingTaken(ctx context.Context) error {
 	if j.here == nil {
 		return nil
 	}
-	for _, o := range j.here.settings.origins() {
+	for _, o := range j.here.Config.Origins() {
 		if o.External != nil || j.run.isAboutToCopy(o.Name) {
 			continue
 		}
@@ -489,56 +426,43 @@ func (j *job) checkNothingTaken(ctx context.Context) error {
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		if record, ok := j.run.Ledger.find(here); ok && here.settings.removesConsumed() && here.State.Messages < record.Copy.Messages {
+		if record, ok := j.run.Ledger.find(here); ok && here.Config.RemovesConsumed() && here.State.Messages < record.Copy.Messages {
 			return &verdict{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", o.Name)}
 		}
 	}
 	return nil
 }
 
-// update gives the stream in unibus the configuration of s, with these changes.
-func (j *job) update(ctx context.Context, s *streamInfo, changes fields) error {
-	config, err := backup.WithFields(s.Config, changes)
-	if err != nil {
-		return err
-	}
-	return j.run.New.Query(ctx, "STREAM.UPDATE."+j.name(), config, nil)
-}
-
-// finish makes the copy active in a final run. The settings come last, because they remove the mark inertKey, by which a
-// repeated run knows that the copy is not active yet. The ledger is written first, because otherwise a repeated run would
-// not recognize the active stream as a copy.
+// finish makes the copy active in a final run. The ledger is written first, because otherwise a repeated run would not recognize the
+// active stream as a copy.
 func (j *job) finish(ctx context.Context, action Action) error {
 	if !j.run.Final {
 		j.result.Action = action
 		return nil
 	}
-	active := *j.record
-	active.IsActive = true
-	if err := j.run.Ledger.put(j.name(), active); err != nil {
+	j.record.IsActive = true
+	if err := j.run.Ledger.put(j.name(), *j.record); err != nil {
 		return err
 	}
-	if j.hasOverdueMessages { // newer values would overtake the overdue messages
-		if err := stream.Pause(ctx, redeliveryDelay); err != nil {
-			return err
-		}
-	}
-	if err := j.resumeConsumers(ctx); err != nil {
-		return err
-	}
-	if err := j.update(ctx, j.old, active.Changes); isRefusal(err) {
+	if err := j.writer.Open(ctx); streamio.IsRefusal(err) {
 		return &verdict{Refused, "it has its messages, but unibus refuses its settings: " + err.Error()}
 	} else if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its settings: %w", err)
 	}
-	here, err := fetchStream(ctx, j.run.New, j.name())
-	if err != nil {
-		return err
-	}
-	active.Copy.takeSettings(here.fingerprint())
-	if err := j.run.Ledger.put(j.name(), active); err != nil {
+	j.takeNotes()
+	if err := j.recordSettings(ctx); err != nil {
 		return err
 	}
 	j.result.Action = action
 	return nil
+}
+
+// recordSettings keeps this run's own changes from passing for those of a program.
+func (j *job) recordSettings(ctx context.Context) error {
+	here, err := fetchStream(ctx, j.run.New, j.name())
+	if err != nil {
+		return err
+	}
+	j.record.Copy.takeSettings(here.fingerprint())
+	return j.run.Ledger.put(j.name(), *j.record)
 }

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/jsapi"
 )
 
 // Ledger is a file that says which streams of one account have been copied, and the state of both sides at that time.
@@ -31,12 +32,13 @@ type record struct {
 	Copy fingerprint `json:"copy"` // when it was read back, and again when it got its own settings
 	// LastStored is the time of the message with the last sequence, if the copy had that message.
 	LastStored time.Time `json:"last_stored,omitzero"`
-	// CanBeFinal is false if the copy lacks something that the final run would give it.
-	CanBeFinal bool     `json:"can_be_final"`
+	// CanBeFinal is false if the copy lacks something that the final run would give it. Earlier releases wrote can_be_final, which is
+	// not read: their copies have replicas with different identities.
+	CanBeFinal bool     `json:"can_be_opened"`
 	IsActive   bool     `json:"active"`
 	Notes      []string `json:"notes,omitempty"`
 	// Changes are the settings in which the active copy differs from the old stream.
-	Changes fields `json:"changes"`
+	Changes jsapi.Fields `json:"changes"`
 }
 
 // describes reports whether s is the recorded copy, and not a later stream of its name.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/cli/unibusctl/term"
 	"unibus.internal/internal/jsapi"
 )
@@ -37,7 +37,7 @@ func (p pair) describeOwnData() string {
 	}
 	lastSeq := p.here.State.LastSeq
 	if end, isInert := p.here.inertEnd(); isInert {
-		if lastSeq > end && p.here.settings.Mirror == nil {
+		if lastSeq > end && p.here.Config.Mirror == nil {
 			return "it has stored " + term.Pluralize(lastSeq-end, "message")
 		}
 		return ""
@@ -64,7 +64,7 @@ func (p pair) decide(isFinal bool) (next step, action Action, why string) {
 		return p.decideForActive(isFinal, isOldUnchanged)
 	}
 	isIntact := isOldUnchanged && p.record.Copy.Messages == p.here.State.Messages && p.record.Copy.LastSeq == p.here.State.LastSeq &&
-		len(p.here.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.here.Config)
+		len(p.here.consumers) == len(p.old.consumers) && p.record.Copy.Settings == digestSettings(p.here.Config.Raw)
 	switch own := p.describeOwnData(); {
 	case own != "":
 		return stepNone, Refused, "in unibus " + own
@@ -113,9 +113,9 @@ func (r *run) plan(ctx context.Context) error {
 	}
 	here := make([]*streamInfo, len(hereNames))
 	hereErrs := make([]error, len(hereNames))
-	forEach(hereNames, maxConcurrentQueries, func(i int, name string) { here[i], hereErrs[i] = fetchCopy(ctx, r.New, name) })
+	streamio.ForEach(hereNames, maxConcurrentQueries, func(i int, name string) { here[i], hereErrs[i] = fetchCopy(ctx, r.New, name) })
 	r.jobs = make([]*job, len(names))
-	forEach(names, maxConcurrentQueries, func(i int, name string) {
+	streamio.ForEach(names, maxConcurrentQueries, func(i int, name string) {
 		j := &job{run: r, result: Result{Stream: name}}
 		r.jobs[i] = j
 		var err error
@@ -142,9 +142,9 @@ func (r *run) plan(ctx context.Context) error {
 }
 
 // fetchCopy returns a listed stream of unibus, or nil if no server has it, as after a failed restore.
-func fetchCopy(ctx context.Context, c *backup.Client, name string) (*streamInfo, error) {
+func fetchCopy(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
 	if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
-		if _, err := c.IsEmpty(ctx, name); err != nil { // a server that starts also denies having a stream, but not for long
+		if _, err := c.IsEmpty(ctx, name, streamio.LeaderTimeout/2); err != nil { // a server that starts also denies having a stream, but not for long
 			return nil, err
 		}
 		if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
@@ -165,7 +165,7 @@ func (r *run) protectFollowers() {
 				continue
 			}
 			for _, s := range r.here {
-				if s.settings.follows(j.name()) && r.replaceFollower(j, s.name()) {
+				if s.Config.Follows(j.name()) && r.replaceFollower(j, s.name()) {
 					hasChanged = true
 				}
 			}
@@ -193,33 +193,6 @@ func (r *run) replaceFollower(of *job, name string) bool {
 	return true
 }
 
-// inOrder groups the jobs so that origins come before their mirrors and sources. Streams that source each other come together.
-func inOrder(jobs []*job) (groups [][]*job) {
-	for left := slices.Clone(jobs); len(left) > 0; {
-		group := slices.DeleteFunc(slices.Clone(left), func(j *job) bool {
-			return slices.ContainsFunc(left, func(other *job) bool { return other != j && j.old.settings.follows(other.name()) })
-		})
-		if len(group) == 0 {
-			group = slices.Clone(left)
-		}
-		groups = append(groups, group)
-		left = slices.DeleteFunc(left, func(j *job) bool { return slices.Contains(group, j) })
-	}
-	return groups
-}
-
-// accountInfo is what JetStream says about an account. A negative limit allows everything.
-type accountInfo struct {
-	Memory int64 `json:"memory"` // of all replicas
-	Disk   int64 `json:"storage"`
-	Limits struct {
-		Memory    int64 `json:"max_memory"`
-		Disk      int64 `json:"max_storage"`
-		Streams   int64 `json:"max_streams"`
-		Consumers int64 `json:"max_consumers"`
-	} `json:"limits"`
-}
-
 // space is what streams take of an account's disk or memory, with all replicas.
 type space struct {
 	bus.AppReservation
@@ -229,8 +202,8 @@ type space struct {
 func (s *space) add(of *streamInfo, replicas int) {
 	stored := of.State.Bytes * int64(replicas)
 	s.stored += stored
-	if of.settings.MaxBytes > 0 {
-		s.Reserved += of.settings.MaxBytes * int64(replicas)
+	if of.Config.MaxBytes > 0 {
+		s.Reserved += of.Config.MaxBytes * int64(replicas)
 	} else {
 		s.Unreserved += stored
 	}
@@ -238,7 +211,7 @@ func (s *space) add(of *streamInfo, replicas int) {
 
 // checkLimits returns a bus.Conflict error, before anything is written, if the account is too small.
 func (r *run) checkLimits(ctx context.Context) error {
-	var account accountInfo
+	var account jsapi.AccountInfo
 	if err := r.New.Query(ctx, "INFO", nil, &account); err != nil {
 		return r.explainNew(err)
 	}
@@ -246,7 +219,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 	var streams, consumers int64
 	add := func(s *streamInfo, replicas int) {
 		streams++
-		if s.settings.isInMemory() {
+		if s.Config.IsInMemory() {
 			memory.add(s, replicas)
 		} else {
 			disk.add(s, replicas)
@@ -254,7 +227,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 	}
 	for _, s := range r.here {
 		if j := r.job(s.name()); j == nil || j.step != stepCopy {
-			add(s, s.settings.Replicas)
+			add(s, s.Config.Replicas)
 		}
 	}
 	copies := r.jobsAt(stepCopy)

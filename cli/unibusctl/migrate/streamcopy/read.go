@@ -9,7 +9,8 @@ import (
 	"slices"
 	"sync"
 
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file reads the messages of a stream in the old cluster. It makes no consumer there: that would change a work queue or a stream
@@ -30,6 +31,7 @@ const (
 	versionRemovesByLimits   version = 210 // applies a stream's limits also during a snapshot
 	versionRemovesAnything   version = 214 // removes any message also during a snapshot
 	versionSnapshotsMessages version = 215 // snapshots have messages, not files, and so work for memory streams too
+	versionTellsSources      version = 215 // says how far each source has been read
 )
 
 // parseVersion returns 0, which counts as the oldest, for a text that is not a version.
@@ -41,50 +43,54 @@ func parseVersion(s string) version {
 
 // isSnapshotHarmless reports whether the server goes on removing the stream's messages during a snapshot. An older server keeps the
 // messages that are acknowledged or replaced meanwhile.
-func (v version) isSnapshotHarmless(s settings) bool {
+func (v version) isSnapshotHarmless(s jsapi.StreamConfig) bool {
 	switch {
 	case v >= versionRemovesAnything:
 		return true
 	case v >= versionRemovesByLimits:
-		return !s.removesConsumed() && !s.AllowRollup
+		return !s.RemovesConsumed() && !s.AllowRollup
 	}
-	return !s.removesMessages()
+	return !s.RemovesMessages()
 }
 
-func (v version) canSnapshot(s settings) bool {
-	return !s.isInMemory() || v >= versionSnapshotsMessages
+func (v version) canSnapshot(s jsapi.StreamConfig) bool {
+	return !s.IsInMemory() || v >= versionSnapshotsMessages
 }
 
 // reader reads the messages that a stream had at one moment, as far as it still has them.
 type reader struct {
-	client     *backup.Client
+	client     *streamio.Client
 	stream     *streamInfo
 	version    version
 	maxPayload int64
 	isOneByOne bool
 }
 
-func newReader(ctx context.Context, c *backup.Client, s *streamInfo) (*reader, error) {
+func newReader(ctx context.Context, c *streamio.Client, s *streamInfo) (*reader, error) {
 	nc, err := c.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
 	v := parseVersion(nc.ConnectedServerVersion())
 	hasManyDeletions := v < versionSnapshotsMessages && s.State.NumDeleted > maxListedDeletions
-	isOneByOne := !v.canSnapshot(s.settings) || !v.isSnapshotHarmless(s.settings) || hasManyDeletions
+	isOneByOne := !v.canSnapshot(s.Config) || !v.isSnapshotHarmless(s.Config) || hasManyDeletions
 	return &reader{client: c, stream: s, version: v, maxPayload: nc.MaxPayload(), isOneByOne: isOneByOne}, nil
+}
+
+func (r *reader) bind(ctx context.Context) streamio.ReadFunc {
+	return func(each func(streamio.Message) error) error { return r.read(ctx, each) }
 }
 
 // read calls each for the messages in their order. If a snapshot fails, the rest is read one by one, which the server may allow although
 // it refuses a snapshot, and which needs no knowledge of its files.
-func (r *reader) read(ctx context.Context, each func(backup.Message) error) error {
+func (r *reader) read(ctx context.Context, each func(streamio.Message) error) error {
 	state := r.stream.State
 	if state.Messages == 0 {
 		return nil
 	}
 	next := max(state.FirstSeq, 1)
 	var refusal error
-	accept := func(m backup.Message) error {
+	accept := func(m streamio.Message) error {
 		if m.Seq < next || m.Seq > state.LastSeq {
 			return nil
 		}
@@ -102,9 +108,9 @@ func (r *reader) read(ctx context.Context, each func(backup.Message) error) erro
 	return r.readOneByOne(ctx, next, accept)
 }
 
-func (r *reader) readSnapshot(ctx context.Context, each func(backup.Message) error) error {
+func (r *reader) readSnapshot(ctx context.Context, each func(streamio.Message) error) error {
 	name := r.stream.name()
-	return r.client.Snapshot(ctx, name, backup.SnapshotReader{
+	return r.client.ForeignSnapshot(ctx, name, streamio.SnapshotReader{
 		IsOld: r.version < versionSnapshotsMessages,
 		Entry: each,
 		Tar: func(files io.Reader) error {
@@ -112,7 +118,7 @@ func (r *reader) readSnapshot(ctx context.Context, each func(backup.Message) err
 			if err != nil {
 				return err
 			}
-			return readBlocks(files, name, func(m backup.Message) error {
+			return readBlocks(files, name, func(m streamio.Message) error {
 				if _, isDeleted := slices.BinarySearch(deleted, m.Seq); isDeleted {
 					return nil
 				}
@@ -130,11 +136,11 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 	if state.NumDeleted > maxListedDeletions {
 		return nil, errors.New("too many messages are deleted")
 	}
-	info, err := fetchState(ctx, r.client, r.stream.name(), fields{"deleted_details": true})
+	info, err := fetchState(ctx, r.client, r.stream.name(), jsapi.Fields{"deleted_details": true})
 	if err != nil {
 		return nil, err
 	}
-	if info.State.FirstSeq != state.FirstSeq && len(info.State.Deleted) < state.NumDeleted {
+	if info.State.FirstSeq != state.FirstSeq && uint64(len(info.State.Deleted)) < state.NumDeleted {
 		return nil, errors.New("the list of deleted messages has lost its beginning")
 	}
 	return slices.Sorted(slices.Values(info.State.Deleted)), nil
@@ -142,9 +148,9 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 
 // readOneByOne requests the next message from each of several sequences at once. Within a gap, all requests return the same message, so
 // it adapts the number of parallel requests to the number of different messages that came back.
-func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(backup.Message) error) error {
+func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(streamio.Message) error) error {
 	type response struct {
-		message backup.Message
+		message streamio.Message
 		isFound bool
 		err     error
 	}

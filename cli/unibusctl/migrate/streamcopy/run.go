@@ -13,19 +13,19 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/jsapi"
 )
 
 const (
 	maxConcurrentQueries = 16
-	// maxConcurrentCopies lets other copies go on while a small stream waits for its leaders to be elected.
-	maxConcurrentCopies = 4
+	// maxConcurrentTransfers bounds the streams whose messages are on their way.
+	maxConcurrentTransfers = 4
 )
 
 // Sides are one account in the old cluster and one in unibus.
 type Sides struct {
-	Old, New *backup.Client
+	Old, New *streamio.Client
 	Account  bus.AppAccount // in unibus
 	Ledger   *Ledger
 	Streams  []string // only these, unless it is empty
@@ -100,6 +100,7 @@ type run struct {
 	here           []*streamInfo // all that unibus had at the start
 	notes          []string
 	hasBegunCopies bool
+	transfers      chan struct{} // has an item for each
 
 	mu          sync.Mutex // guards the callbacks, done and total
 	done, total int64
@@ -108,7 +109,7 @@ type run struct {
 // Copy makes one run. It returns an error if it cannot begin or is interrupted; see also [Report.Err].
 func Copy(ctx context.Context, o Options) (Report, error) {
 	started := time.Now()
-	r := &run{Options: o}
+	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
 	if err := r.plan(ctx); err != nil {
 		return Report{}, err
 	}
@@ -135,10 +136,10 @@ func (r *run) execute(ctx context.Context) {
 			open = append(open, j)
 		}
 	}
-	groups := inOrder(open)
+	groups := streamio.InWaves(open, (*job).follows)
 	for _, group := range slices.Backward(groups) { // remove a mirror or sourcing stream before its origin
 		for _, j := range group {
-			if j.step == stepCopy && j.here != nil && len(j.here.settings.origins()) > 0 {
+			if j.step == stepCopy && j.here != nil && len(j.here.Config.Origins()) > 0 {
 				j.fail(j.removeEarlier(ctx))
 			}
 		}
@@ -146,9 +147,10 @@ func (r *run) execute(ctx context.Context) {
 	r.hasBegunCopies = true
 	for _, group := range groups {
 		for _, j := range group {
+			j.hasEarlyReader = slices.ContainsFunc(group, func(other *job) bool { return other.follows(j) })
 			j.fail(j.findOriginEnds(ctx, group))
 		}
-		forEach(group, maxConcurrentCopies, func(_ int, j *job) {
+		streamio.ForEach(group, streamio.MaxConcurrentStreams, func(_ int, j *job) {
 			if j.result.Action == "" {
 				j.fail(j.do(ctx))
 			}
@@ -158,13 +160,65 @@ func (r *run) execute(ctx context.Context) {
 	r.waitForReplicas(ctx)
 	r.waitForFollowers(ctx, open)
 	r.findLateUse(ctx, open)
+	r.releaseConsumers(ctx)
 	r.noteLeftovers()
+}
+
+func (j *job) follows(origin *job) bool { return j.old.Config.Follows(origin.name()) }
+
+// failLate reports the failure of a job that was done.
+func (j *job) failLate(ctx context.Context, err error) {
+	if err != nil && ctx.Err() == nil {
+		j.result.Action = ""
+		j.fail(err)
+		j.report(ctx)
+	}
+}
+
+// waitForReplicas includes the copies of an earlier run, which may have been interrupted here.
+func (r *run) waitForReplicas(ctx context.Context) {
+	var names []string
+	var bytes int64
+	for _, j := range r.jobs {
+		if j.isDone() {
+			names = append(names, j.name())
+			bytes += j.old.State.Bytes
+		}
+	}
+	if len(names) == 0 {
+		return
+	}
+	down, err := r.New.WaitForFollowers(ctx, names, streamio.TransferTimeout(bytes))
+	for _, node := range down {
+		r.notes = append(r.notes, fmt.Sprintf("%s is down, and gets its replicas when it is back: keep the old cluster until then", node))
+	}
+	for _, name := range names {
+		r.job(name).failLate(ctx, err)
+	}
+}
+
+// releaseConsumers waits for a run in which nothing is left to repeat, because the programs stay stopped until then.
+func (r *run) releaseConsumers(ctx context.Context) {
+	if slices.ContainsFunc(r.jobs, func(j *job) bool { return !j.isDone() }) {
+		return
+	}
+	notes := make([][]string, len(r.jobs))
+	streamio.ForEach(r.jobs, maxConcurrentQueries, func(i int, j *job) {
+		var err error
+		notes[i], err = j.releaseConsumers(ctx)
+		j.failLate(ctx, err)
+	})
+	for i, j := range r.jobs {
+		for _, note := range notes[i] {
+			r.notes = append(r.notes, j.name()+": "+note)
+		}
+	}
 }
 
 // findLateUse looks at the old streams once more. A program that writes seldom may have been quiet while its stream was being copied.
 func (r *run) findLateUse(ctx context.Context, jobs []*job) {
-	forEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
-		if !r.Final || !j.isDone() || j.old.settings.AllowSchedules {
+	streamio.ForEach(jobs, maxConcurrentQueries, func(_ int, j *job) {
+		if !r.Final || !j.isDone() || j.old.Config.AllowSchedules {
 			return
 		}
 		now, err := fetchStream(ctx, r.Old, j.name())
@@ -182,8 +236,8 @@ func (r *run) findLateUse(ctx context.Context, jobs []*job) {
 // waitForFollowers lets the run end only when mirrors and sources have found their origins, which can take long if the first try fails.
 func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
 	late := make([]bool, len(jobs))
-	forEach(jobs, maxConcurrentQueries, func(i int, j *job) {
-		if r.Final && j.isDone() && len(j.old.settings.origins()) > 0 {
+	streamio.ForEach(jobs, maxConcurrentQueries, func(i int, j *job) {
+		if r.Final && j.isDone() && len(j.old.Config.Origins()) > 0 {
 			late[i] = !waitForOrigins(ctx, r.New, j.old, func(name string) bool { return r.job(name) != nil })
 		}
 	})
@@ -291,28 +345,8 @@ func (s Sides) explainNew(err error) error {
 		return err
 	}
 	code := bus.Unavailable
-	if isRefusal(err) {
+	if streamio.IsRefusal(err) {
 		code = bus.Conflict
 	}
 	return bus.E(code, "account %s: %w", s.Account, err).WithHint("unibusctl status")
-}
-
-// isRefusal reports whether JetStream would answer the same request in the same way again.
-func isRefusal(err error) bool {
-	refusal, ok := errors.AsType[*jsapi.Error](err)
-	return ok && refusal.Code >= 400 && refusal.Code < 500
-}
-
-// forEach calls do for all items, at most limit at a time.
-func forEach[T any](items []T, limit int, do func(int, T)) {
-	slots := make(chan struct{}, limit)
-	var all sync.WaitGroup
-	for i, item := range items {
-		slots <- struct{}{}
-		all.Go(func() {
-			defer func() { <-slots }()
-			do(i, item)
-		})
-	}
-	all.Wait()
 }

@@ -1,12 +1,13 @@
 package streamcopy
 
 import (
-	"encoding/json"
 	"maps"
+	"math"
 	"strconv"
 
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 // This file has the settings of a copy, while it is inert and afterwards.
@@ -19,7 +20,7 @@ const (
 
 // inertEnd returns the last sequence that was copied. It reports false unless the stream is an inert copy.
 func (s *streamInfo) inertEnd() (uint64, bool) {
-	end, err := strconv.ParseUint(s.settings.Metadata[inertKey], 10, 64)
+	end, err := strconv.ParseUint(s.Config.Metadata[inertKey], 10, 64)
 	return end, err == nil
 }
 
@@ -28,7 +29,7 @@ func (s *streamInfo) isInert() bool {
 	return isInert
 }
 
-func (j *job) transfer() backup.Transfer {
+func (j *job) original() streamio.Stream {
 	state := j.old.State
 	extent := stream.Extent{Messages: state.Messages, FirstSeq: state.FirstSeq, LastSeq: state.LastSeq}
 	switch {
@@ -37,48 +38,53 @@ func (j *job) transfer() backup.Transfer {
 	case state.Messages == 0:
 		extent.FirstSeq = state.LastSeq + 1
 	}
-	shared := j.old.settings.StreamSettings
-	return backup.Transfer{Settings: shared, Created: j.old.Created, Extent: extent, Bytes: state.Bytes, Consumers: j.old.consumers}
+	consumers, _ := streamio.SelectConsumers(streamio.Listing{Consumers: j.old.consumers}, state.LastSeq)
+	for i, c := range consumers {
+		if jsapi.ConsumerConfigOf(c.Config).Replicas != replicas {
+			consumers[i].Config = jsapi.WithFields(c.Config, jsapi.Fields{"num_replicas": 0}) // as many as the stream has
+		}
+	}
+	return streamio.Stream{
+		Config: j.old.Config, Created: j.old.Created, Extent: extent, Bytes: state.Bytes, Consumers: consumers,
+		LargestMessage: math.MaxInt, // it is known only after the last message
+	}
 }
 
-// chooseChanges sets the settings in which the active copy differs from the old stream.
-func (j *job) chooseChanges() {
-	s := j.old.settings
-	j.changes = fields{"num_replicas": replicas, "placement": nil, "metadata": withoutServerMetadata(s.Metadata)}
+func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
+	return &streamio.Writer{
+		Client: j.run.New, Stream: j.original(), Mark: inertMark(j.old.State.LastSeq),
+		Changes: changes, Interim: j.inertSettings(), HasEarlyReader: j.hasEarlyReader,
+	}
+}
+
+// chooseChanges returns the settings in which the active copy differs from the old stream.
+func (j *job) chooseChanges() jsapi.Fields {
+	s := j.old.Config
+	changes := jsapi.Fields{"num_replicas": replicas, "placement": nil, "metadata": withoutServerMetadata(s.Metadata)}
 	if s.PersistMode == "async" {
-		j.changes["persist_mode"] = "default"
+		changes["persist_mode"] = "default"
 		j.note("it has no persist_mode async any more, which needs a single replica")
 	}
-	for _, o := range s.origins() {
+	for _, o := range s.Origins() {
 		if o.External != nil {
 			j.note("its origin %s is in another account or domain, and sends nothing unless that is reachable from this account", o.Name)
 		}
 	}
+	return changes
 }
 
-// inertConfig returns the configuration with which the copy is made.
-func (j *job) inertConfig() (json.RawMessage, error) {
-	s := j.old.settings
-	changes := maps.Clone(j.changes)
-	maps.Copy(changes, j.transfer().InterimSettings())
-	maps.Copy(changes, inertMark(s, j.old.State.LastSeq))
-	if j.run.Final && s.isSelfDriven() { // the copy gets messages at once, and must treat them as the old stream would
-		return backup.WithFields(j.old.Config, changes)
+// inertSettings returns the changes with which a copy neither takes nor makes a message.
+func (j *job) inertSettings() jsapi.Fields {
+	// Mirrors and schedules can be set only when a stream is created. So their final copy gets messages at once, and must treat them
+	// as the old stream would.
+	if j.run.Final && j.old.Config.IsSelfDriven() {
+		return nil
 	}
-	maps.Copy(changes, closedSettings(s))
-	maps.Copy(changes, fields{
-		"mirror": nil, "mirror_direct": false, "sources": nil, "republish": nil, "allow_msg_schedules": false, "subject_delete_marker_ttl": 0,
-	})
-	return backup.WithFields(j.old.Config, changes)
+	changes := streamio.ClosedSettings(j.name())
+	maps.Copy(changes, jsapi.Fields{"mirror": nil, "mirror_direct": false, "sources": nil, "allow_msg_schedules": false, "subject_delete_marker_ttl": 0})
+	return changes
 }
 
-func inertMark(s settings, lastSeq uint64) fields {
-	metadata := withoutServerMetadata(s.Metadata)
-	metadata[inertKey] = strconv.FormatUint(lastSeq, 10)
-	return fields{"metadata": metadata}
-}
-
-// closedSettings returns the changes with which no program's message reaches a stream.
-func closedSettings(s settings) fields {
-	return fields{"subjects": []string{backup.UnusedSubject(s.Name)}, "subject_transform": nil}
+func inertMark(lastSeq uint64) streamio.Mark {
+	return streamio.Mark{Key: inertKey, Value: strconv.FormatUint(lastSeq, 10)}
 }

@@ -16,7 +16,8 @@ import (
 
 	"github.com/minio/highwayhash"
 
-	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/streamio"
+	"unibus.internal/internal/jsapi"
 )
 
 var (
@@ -27,19 +28,19 @@ var (
 // testStream has ten messages, and a consumer that has acknowledged three.
 func testStream(t *testing.T, created time.Time, config string) *streamInfo {
 	t.Helper()
-	s := &streamInfo{Created: created, State: state{Messages: 10, Bytes: 500, FirstSeq: 1, LastSeq: 10}}
+	s := &streamInfo{StreamInfo: jsapi.StreamInfo{Created: created, State: jsapi.StreamState{Messages: 10, Bytes: 500, FirstSeq: 1, LastSeq: 10}}}
 	configure(t, s, config)
-	c := backup.Consumer{Name: "billing", Config: json.RawMessage(`{"durable_name":"billing"}`)}
-	c.Delivered = backup.Sequences{Consumer: 3, Stream: 3}
+	c := jsapi.ConsumerInfo{Name: "billing", Config: json.RawMessage(`{"durable_name":"billing"}`)}
+	c.Delivered = jsapi.SequencePair{Consumer: 3, Stream: 3}
 	c.AckFloor = c.Delivered
-	s.consumers = []backup.Consumer{c}
+	s.consumers = []jsapi.ConsumerInfo{c}
 	return s
 }
 
 func configure(t *testing.T, s *streamInfo, config string) {
 	t.Helper()
-	s.Config = json.RawMessage(`{"name":"ORDERS","retention":"limits"` + config + `}`)
-	if err := s.decodeSettings(); err != nil {
+	raw := []byte(`{"name":"ORDERS","retention":"limits"` + config + `}`)
+	if err := json.Unmarshal(raw, &s.Config); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -49,7 +50,7 @@ func store(s *streamInfo) {
 	s.State.LastSeq++
 }
 
-func consume(s *streamInfo) { s.consumers[0].Delivered = backup.Sequences{Consumer: 4, Stream: 4} }
+func consume(s *streamInfo) { s.consumers[0].Delivered = jsapi.SequencePair{Consumer: 4, Stream: 4} }
 
 // A copy is kept only if nothing has changed, and replaced only if nothing is lost with it.
 func TestDecide(t *testing.T) {
@@ -83,10 +84,10 @@ func TestDecide(t *testing.T) {
 		{"both written to", active, func(p *pair) { store(p.old); store(p.here) }, "left refused"},
 		{"consumed in unibus", active, func(p *pair) { store(p.old); consume(p.here) }, "left refused"},
 		{"deleted from in unibus", active, func(p *pair) { store(p.old); p.here.State.Messages-- }, "left refused"},
-		{"old one has lost its data", active, func(p *pair) { p.old.State = state{} }, "left refused"},
+		{"old one has lost its data", active, func(p *pair) { p.old.State = jsapi.StreamState{} }, "left refused"},
 		{"another old account", active, func(p *pair) { p.old.Created = oldCreated.Add(time.Hour) }, "left refused"},
 		{"a program's stream", active, func(p *pair) { p.record = nil }, "refused refused"},
-		{"a program's empty stream", active, func(p *pair) { p.record, p.here.State = nil, state{} }, "left copy"},
+		{"a program's empty stream", active, func(p *pair) { p.record, p.here.State = nil, jsapi.StreamState{} }, "left copy"},
 	} {
 		config := ""
 		if c.isInert {
@@ -135,63 +136,6 @@ func TestLedger(t *testing.T) {
 	}
 }
 
-// A source resumes after the messages that it has had, even if they are gone. In doubt it repeats
-// messages, and a note says so.
-func TestCorrectPosition(t *testing.T) {
-	for _, c := range []struct {
-		name                   string
-		was                    sourcePosition
-		lag                    uint64
-		wantReached, wantStart uint64
-		wantNote               bool
-	}{
-		{name: "its last message is there", was: sourcePosition{carrier: 10, reached: 40}, wantReached: 40},
-		{name: "other origins came later", was: sourcePosition{carrier: 7, later: 3, reached: 40}, wantReached: 40},
-		{name: "later ones are gone", was: sourcePosition{carrier: 7, later: 2, reached: 40}, wantReached: 50},
-		{name: "all are gone", was: sourcePosition{later: 2}, wantReached: 50, wantStart: 51},
-		{name: "none has come", was: sourcePosition{later: 10}},
-		{name: "the origin was made anew", was: sourcePosition{carrier: 10, reached: 90}, wantReached: 50},
-		{name: "behind", was: sourcePosition{carrier: 7, reached: 40}, lag: 1, wantReached: 40, wantNote: true},
-		{name: "behind, and all are gone", lag: 1, wantStart: 1, wantNote: true},
-	} {
-		j := &job{originEnds: map[string]uint64{"A": 50}}
-		j.old = testStream(t, oldCreated, "")
-		j.old.Sources = []originInfo{{Name: "A", Lag: c.lag}}
-		p := c.was
-		p.Name = "A"
-		start := j.correctPosition(&p)
-		if p.reached != c.wantReached || start != c.wantStart || (len(j.result.Notes) > 0) != c.wantNote {
-			t.Errorf("%s: reached %d, start %d, notes %q", c.name, p.reached, start, j.result.Notes)
-		}
-	}
-}
-
-func TestWithPosition(t *testing.T) {
-	header := func(value string) []byte { return []byte("NATS/1.0\r\nA: b" + sourceHeader + value + "\r\n\r\n") }
-	for was, want := range map[string]string{
-		"A 4":               "A 9 a.* >",
-		"A 4 a.* >":         "A 9 a.* >",
-		"A 4 a.* > a.b":     "A 9 a.* > a.b",
-		"$JS.ACK.A.c.1.4.4": "$JS.ACK.A.c.1.4.4",
-	} {
-		if got := (origin{Name: "A", Filter: "a.*"}).withPosition(header(was), 9); !bytes.Equal(got, header(want)) {
-			t.Errorf("%s: %q", was, got)
-		}
-	}
-}
-
-func FuzzSourceHeader(f *testing.F) {
-	f.Add([]byte("NATS/1.0" + sourceHeader + "A 4 x\r\n\r\n"))
-	f.Fuzz(func(t *testing.T, header []byte) {
-		if words, _ := sourceWords(header); words != nil {
-			origin{}.hasSent(words)
-			if _, seq := sourceWords(origin{}.withPosition(header, 9)); seq != 9 {
-				t.Errorf("%q gets the position %d", header, seq)
-			}
-		}
-	})
-}
-
 // blockRecord returns a record of the file 1.blk of the stream S.
 func blockRecord(seq uint64, subject, header, data string) []byte {
 	order := binary.LittleEndian
@@ -222,7 +166,7 @@ func TestReadBlocks(t *testing.T) {
 	block := slices.Concat(
 		blockRecord(1, "a", "", "one"), blockRecord(2|1<<63, "a", "", "xxx"), blockRecord(1|1<<62, "", "", ""), blockRecord(3, "b", "H", "three"))
 	read := func(snapshot *bytes.Buffer) (got string, err error) {
-		err = readBlocks(snapshot, "S", func(m backup.Message) error {
+		err = readBlocks(snapshot, "S", func(m streamio.Message) error {
 			got += fmt.Sprintf("%d %d %s %s %s;", m.Seq, m.Nanos, m.Subject, m.Header, m.Data)
 			return nil
 		})
@@ -246,7 +190,7 @@ func TestReadBlocks(t *testing.T) {
 func FuzzReadBlocks(f *testing.F) {
 	f.Add(blockRecord(3, "b", "H", "three"))
 	f.Fuzz(func(_ *testing.T, block []byte) {
-		_ = readBlocks(tarOf("msgs/1.blk", block), "S", func(backup.Message) error { return nil })
+		_ = readBlocks(tarOf("msgs/1.blk", block), "S", func(streamio.Message) error { return nil })
 	})
 }
 
@@ -267,7 +211,7 @@ func TestIsSnapshotHarmless(t *testing.T) {
 		`,"retention":"workqueue"`:  "false false true",
 		`,"allow_rollup_hdrs":true`: "false false true",
 	} {
-		s := testStream(t, oldCreated, config).settings
+		s := testStream(t, oldCreated, config).Config
 		isHarmless := func(v string) bool { return parseVersion(v).isSnapshotHarmless(s) }
 		if got := fmt.Sprint(isHarmless("2.9.10"), isHarmless("2.10.29"), isHarmless("2.15.3-RC.1")); got != want {
 			t.Errorf("%s: %s", config, got)

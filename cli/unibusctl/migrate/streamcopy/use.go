@@ -22,7 +22,7 @@ func describeUse(before fingerprint, now *streamInfo) string {
 		return "it was made anew"
 	case after.LastSeq > before.LastSeq:
 		return "it has stored " + term.Pluralize(after.LastSeq-before.LastSeq, "message")
-	case after.Messages < before.Messages && !now.settings.expires():
+	case after.Messages < before.Messages && !now.Config.Expires():
 		return "it has lost " + term.Pluralize(before.Messages-after.Messages, "message")
 	case after.Settings != before.Settings:
 		return "its settings were changed"

@@ -1,6 +1,7 @@
-package backup
+package streamio
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,7 +9,10 @@ import (
 	"maps"
 	"time"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/internal/jsapi"
 )
 
 // This file receives the snapshot of a stream.
@@ -16,53 +20,53 @@ import (
 const (
 	// chunkTimeout limits the wait for the next piece of a snapshot.
 	chunkTimeout = 15 * time.Second
-	// snapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
+	// SnapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
 	// wait behind these bytes.
-	snapshotWindow = 1 << 20
+	SnapshotWindow = 1 << 20
 
 	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot resume it. So while the backup's output is
 	// blocked, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
-	smallChunkBytes   = 16 << 10
+	SmallChunkBytes   = 16 << 10
 	keepAliveInterval = time.Second
 	maxHeldChunks     = 4096
-	// largeChunkBytes is faster, for a reader that does not pause.
-	largeChunkBytes = 256 << 10
+	// LargeChunkBytes is faster, for a reader that does not pause.
+	LargeChunkBytes = 256 << 10
 )
 
-// snapshotStart is a stream at the beginning of its snapshot.
-type snapshotStart struct {
-	Config json.RawMessage `json:"config"`
-	State  streamState     `json:"state"`
+// SnapshotStart is a stream at the beginning of its snapshot.
+type SnapshotStart struct {
+	Config json.RawMessage   `json:"config"`
+	State  jsapi.StreamState `json:"state"`
 }
 
-// snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is not
+// Snapshot calls each for the messages of a stream, up to its present last one. A message that is removed before its turn is not
 // among them, and neither is one that the leader cannot read. each may take its time.
 //
 // It leaves out the consumers, because a consumer that does not answer would make the server abort the snapshot.
-func (c *accountClient) snapshot(ctx context.Context, name string, chunkBytes int, each func(entry) error) (snapshotStart, error) {
-	options := fields{"no_consumers": true, "window_size": snapshotWindow}
+func (c *Client) Snapshot(ctx context.Context, name string, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
+	options := jsapi.Fields{"no_consumers": true, "window_size": SnapshotWindow}
 	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error { return readArchive(r, each) })
 }
 
 // receiveSnapshot requests a snapshot with these options, and hands its compressed bytes to read.
-func (c *accountClient) receiveSnapshot(
-	ctx context.Context, name string, chunkBytes int, options fields, read func(io.Reader) error,
-) (start snapshotStart, err error) {
-	nc, err := c.conn(ctx)
+func (c *Client) receiveSnapshot(
+	ctx context.Context, name string, chunkBytes int, options jsapi.Fields, read func(io.Reader) error,
+) (start SnapshotStart, err error) {
+	nc, err := c.Conn(ctx)
 	if err != nil {
 		return start, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	chunks := &chunkReader{ctx: ctx, held: make(chan *nats.Msg, maxHeldChunks), taken: make(chan struct{}, 1), window: snapshotWindow / chunkBytes}
+	chunks := &chunkReader{ctx: ctx, held: make(chan *nats.Msg, maxHeldChunks), taken: make(chan struct{}, 1), window: SnapshotWindow / chunkBytes}
 	sub, err := nc.Subscribe(nc.NewInbox(), chunks.accept)
 	if err != nil {
 		return start, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
-	request := fields{"deliver_subject": sub.Subject, "chunk_size": chunkBytes}
+	request := jsapi.Fields{"deliver_subject": sub.Subject, "chunk_size": chunkBytes}
 	maps.Copy(request, options)
-	if err := c.call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
+	if err := c.Call(ctx, "STREAM.SNAPSHOT."+name, request, &start); err != nil {
 		return start, err
 	}
 	if err := read(chunks); err != nil {
@@ -124,7 +128,7 @@ func (r *chunkReader) receive() error {
 	select {
 	case m = <-r.held:
 	case <-time.After(chunkTimeout):
-		return errNoResponse
+		return ErrNoResponse
 	case <-r.ctx.Done():
 		return r.ctx.Err()
 	}
@@ -141,4 +145,34 @@ func (r *chunkReader) receive() error {
 		return errors.New(why)
 	}
 	return io.EOF
+}
+
+// SnapshotReader says how to read a snapshot, whose format depends on the server.
+type SnapshotReader struct {
+	// IsOld must be set for a server before 2.15. It may refuse newer options, and does not wait for a slow reader.
+	IsOld         bool
+	WithConsumers bool
+	// Entry gets the messages of a newer server's snapshot. It also gets the snapshot's files, as messages with sequence 0 and the
+	// file name as the subject.
+	Entry func(Message) error
+	// Tar gets the snapshot of an older server: the files of the stream's directory.
+	Tar func(io.Reader) error
+}
+
+// ForeignSnapshot reads a snapshot from a server of any version.
+func (c *Client) ForeignSnapshot(ctx context.Context, stream string, reader SnapshotReader) error {
+	options := jsapi.Fields{"no_consumers": !reader.WithConsumers}
+	chunkBytes := SmallChunkBytes // nats-server 2.9 sends a chunk every 10 ms, even if none is acknowledged
+	if !reader.IsOld {
+		chunkBytes = LargeChunkBytes
+		options["window_size"] = SnapshotWindow
+	}
+	_, err := c.receiveSnapshot(ctx, stream, chunkBytes, options, func(compressed io.Reader) error {
+		r := bufio.NewReader(s2.NewReader(compressed))
+		if magic, _ := r.Peek(len(archiveMagic)); string(magic) != archiveMagic { // an error comes again with the next read
+			return reader.Tar(r)
+		}
+		return readEntries(r, func(e Message) error { return reader.Entry(e) })
+	})
+	return err
 }

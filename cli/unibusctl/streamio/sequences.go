@@ -1,21 +1,21 @@
-package backup
+package streamio
 
 import (
 	"encoding/binary"
 	"iter"
 )
 
-// sequenceSet holds ascending sequence numbers. It takes a few bytes for each gap between them, so that a bucket with millions of keys
+// SequenceSet holds ascending sequence numbers. It takes a few bytes for each gap between them, so that a bucket with millions of keys
 // fits into memory.
-type sequenceSet struct {
+type SequenceSet struct {
 	count       uint64
 	earlier     []byte // for each run before the last: its distance from the previous run, and its length
 	earlierEnd  uint64
 	first, last uint64 // of the last run
 }
 
-// add adds a number that is greater than all others.
-func (s *sequenceSet) add(seq uint64) {
+// Add adds a number that is greater than all others.
+func (s *SequenceSet) Add(seq uint64) {
 	switch {
 	case s.count == 0:
 		s.first = seq
@@ -30,7 +30,7 @@ func (s *sequenceSet) add(seq uint64) {
 }
 
 // runs returns the first and last number of each run without a gap.
-func (s *sequenceSet) runs() iter.Seq2[uint64, uint64] {
+func (s *SequenceSet) runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(first, last uint64) bool) {
 		last := uint64(0)
 		for rest := s.earlier; len(rest) > 0; {
@@ -49,16 +49,16 @@ func (s *sequenceSet) runs() iter.Seq2[uint64, uint64] {
 	}
 }
 
-// countIn returns how many of the numbers lie in [from, to].
-func (s *sequenceSet) countIn(from, to uint64) (count uint64) {
+// CountIn returns how many of the numbers lie in [from, to].
+func (s *SequenceSet) CountIn(from, to uint64) (count uint64) {
 	for first, last := range s.runs() {
 		count += excess(min(last, to)+1, max(first, from))
 	}
 	return count
 }
 
-// countOf returns how many of the given ascending numbers are in the set.
-func (s *sequenceSet) countOf(numbers []uint64) (count uint64) {
+// CountOf returns how many of the given ascending numbers are in the set.
+func (s *SequenceSet) CountOf(numbers []uint64) (count uint64) {
 	for first, last := range s.runs() {
 		for ; len(numbers) > 0 && numbers[0] <= last; numbers = numbers[1:] {
 			if numbers[0] >= first {
@@ -70,7 +70,7 @@ func (s *sequenceSet) countOf(numbers []uint64) (count uint64) {
 }
 
 // nthLast returns the number that is the nth from the end, or the first if there are fewer. It returns 0 for an empty set.
-func (s *sequenceSet) nthLast(n uint64) uint64 {
+func (s *SequenceSet) nthLast(n uint64) uint64 {
 	skipped := excess(s.count, max(n, 1))
 	for first, last := range s.runs() {
 		if skipped <= last-first {

@@ -1,0 +1,52 @@
+package streamio
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/jsapi"
+)
+
+func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
+	for name, c := range map[string]struct {
+		whole, replicas, answeringNodes int
+		isReplicated                    bool
+	}{
+		"all three":             {3, 3, 3, true},
+		"one is still copying":  {2, 3, 3, false},
+		"a node is down":        {2, 3, 2, true},
+		"one down, one copying": {1, 3, 2, false},
+		"no majority":           {1, 3, 1, false},
+		"one of two":            {1, 2, 1, false},
+		"no answer":             {0, 3, 0, false},
+	} {
+		if got := isReplicated(c.whole, c.replicas, c.answeringNodes); got != c.isReplicated {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+func TestEachReplicaMustBeWhole(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit    func(*appstream.Holding)
+		isWhole bool
+	}{
+		"equal":             {func(*appstream.Holding) {}, true},
+		"ahead by a source": {func(h *appstream.Holding) { h.State = jsapi.StreamState{Messages: 12, LastSeq: 12} }, true},
+		"copying":           {func(h *appstream.Holding) { h.State = jsapi.StreamState{Messages: 9, LastSeq: 9} }, false},
+		"emptied":           {func(h *appstream.Holding) { h.State.Messages = 0 }, false},
+		"another identity":  {func(h *appstream.Holding) { h.Created = time.Unix(1, 0) }, false},
+		"a lost position":   {func(h *appstream.Holding) { h.Consumers = []jsapi.ConsumerInfo{{Name: "c"}} }, false},
+	} {
+		w := testWriter(t, "")
+		at := jsapi.Position{Delivered: pair(3, 3)}
+		w.states = map[string]jsapi.ConsumerState{"c": {Position: at}}
+		good := appstream.Holding{State: jsapi.StreamState{Messages: 10, LastSeq: 10}, Consumers: []jsapi.ConsumerInfo{{Name: "c", Position: at}}}
+		third := good
+		c.edit(&third)
+		if err := w.CompareReplicas(map[string]map[string]appstream.Holding{"n1": {"S": good}, "n2": {"S": good}, "n3": {"S": third}}); (err == nil) != c.isWhole {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
