@@ -44,7 +44,7 @@ func (r *accountRestorer) compareOnce(ctx context.Context, c *streamio.Client, r
 	})
 	defer stop()
 	missing = report.Messages
-	_, err = c.Snapshot(ctx, report.name(), streamio.LargeChunkBytes, func(got streamio.Message) error {
+	_, err = c.Snapshot(ctx, report.name(), report.Bytes, streamio.LargeChunkBytes, func(got streamio.Message) error {
 		if got.Seq > report.LastSeq {
 			return nil
 		}

@@ -20,7 +20,7 @@ func newLink() link { return link{semaphore.NewWeighted(linkBytes)} }
 // enter waits until there is room for a stream of this size. After an interrupt it returns at once.
 func (l link) enter(ctx context.Context, bytes int64) (leave func()) {
 	const maxStreams = 16
-	share := min(max(bytes, linkBytes/maxStreams), streamio.SnapshotWindow)
+	share := min(max(bytes, linkBytes/maxStreams), streamio.WindowFor(bytes))
 	if l.free.Acquire(ctx, share) != nil {
 		return func() {}
 	}

@@ -287,7 +287,7 @@ func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo)
 	if before.Config.ReplacesMessages() {
 		c.subjects = map[uint64]bool{}
 	}
-	start, err := s.client.Snapshot(ctx, name, streamio.SmallChunkBytes, c.add)
+	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
 	c.start = start.State
 	c.ofSnapshot = c.messages
 	if err == nil && c.subjects != nil && c.messages < start.State.Messages {

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 
+	"unibus.internal/cli/unibusctl/streamio"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -10,7 +11,7 @@ import (
 // until it is its turn.
 
 // maxHeldBytes is the size from which a stream waits for its turn.
-const maxHeldBytes = 1 << 20
+const maxHeldBytes = streamio.MaxSmallStream
 
 // streamSaver copies one stream.
 type streamSaver struct {

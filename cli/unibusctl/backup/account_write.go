@@ -21,7 +21,7 @@ const (
 	// maxWriteAttempts allows for a node that dies with the only replica of a stream.
 	maxWriteAttempts = 3
 	// minUploadBytes is what a message counts on the way to a server, which syncs each one to its disk.
-	minUploadBytes = 4 << 10
+	minUploadBytes = 8 << 10
 )
 
 // write restores the streams. One that fails is marked in its report, and keeps no other from being restored.

@@ -23,6 +23,8 @@ const (
 	// SnapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
 	// wait behind these bytes.
 	SnapshotWindow = 1 << 20
+	// MaxSmallStream is the size up to which the round trips around a transfer matter as much as its bytes.
+	MaxSmallStream = 4 << 20
 
 	// The server gives up a snapshot after 5 s without an acknowledgement, and cannot resume it. So while the backup's output is
 	// blocked, a small chunk is still accepted in each keepAliveInterval. maxHeldChunks are 64 MiB, and last for over an hour.
@@ -32,6 +34,14 @@ const (
 	// LargeChunkBytes is faster, for a reader that does not pause.
 	LargeChunkBytes = 256 << 10
 )
+
+// WindowFor returns how much of a stream of this size is in flight. A small one leaves room for others.
+func WindowFor(streamBytes int64) int64 {
+	if streamBytes <= MaxSmallStream {
+		return SnapshotWindow / 2
+	}
+	return SnapshotWindow
+}
 
 // SnapshotStart is a stream at the beginning of its snapshot.
 type SnapshotStart struct {
@@ -43,8 +53,8 @@ type SnapshotStart struct {
 // among them, and neither is one that the leader cannot read. each may take its time.
 //
 // It leaves out the consumers, because a consumer that does not answer would make the server abort the snapshot.
-func (c *Client) Snapshot(ctx context.Context, name string, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
-	options := jsapi.Fields{"no_consumers": true, "window_size": SnapshotWindow}
+func (c *Client) Snapshot(ctx context.Context, name string, streamBytes int64, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
+	options := jsapi.Fields{"no_consumers": true, "window_size": WindowFor(streamBytes)}
 	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error { return readArchive(r, each) })
 }
 

@@ -48,7 +48,7 @@ type chunkWindow struct {
 }
 
 func newChunkWindow(nc *nats.Conn, subject string, roundTrip time.Duration) (w *chunkWindow, err error) {
-	const initialChunks = 4
+	const initialChunks = 2
 	w = &chunkWindow{nc: nc, subject: subject, responses: make(chan chunkResponse, maxChunksInFlight+1), size: windowSize{initialChunks, roundTrip}}
 	w.inbox, err = nc.Subscribe(nc.NewInbox(), func(m *nats.Msg) {
 		if m.Header.Get("Status") != "" { // no responders

@@ -73,7 +73,7 @@ func (w *Writer) note(format string, args ...any) {
 // ReadBack returns how many of the uploaded messages the stream has, and whether it has all of them unchanged.
 func (w *Writer) ReadBack(ctx context.Context) (messages uint64, isSame bool, err error) {
 	read := checksum{seed: w.sent.seed}
-	_, err = w.Client.Snapshot(ctx, w.name(), LargeChunkBytes, func(m Message) error {
+	_, err = w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, func(m Message) error {
 		if m.Seq <= w.LastSeq {
 			read.add(m)
 			messages++
