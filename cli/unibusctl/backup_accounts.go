@@ -62,7 +62,7 @@ func runRestoreAccount(ctx context.Context, a *app, from backupSource, account b
 		o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
 		v, err := r.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
 		if err != nil {
-			return err
+			return explainInterrupt(ctx, o, err)
 		}
 		failure := v.StreamsError()
 		if onlyStream != "" {

@@ -128,7 +128,7 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
 			v, err := r.Restore(ctx, live, rooms, o, a.Infof)
 			if err != nil {
-				return err
+				return explainInterrupt(ctx, o, err)
 			}
 			defer explainWithheldTokens(a, v.Tokens)
 			if o.Merge {
@@ -383,4 +383,12 @@ func printContents(a *app, report backup.Report) {
 		}
 		a.Printf("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)
 	}
+}
+
+// explainInterrupt says what an interrupted restore has left. Other errors stay as they are.
+func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
+	if o.DryRun || !errors.Is(ctx.Err(), context.Canceled) {
+		return err
+	}
+	return &term.OutcomeError{Err: errors.New("interrupted: unfinished streams take and deliver nothing until you repeat the command")}
 }

@@ -15,10 +15,15 @@ import (
 // SplitIdentity is a stream whose replicas differ in its time of creation, as an upload to several replicas leaves it. That time
 // identifies the stream, so one that sources it copies everything again when the leader changes, or when a restart makes the times equal.
 type SplitIdentity struct {
-	Stream  string `json:"stream"` // ACCOUNT/STREAM
-	LastSeq uint64 `json:"last_seq"`
-	// Endangered are the streams of its account that would get its messages again.
-	Endangered []string `json:"endangered"`
+	Stream     string             `json:"stream"` // ACCOUNT/STREAM
+	Endangered []EndangeredSource `json:"endangered"`
+}
+
+// EndangeredSource is a source in the same account that would get the messages of such a stream again.
+type EndangeredSource struct {
+	Stream   string `json:"stream"`
+	Source   string `json:"source"`
+	StartSeq uint64 `json:"opt_start_seq"` // with which it neither repeats nor skips
 }
 
 // SplitIdentities returns such streams of an account, as far as the servers respond within 2 s. Like [Retentions], it is for commands.
@@ -58,16 +63,25 @@ func findSplitIdentities(account bus.AppAccount, all []identifiedReplica) (found
 		if !slices.ContainsFunc(byName[name], func(r identifiedReplica) bool { return r.Group == newest.Group && !r.Created.Equal(newest.Created) }) {
 			continue
 		}
-		split := SplitIdentity{Stream: bus.AppStream{Account: account, Name: name}.FullName(), LastSeq: newest.State.LastSeq, Endangered: []string{}}
-		wouldRepeat := func(o jsapi.Origin) bool {
-			return o.Name == name && o.External == nil && o.Consumer == nil && o.StartSeq <= split.LastSeq
-		}
+		split := SplitIdentity{Stream: bus.AppStream{Account: account, Name: name}.FullName(), Endangered: []EndangeredSource{}}
 		for _, reader := range names {
-			if slices.ContainsFunc(byName[reader][0].Config.Sources, wouldRepeat) {
-				split.Endangered = append(split.Endangered, reader)
-			}
+			split.Endangered = append(split.Endangered, findEndangered(byName[reader], name)...)
 		}
 		found = append(found, split)
+	}
+	return found
+}
+
+// findEndangered takes the replicas of one stream. Only its leader is certain to tell its positions.
+func findEndangered(replicas []identifiedReplica, origin string) (found []EndangeredSource) {
+	for _, o := range replicas[0].Config.Sources {
+		var next uint64
+		for _, r := range replicas {
+			next = max(next, r.NextOf(o))
+		}
+		if o.Name == origin && o.External == nil && o.Consumer == nil && next > 0 {
+			found = append(found, EndangeredSource{Stream: replicas[0].Name, Source: o.Describe(), StartSeq: next})
+		}
 	}
 	return found
 }

@@ -1,6 +1,7 @@
 package jsapi
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"time"
@@ -12,6 +13,21 @@ type Selection struct {
 	Filter     string      `json:"filter_subject,omitempty"`
 	Transforms []Transform `json:"subject_transforms,omitempty"`
 	External   *External   `json:"external,omitempty"` // nil if it is in the same account
+}
+
+func (s Selection) firstTransformed() string {
+	if len(s.Transforms) == 0 {
+		return ""
+	}
+	return s.Transforms[0].From
+}
+
+// Describe tells a source from the others of its stream that have the same origin.
+func (s Selection) Describe() string {
+	if filter := cmp.Or(s.Filter, s.firstTransformed()); filter != "" {
+		return s.Name + " (" + filter + ")"
+	}
+	return s.Name
 }
 
 // Transform maps subjects.
@@ -57,4 +73,18 @@ type OriginInfo struct {
 	Lag     uint64        `json:"lag"`
 	Silence time.Duration `json:"active"` // negative if it has never answered
 	Error   *Error        `json:"error"`
+}
+
+// NextOf returns the sequence from which a stream can read a source of its account again without skipping a message. It is 0 if the
+// stream has told no position beyond the source's own start.
+func (s StreamInfo) NextOf(o Origin) (next uint64) {
+	for _, source := range s.Sources {
+		if source.External == nil && source.Describe() == o.Describe() && (next == 0 || source.Seq < next) {
+			next = source.Seq + 1
+		}
+	}
+	if next <= max(o.StartSeq, 1) {
+		return 0
+	}
+	return next
 }

@@ -149,8 +149,14 @@ func TestOriginsAndReadersAreRestoredApart(t *testing.T) {
 	s.want(t, 0, s.restoreStream("shop.backup", "REPORTS"))
 	s.wantNextOrder(7, "REPORTS", "MIRROR")
 
+	full := sourceOfOrders("FULL", jetstream.WorkQueuePolicy) // it is behind, and must not be told to skip the rest
+	full.MaxMsgs, full.Discard = 3, jetstream.DiscardNew
+	createStream(t, s.here, full, 0)
+	s.waitForLastSeq(s.here, "FULL", 3)
 	s.delete("ORDERS")
-	s.want(t, 0, s.restoreStream("shop.backup", "ORDERS", "--dry-run"), "REPORTS sources it", "opt_start_seq 8")
+	s.want(t, 0, s.restoreStream("shop.backup", "ORDERS", "--dry-run"),
+		"opt_start_seq 8 for the source ORDERS of REPORTS", "opt_start_seq 4 for the source ORDERS of FULL")
+	s.delete("FULL")
 	changeStream(t, s.here, s.stream(s.here, "REPORTS"), func(c *jetstream.StreamConfig) { c.Sources[0].OptStartSeq = 8 })
 	s.want(t, 0, s.restoreStream("shop.backup", "ORDERS"), "so it continues with 8")
 	s.wantNextOrder(8, "REPORTS", "MIRROR")
@@ -188,8 +194,8 @@ func TestStreamsThatLevel10HasWritten(t *testing.T) {
 	released, today := s.Bin, cluster.Binaries(t)
 	s.Bin = today
 	deep := []string{"cluster", "check", "--deep"}
-	s.want(t, 1, deep, "shop/ORDERS differ in their time of creation, so REPORTS can get all its messages again", "opt_start_seq 7")
-	s.want(t, 0, []string{"cluster", "gate"}, "REPORTS can get all its messages again")
+	s.want(t, 1, deep, "shop/ORDERS differ in their time of creation, so a restart can repeat all its messages", "opt_start_seq 7 for the source ORDERS of REPORTS")
+	s.want(t, 0, []string{"cluster", "gate"}, "a restart can repeat all its messages")
 	changeStream(t, s.here, s.stream(s.here, "REPORTS"), func(c *jetstream.StreamConfig) { c.Sources[0].OptStartSeq = 7 })
 	if r := s.want(t, 1, deep, "restart the nodes in turn"); strings.Contains(r.Stdout+r.Stderr, "first stop") {
 		t.Errorf("the check does not see the first step: %+v", r)

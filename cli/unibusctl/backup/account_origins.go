@@ -135,13 +135,21 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 	return last
 }
 
-// noteLivingSources names the streams that will take a restored stream for a new one. A restore changes no stream that exists.
+// noteLivingSources names the streams that will take a restored stream for a new one, and read it from their opt_start_seq. A restore
+// changes no stream that exists.
 func (r *accountRestorer) noteLivingSources(origin *StreamReport) {
 	for _, s := range r.living[origin.Account] {
-		isFromStart := func(o jsapi.Origin) bool { return r.leadsTo(origin.Account, o, origin) && o.StartSeq <= origin.LastSeq }
-		if s.State.LastSeq > 0 && origin.Messages > 0 && slices.ContainsFunc(s.Config.Sources, isFromStart) {
-			origin.note("%s sources it, is not restored with it, and may get its messages again; opt_start_seq %d in that source prevents this",
-				s.Config.Name, origin.LastSeq+1)
+		for _, o := range s.Config.Sources {
+			if o.Consumer != nil || !r.leadsTo(origin.Account, o, origin) {
+				continue
+			}
+			const advice = "%s sources it, is not restored with it, and %s; to prevent that, set opt_start_seq %d for the source %s of %[1]s"
+			switch next := min(s.NextOf(o), origin.LastSeq+1); {
+			case o.StartSeq > origin.LastSeq+1:
+				origin.note(advice, s.Config.Name, "may skip its first new messages", origin.LastSeq+1, o.Describe())
+			case next > max(o.StartSeq, origin.FirstSeq):
+				origin.note(advice, s.Config.Name, "may get its messages again", next, o.Describe())
+			}
 		}
 	}
 }

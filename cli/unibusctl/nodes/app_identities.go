@@ -20,8 +20,12 @@ func DescribeSplitIdentity(s appstream.SplitIdentity) string {
 	if len(s.Endangered) == 0 {
 		return fmt.Sprintf(fault+"so a stream that sources it could get its messages again; fix: restart the nodes in turn, as in %s", s.Stream, identityRepair)
 	}
-	return fmt.Sprintf(fault+"so %s can get all its messages again at a restart; fix: first stop its publishers, and give that source opt_start_seq %d, as in %s",
-		s.Stream, NameFirst(s.Endangered, len(s.Endangered)), s.LastSeq+1, identityRepair)
+	var starts []string
+	for _, e := range s.Endangered {
+		starts = append(starts, fmt.Sprintf("opt_start_seq %d for the source %s of %s", e.StartSeq, e.Source, e.Stream))
+	}
+	return fmt.Sprintf(fault+"so a restart can repeat all its messages; fix: first stop its publishers, and set %s, as in %s",
+		s.Stream, NameFirst(starts, len(starts)), identityRepair)
 }
 
 func (c appComparer) addSplitIdentities(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
