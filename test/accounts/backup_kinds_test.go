@@ -104,3 +104,35 @@ func TestRestoredStreamsGoOn(t *testing.T) {
 	noError(t, err)
 	wantCopies(6)
 }
+
+// Many streams of each retention are backed up and restored together. None needs a second attempt, and all replicas are equal.
+func TestManyStreamsAreRestoredTogether(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const streams = 150
+	s := startBackupSite(t, "shop streams=200")
+	shop := s.enter(t, 1, "shop")
+	for n := range streams {
+		name := fmt.Sprint("S", n)
+		fillStream(t, shop, jetstream.StreamConfig{Name: name, Replicas: 3, Retention: jetstream.RetentionPolicy(n % 3)}, 0)
+		_, err := shop.CreateConsumer(t.Context(), name, jetstream.ConsumerConfig{Durable: "worker"})
+		noError(t, err)
+		for range 3 {
+			_, err := shop.Publish(t.Context(), name+".0", nil)
+			noError(t, err)
+		}
+	}
+	s.mustCreate(t, "many.backup")
+	s.loseAllDisks(t)
+	began := time.Now()
+	r := s.want(t, 0, s.restore("many.backup"))
+	t.Logf("the restore has taken %.0f s", time.Since(began).Seconds())
+	if strings.Count(r.Stdout, "3 messages, 1 consumers written, read back") != streams || strings.Contains(r.Stderr, "trying again") {
+		t.Errorf("%s%s", r.Stdout, r.Stderr)
+	}
+	s.want(t, 0, []string{"cluster", "check", "--deep"})
+	shop = s.enter(t, 1, "shop")
+	for n := range streams {
+		waitForMessages(t, shop, fmt.Sprint("S", n), 3)
+	}
+}

@@ -19,7 +19,8 @@ func newLink() link { return link{semaphore.NewWeighted(linkBytes)} }
 
 // enter waits until there is room for a stream of this size. After an interrupt it returns at once.
 func (l link) enter(ctx context.Context, bytes int64) (leave func()) {
-	const maxStreams = 16
+	// Each transfer needs a subscription, and a backup login has 16 for both directions and its requests.
+	const maxStreams = 7
 	share := min(max(bytes, linkBytes/maxStreams), streamio.WindowFor(bytes))
 	if l.free.Acquire(ctx, share) != nil {
 		return func() {}
