@@ -118,7 +118,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"migrate/oldcluster/", "migrate/streamcopy/stream.go",
 		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
 	}
-	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica")) +
+	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica"), "pull.go") + // a request
 		source(t, cluster.RepositoryFile("bus/rescue"), "cursor.go") // a stored record
 	printed := matches(`json:"(\w+)`, own)
 	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
