@@ -42,6 +42,32 @@ received() { grep -c '"seq"' "$work/received" || true; }
 has_received() { (($(received) >= $1)); }
 goes_on() { within 60 has_received $(($(received) + 50)); }
 
+# Each node of a growing cluster begins empty, which costs interest streams their messages unless the node repairs them.
+interest_streams=40
+shop() { as ada nats --context unibus-shop --timeout 20s "$@"; }
+
+fill_interest_streams() {
+	local n
+	node 1 'sudo -u unibus-local unibusctl local account add shop --streams 50'
+	as ada unibusctl account grant shop ada >/dev/null
+	as ada unibusctl account context shop >/dev/null
+	for n in $(seq $interest_streams); do
+		within 30 shop stream add "S$n" --subjects "s$n" --retention interest --replicas 3 --defaults
+		within 30 shop consumer add "S$n" worker --pull --defaults
+		shop pub -J "s$n" 'order {{Count}}' --count 3 >"$work/said" 2>&1 || fail "S$n: $(<"$work/said")"
+	done
+}
+
+drain_interest_streams() {
+	local n remaining=(--server tls://bus2.corp.net:4250)
+	for n in $(seq $interest_streams); do
+		within 30 shop "${remaining[@]}" consumer info "S$n" worker
+		shop "${remaining[@]}" consumer next "S$n" worker --count 3 --raw >"$work/said" 2>&1 || true
+		[[ $(grep -c '^order' "$work/said") == 3 ]] || fail "the consumer of S$n has lost messages: $(<"$work/said")"
+	done
+	step "the consumers of $interest_streams interest streams have got all their messages"
+}
+
 grow() {
 	local n began_at mover sender subscriber repeater
 	printf '127.0.0.1 localhost\n10.77.0.1 bus1.corp.net\n10.77.0.2 bus2.corp.net\n10.77.0.3 bus3.corp.net\n' >"$work/hosts"
@@ -83,6 +109,7 @@ grow() {
 	boot 1
 	within 120 on 1 'sudo -u unibus-local unibusctl local status'
 	step "the service is back after a power cut"
+	fill_interest_streams
 
 	count ada | tee "$work/sent" | as ada unibusctl pub ops >"$work/stored" 2>"$work/sender.err" &
 	sender=$!
@@ -98,6 +125,7 @@ grow() {
 
 	says 'Grow to three machines' '' $guide
 	node 1 "$(sed '/^unibusctl local grow/,$d' <<<"$line")"
+	node 1 'grep ^ACCOUNT_ /var/lib/unibus-local/nodes.env >>~/bus/nodes.env'
 	says 'Grow to three machines' 'unibusctl local grow' $guide
 	refuses 'only n1 can stay' on 1 "cd bus && sed 's/bus1/busX/g; s/bus2/bus1/g; s/busX/bus2/g' nodes.env >swapped.env && ${line/nodes.env/swapped.env}"
 	node 2 'mkdir -p /var/lib/unibus/jetstream/jetstream/CTRL'
@@ -149,5 +177,6 @@ grow() {
 	step "one connection sent $(wc -l <"$work/sent") messages: none lost, doubled or out of order"
 	step "single commands: $(wc -l <"$work/repeated") succeeded, $(grep -c '^unibusctl: ' "$work/repeater.err" || true) failed"
 	cat "$work/repeater.err"
+	drain_interest_streams
 	step "done"
 }
