@@ -125,7 +125,7 @@ grow() {
 
 	says 'Grow to three machines' '' $guide
 	node 1 "$(sed '/^unibusctl local grow/,$d' <<<"$line")"
-	node 1 'grep ^ACCOUNT_ /var/lib/unibus-local/nodes.env >>~/bus/nodes.env'
+	node 1 '{ grep ^ACCOUNT_ /var/lib/unibus-local/nodes.env; echo ACCOUNTS_DISK_GB=1; } >>~/bus/nodes.env'
 	says 'Grow to three machines' 'unibusctl local grow' $guide
 	refuses 'only n1 can stay' on 1 "cd bus && sed 's/bus1/busX/g; s/bus2/bus1/g; s/busX/bus2/g' nodes.env >swapped.env && ${line/nodes.env/swapped.env}"
 	node 2 'mkdir -p /var/lib/unibus/jetstream/jetstream/CTRL'
