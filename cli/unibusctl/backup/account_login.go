@@ -35,15 +35,8 @@ func (l AccountLogin) client(account bus.AppAccount) *streamio.Client {
 
 // AccountHoldings asks the servers of view's cluster what each has of an account's streams and consumers, until one of them responds.
 func AccountHoldings(ctx context.Context, view *lease.View, account bus.AppAccount) (byNode map[string]map[string]appstream.Holding, err error) {
-	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
-		nodes, err := view.Nodes(ctx)
-		if err != nil {
-			return err
-		}
-		if byNode, err = appstream.Holdings(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account); len(byNode) == 0 {
-			return cmp.Or(err, streamio.ErrNoResponse)
-		}
-		return nil
+	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]map[string]appstream.Holding, error) {
+		return appstream.Holdings(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("its replicas cannot be compared: %w", err)
@@ -62,18 +55,26 @@ func AccountReplicas(ctx context.Context, view *lease.View, account bus.AppAccou
 
 // DeclaredAccounts asks the servers of view's cluster for their application accounts.
 func DeclaredAccounts(ctx context.Context, view *lease.View) (byNode map[string]sys.AppAccounts, err error) {
-	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
-		nodes, err := view.Nodes(ctx)
-		if err != nil {
-			return err
-		}
-		if byNode, err = sys.RequestAppAccounts(ctx, view.Config().Conn, nodes); len(byNode) == 0 {
-			return cmp.Or(err, streamio.ErrNoResponse)
-		}
-		return nil
+	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]sys.AppAccounts, error) {
+		return sys.RequestAppAccounts(ctx, view.Config().Conn, nodes)
 	})
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot list the application accounts: %w", err).WithHint("unibusctl cluster status")
 	}
 	return byNode, nil
+}
+
+// askUntilOneResponds repeats a request to all servers until at least one has responded.
+func askUntilOneResponds[T any](ctx context.Context, view *lease.View, ask func(nodes []string) (map[string]T, error)) (byNode map[string]T, err error) {
+	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
+		nodes, err := view.Nodes(ctx)
+		if err != nil {
+			return err
+		}
+		if byNode, err = ask(nodes); len(byNode) == 0 {
+			return cmp.Or(err, streamio.ErrNoResponse)
+		}
+		return nil
+	})
+	return byNode, err
 }

@@ -182,11 +182,7 @@ func (r *StreamReport) skip(format string, args ...any) {
 
 func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccount, streams []*StreamReport) error {
 	c := r.client(account)
-	var list streamio.Listing
-	err := streamio.Retry(ctx, streamio.LeaderTimeout, func() (err error) {
-		list, err = c.ListOnce(ctx, "STREAM.LIST")
-		return err
-	})
+	list, err := c.ListStreams(ctx)
 	if err != nil {
 		return accountError(account, err)
 	}

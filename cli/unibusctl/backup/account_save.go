@@ -32,8 +32,7 @@ const (
 	// maxConcurrentLists is the number of streams whose consumers are listed at once. Each list waits if a node is frozen.
 	maxConcurrentLists = 32
 
-	whyMemory      = "it is stored in memory"
-	whyUnreachable = "it has no leader; its node may be down"
+	whyMemory = "it is stored in memory"
 )
 
 // accountSources returns a part for each application account that any server declares, except those in skip. The descriptions
@@ -170,7 +169,7 @@ func (s *accountSaver) listStreams(ctx context.Context) ([]jsapi.StreamInfo, err
 		listed[name] = true
 	}
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
-		s.omit(Omission{Stream: name, Why: whyUnreachable, Failed: true})
+		s.omit(Omission{Stream: name, Why: streamio.ErrNoLeader.Error(), Failed: true})
 	}
 	return streams, nil
 }
@@ -227,7 +226,7 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
 	}
 	for _, consumer := range unknown {
-		s.omit(Omission{Stream: name, Consumer: consumer, Why: whyUnreachable, Failed: true})
+		s.omit(Omission{Stream: name, Consumer: consumer, Why: streamio.ErrNoLeader.Error(), Failed: true})
 	}
 }
 

@@ -94,13 +94,18 @@ func (c *Client) isListed(ctx context.Context, name string) (bool, error) {
 	return hasInfo || slices.Contains(list.Missing, name), err
 }
 
-// StreamNames returns the names of all streams in their order, also of those that do not answer.
-func (c *Client) StreamNames(ctx context.Context) ([]string, error) {
-	var list Listing
-	err := Retry(ctx, LeaderTimeout, func() (err error) {
+// ListStreams returns the first list that the servers give. Unlike List, it does not wait for streams without a leader.
+func (c *Client) ListStreams(ctx context.Context) (list Listing, err error) {
+	err = Retry(ctx, LeaderTimeout, func() (err error) {
 		list, err = c.ListOnce(ctx, "STREAM.LIST")
 		return err
 	})
+	return list, err
+}
+
+// StreamNames returns the names of all streams in their order, also of those that do not answer.
+func (c *Client) StreamNames(ctx context.Context) ([]string, error) {
+	list, err := c.ListStreams(ctx)
 	names := list.Missing
 	for _, s := range list.Streams {
 		names = append(names, s.Config.Name)
