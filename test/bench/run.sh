@@ -18,7 +18,8 @@ git archive "$older" | tar -x -C "$tmp"
 failed=0
 bench() { # TREE NAME FILE
 	local package=./bench
-	[[ $2 != UI ]] || package=./operate # beside the tests that drive the browser
+	[[ $2 != UI ]] || package=./ui # beside the tests that drive the browser
+	[[ -d $1/test/$package ]] || package=./operate # where older commits have them
 	(cd "$1/test" && UNIBUS_FULL=1 go test -count=1 -timeout 90m -run '^$' -benchtime 1x -bench "^Benchmark$2\$" "$package") | tee -a "$out/$3"
 }
 this() { bench . "$1" bench.txt || failed=1; }

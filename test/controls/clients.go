@@ -38,7 +38,7 @@ var clients = []Control{
 	{
 		"ack-format", "a node serves although no job can be acknowledged on it",
 		[]Edit{{"services/membership/api/health.go", `{"features", h.featureFault},`, `{"features", ""},`}},
-		[]Test{{Dir: "test/operate", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
+		[]Test{{Dir: "test/nodes", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
 	},
 	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",

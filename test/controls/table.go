@@ -313,7 +313,7 @@ var core = []Control{
 		[]Edit{before("cli/unibusctl/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
 		[]Test{
 			{Dir: "cli/unibusctl/access", Name: "TestPlan"},
-			{Dir: "test/operate", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
+			{Dir: "test/cli", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
 		},
 	},
 	{
@@ -608,7 +608,7 @@ var core = []Control{
 	{
 		"ca-overlap", "a certificate rotation locks out clients or routes",
 		[]Edit{before("cli/unibusctl/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
-		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/operate", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
+		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/nodes", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
 	},
 	{
 		"pinned-ca", "join also trusts a CA that nobody compared",
@@ -618,7 +618,7 @@ var core = []Control{
 	{
 		"deploy-check", "the nodes get a configuration that fails at the next restart",
 		[]Edit{{"cli/unibusctl/deploy/deploy.go", "case term.Critical:", "case -1:"}},
-		[]Test{{Dir: "test/operate", Name: "TestDeployPlanted", WantMessage: "an expired certificate: exit 3, want 1"}},
+		[]Test{{Dir: "test/nodes", Name: "TestDeployPlanted", WantMessage: "an expired certificate: exit 3, want 1"}},
 	},
 	{
 		"deploy-look", "a deployment starts although a node has no space or is the wrong machine",
@@ -638,7 +638,7 @@ var core = []Control{
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
 		[]Edit{before("cli/unibusctl/rollout/gate.go", "ctx, cancel := context.WithTimeout(ctx, cmp.Or(", "return nil")},
-		[]Test{{Dir: "test/operate", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
+		[]Test{{Dir: "test/nodes", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{
 		"page-origin", "another website reads or controls unibusctl ui through the operator's browser",

@@ -10,7 +10,7 @@ import (
 )
 
 // A page is a promise only as far as it is true. These tests compare the lists in the
-// manual with today's programs; test/operate does it for metrics.
+// manual with today's programs; test/monitoring does it for metrics.
 
 // wantSameItems fails for everything that only the program or only the page has.
 func wantSameItems(t *testing.T, what string, program, page []string) {

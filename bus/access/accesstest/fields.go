@@ -49,7 +49,7 @@ type Field struct {
 }
 
 // Fields lists every field of the access records, and what each copying operation does with it. A new field needs a row here,
-// and a value in NewSamples. TestFieldsSurvive in test/operate then checks it against each operation that keeps it.
+// and a value in NewSamples. TestFieldsSurvive in test/grants then checks it against each operation that keeps it.
 var Fields = []Field{
 	// name, export, import, restore, move, rotation
 	{"Room.V", Kept, Kept, Kept, droppedInternal, Kept},

@@ -23,7 +23,7 @@ import (
 )
 
 // oneUserCluster holds one user and the cursor in memory, so that a test decides how the runs of
-// several nodes interleave. test/operate has the real cluster.
+// several nodes interleave. test/backup has the real cluster.
 type oneUserCluster struct {
 	t             *testing.T
 	user          bus.User

@@ -18,7 +18,7 @@ import (
 )
 
 // heldServer stands for a server with the account shop, because these tests need minutes to pass and sizes that take long to create.
-// test/operate has the real one.
+// test/monitoring has the real one.
 type heldServer struct {
 	held       serverAccount
 	isTooLarge bool // with consumers

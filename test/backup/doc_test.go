@@ -1,0 +1,2 @@
+// Package backup tests backups, state backups and restores.
+package backup

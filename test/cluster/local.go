@@ -1,0 +1,167 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// LocalRunner runs unibus-local (make up, down, status) with its own directory and ports.
+type LocalRunner struct {
+	T              *testing.T
+	Bin, Dir, Home string
+	Env            []string
+}
+
+// NewLocalRunner starts nothing. When the test ends it stops the cluster, and fails if a process is left.
+func NewLocalRunner(t *testing.T) *LocalRunner {
+	t.Helper()
+	dir := filepath.Join(TempDir(t), "run")
+	r := &LocalRunner{
+		T: t, Bin: Binaries(t), Dir: dir,
+		Home: t.TempDir(),
+	}
+	r.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + r.Home, "UNIBUS_RUN_DIR=" + dir, fmt.Sprintf("UNIBUS_PORT_BASE=%d", ReservePorts(t))}
+	t.Cleanup(func() {
+		if res := r.Run(context.WithoutCancel(t.Context()), "down"); res.Code != 0 {
+			t.Errorf("down: exit %d\n%s", res.Code, res.Stderr)
+		}
+		for name, p := range r.Processes() {
+			if p.Alive() {
+				t.Errorf("%s (pid %d) is left behind", name, p.PID)
+			}
+		}
+	})
+	return r
+}
+
+// Command prepares a run of unibus-local, which is interrupted when ctx ends.
+func (r *LocalRunner) Command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, filepath.Join(r.Bin, "unibus-local"), args...)
+	cmd.Env = r.Env
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
+	return cmd
+}
+
+// Run runs unibus-local.
+func (r *LocalRunner) Run(ctx context.Context, args ...string) Result {
+	r.T.Helper()
+	cmd := r.Command(ctx, args...)
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	var exit *exec.ExitError
+	if err := cmd.Run(); err != nil && !errors.As(err, &exit) {
+		r.T.Fatal(err)
+	}
+	return Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
+}
+
+// Must runs a command, which must exit with this code.
+func (r *LocalRunner) Must(code int, args ...string) Result {
+	r.T.Helper()
+	res := r.Run(r.T.Context(), args...)
+	if res.Code != code {
+		r.T.Fatalf("%s: exit %d, want %d\n%s%s", strings.Join(args, " "), res.Code, code, res.Stdout, res.Stderr)
+	}
+	return res
+}
+
+// CLICommand returns unibusctl for the user with this home directory.
+func (r *LocalRunner) CLICommand(home string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(context.WithoutCancel(r.T.Context()), filepath.Join(r.Bin, "unibusctl"), args...)
+	cmd.Env = append(slices.Clone(r.Env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config")) // without it, join writes to the real home
+	return cmd
+}
+
+// CLI runs unibusctl, which must exit with this code and print these words. It returns the output.
+func (r *LocalRunner) CLI(home string, code int, words string, args ...string) string {
+	r.T.Helper()
+	cmd := r.CLICommand(home, args...)
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
+		r.T.Errorf("unibusctl %s: %v, want exit %d and %q:\n%s", strings.Join(args, " "), err, code, words, out)
+	}
+	return string(out)
+}
+
+// Getenv is an environment that has only the runner's HOME.
+func (r *LocalRunner) Getenv(name string) string { return map[string]string{"HOME": r.Home}[name] }
+
+// Processes returns the processes that up has started and down has not stopped.
+func (r *LocalRunner) Processes() map[string]Process {
+	b, err := os.ReadFile(filepath.Join(r.Dir, "processes.json"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	var state struct{ Processes map[string]Process }
+	if err == nil {
+		err = json.Unmarshal(b, &state)
+	}
+	if err != nil {
+		r.T.Error(err)
+	}
+	return state.Processes
+}
+
+// LocalDescription is cluster.json as programs read it.
+type LocalDescription struct {
+	Name          string   `json:"name"`
+	NATSURLs      []string `json:"nats_urls"`
+	APIURLs       []string `json:"api_urls"`
+	CA            string   `json:"ca"`
+	AdminIdentity string   `json:"admin_identity"`
+	OpsSeed       string   `json:"ops_seed"`
+	SysSeed       string   `json:"sys_seed"`
+	Nodes         []struct {
+		Name       string         `json:"name"`
+		Dir        string         `json:"dir"`
+		NATSURL    string         `json:"nats_url"`
+		APIURL     string         `json:"api_url"`
+		MonitorURL string         `json:"monitor_url"`
+		PIDs       map[string]int `json:"pids"`
+	} `json:"nodes"`
+}
+
+// Describe reads cluster.json.
+func (r *LocalRunner) Describe() (d LocalDescription) {
+	r.T.Helper()
+	b, err := os.ReadFile(filepath.Join(r.Dir, "cluster.json"))
+	if err == nil {
+		err = json.Unmarshal(b, &d)
+	}
+	if err != nil {
+		r.T.Fatal(err)
+	}
+	return d
+}
+
+// EditStreamFile changes a file of a stream on n3 at the last occurrence of words.
+func (r *LocalRunner) EditStreamFile(account, name, words string, change func(data []byte, at int) []byte) {
+	r.T.Helper()
+	files, err := filepath.Glob(filepath.Join(r.Dir, "n3", "state", "jetstream", "jetstream", account, "streams", name, "msgs", "*.blk"))
+	if err != nil {
+		r.T.Fatal(err)
+	}
+	for _, file := range files {
+		data, err := os.ReadFile(file)
+		if err != nil {
+			r.T.Fatal(err)
+		}
+		if at := bytes.LastIndex(data, []byte(words)); at >= 0 {
+			if err := os.WriteFile(file, change(data, at), 0o600); err != nil {
+				r.T.Fatal(err)
+			}
+			return
+		}
+	}
+	r.T.Fatalf("%s on n3 has no %q in %v", name, words, files)
+}

@@ -1,0 +1,2 @@
+// Package damage tests that nodes find and repair damaged or lagging replicas.
+package damage

@@ -1,0 +1,72 @@
+package monitoring
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/history"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/team"
+)
+
+// queueWithOldJob makes a room with a job of an hour ago, which only a restore can store, and a queue without workers.
+func queueWithOldJob(t *testing.T, m *monitored, _ *prometheus) func() {
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, extent := t.Context(), stream.Extent{Messages: 1, FirstSeq: 1, LastSeq: 1}
+	restore, err := history.BeginRestore(ctx, team.ConnectRoomsAccount(t, m.Cluster), "backlog", bus.Retention{}, extent, m.View.Level())
+	check(err)
+	check(restore.Write(ctx, stream.Record{
+		Key: bus.StoreSubject("backlog", m.Admin.Key(), "jobs"), Revision: 1, At: time.Now().Add(-time.Hour), Value: []byte("old"),
+	}))
+	check(restore.Finish(ctx))
+	m.AddRoom("backlog", m.Admin, bus.RoomOptions{Durable: true})
+	queue, err := m.OpenRoom(t, m.Admin, "backlog").CreateQueue(ctx, sdk.QueueConfig{Name: "jobs"})
+	check(err)
+	return func() {
+		job, err := queue.Next(ctx)
+		check(err)
+		check(job.Ack(ctx))
+	}
+}
+
+// queueOverflows publishes more jobs than their room keeps.
+func queueOverflows(t *testing.T, m *monitored, _ *prometheus) func() {
+	m.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "overflow", "durable": true, "retention": bus.Retention{MaxMessages: 2}.WithDefaults()})
+	room := m.OpenRoom(t, m.Admin, "overflow")
+	_, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "jobs"})
+	for n := 0; n < 20 && err == nil; n++ {
+		_, err = room.Publish(t.Context(), "jobs", []byte("x"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return nil
+}
+
+func queueWithDeadLetter(t *testing.T, m *monitored, _ *prometheus) func() {
+	check := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := t.Context()
+	m.AddRoom("failing", m.Admin, bus.RoomOptions{Durable: true})
+	room := m.OpenRoom(t, m.Admin, "failing")
+	queue, err := room.CreateQueue(ctx, sdk.QueueConfig{Name: "jobs"})
+	check(queue, err)
+	check(room.Publish(ctx, "jobs", []byte("bad")))
+	job, err := queue.Next(ctx)
+	check(job, err)
+	check(job, job.Term(ctx, "no image"))
+	return func() {
+		check(m.SDK(t, m.Admin).DiscardDeadLetters(ctx, "failing", "jobs", bus.DeadLetterSelection{All: true}))
+	}
+}

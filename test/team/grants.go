@@ -1,0 +1,120 @@
+package team
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/test/cluster"
+)
+
+// GrantWorld is a cluster with the account shop, which the single sign-on group dev has.
+type GrantWorld struct {
+	*World
+	T *testing.T
+}
+
+// Want runs a command, which must end with code and print each of words. It returns stdout.
+func (w GrantWorld) Want(code int, line string, words ...string) string {
+	w.T.Helper()
+	r := RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) })
+	isMissing := func(word string) bool { return !strings.Contains(r.Stdout+r.Stderr, word) }
+	if r.Code != code || slices.ContainsFunc(words, isMissing) {
+		w.T.Fatalf("unibusctl %s: want exit code %d and %q: %+v", line, code, words, r)
+	}
+	return r.Stdout
+}
+
+// WriteFile writes a temporary file, and returns its path.
+func (w GrantWorld) WriteFile(text string) string {
+	w.T.Helper()
+	file := filepath.Join(w.T.TempDir(), "file")
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		w.T.Fatal(err)
+	}
+	return file
+}
+
+// SetUpGroups configures single sign-on. The provider has nothing to do, because signIn makes the tokens.
+func (w GrantWorld) SetUpGroups() {
+	w.T.Helper()
+	provider := httptest.NewServer(http.NotFoundHandler())
+	w.T.Cleanup(provider.Close)
+	full := []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
+	w.Must(change.SetSSO(w.T.Context(), w.Store, bus.SSOSettings{
+		Issuer: provider.URL, Client: "unibus", Lasts: 86400, SignIn: 86400,
+		Groups: []bus.SSOGroup{{Group: "dev", Rooms: []bus.InvitedRoom{}, Accounts: full}, {Group: "staff", Rooms: []bus.InvitedRoom{}}},
+	}))
+}
+
+// Issuer returns the issuer of single sign-on.
+func (w GrantWorld) Issuer() string {
+	sso, _ := access.SSO(w.View.State())
+	return sso.Issuer
+}
+
+// SignIn does what a node does with a verified token of the provider.
+func (w GrantWorld) SignIn(p *Person, groups ...string) {
+	w.T.Helper()
+	token := access.Token{Issuer: w.Issuer(), Client: "unibus", Subject: p.Name, Name: p.Name, At: time.Now(), SignedIn: time.Now(), Groups: groups}
+	w.Must(change.SignIn(w.T.Context(), w.Store, token, p.Key(), "", false))
+}
+
+// AddMember adds a user who has signed in with the groups dev and staff.
+func (w GrantWorld) AddMember(name string) *Person {
+	w.T.Helper()
+	p := w.AddUser(name)
+	w.SignIn(p, "dev", "staff")
+	return p
+}
+
+// KeyOfPerson logs in with a person's nkey.
+func KeyOfPerson(p *Person) nats.Option { return nats.Nkey(p.Key().NKey(), p.Sign) }
+
+// WaitForRights waits until a login may publish to exactly want of the subjects orders.new, orders.cancel and payments.new, or
+// until it is "refused".
+func (w GrantWorld) WaitForRights(key nats.Option, want string) {
+	w.T.Helper()
+	cluster.WaitFor(w.T, time.Minute, fmt.Sprintf("the rights to be %q", want), func() error {
+		got, err := w.tryPublishing(key)
+		if err == nil && got != want {
+			err = fmt.Errorf("they are %q", got)
+		}
+		return err
+	})
+}
+
+// ShopSubjects are the subjects that WaitForRights tries.
+const ShopSubjects = "orders.new orders.cancel payments.new"
+
+func (w GrantWorld) tryPublishing(key nats.Option) (string, error) {
+	nc, err := w.Dial(1, key, nats.Token("APP_shop"), nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	if errors.Is(err, nats.ErrAuthorization) {
+		return "refused", nil
+	} else if err != nil {
+		return "", err
+	}
+	defer nc.Close()
+	var allowed []string
+	for subject := range strings.FieldsSeq(ShopSubjects) {
+		if err := errors.Join(nc.Publish(subject, nil), nc.Flush()); err != nil {
+			return "", err
+		}
+		if !strings.Contains(fmt.Sprint(nc.LastError()), subject) {
+			allowed = append(allowed, subject)
+		}
+	}
+	return strings.Join(allowed, " "), nil
+}

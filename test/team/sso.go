@@ -1,0 +1,77 @@
+package team
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/test/cluster"
+)
+
+// AddSSOUser registers an SSO user as if their token had been verified.
+func (w *World) AddSSOUser(t *testing.T, p *Person, room bus.RoomID) {
+	t.Helper()
+	company := bus.SSOSettings{
+		Issuer: "https://id.example.org", Client: "unibus", Lasts: 24 * 3600, SignIn: 7 * 24 * 3600,
+		Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: room, Role: bus.Reader}}}},
+	}
+	w.Must(change.SetSSO(t.Context(), w.Store, company))
+	now := time.Now()
+	w.Must(change.SignIn(t.Context(), w.Store, access.Token{
+		Issuer: company.Issuer, Client: company.Client, Subject: "8f3a", Name: "ida", At: now, SignedIn: now, Groups: []string{"oncall"},
+	}, p.Key(), "ida", false))
+}
+
+// ApplyProvider applies an access file with this provider. The group oncall opens sso-ops and
+// sso-alerts, and dev only sso-ops.
+func (w *World) ApplyProvider(t *testing.T, issuer, more string) {
+	t.Helper()
+	w.ApplySSO(t, fmt.Sprintf("  issuer: %s\n  client: unibus\n%s  groups:\n    oncall: {sso-ops: writer, sso-alerts: reader}\n    dev: {sso-ops: reader}\n",
+		issuer, more))
+}
+
+// ApplySSO applies an access file with the rooms sso-ops and sso-alerts and this sso section, and checks that no difference is left.
+func (w *World) ApplySSO(t *testing.T, section string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "access.yaml")
+	if err := os.WriteFile(file,
+		[]byte("rooms:\n  sso-ops: {members: {admin: owner}}\n  sso-alerts: {durable: true, members: {admin: owner}}\nsso:\n"+section),
+		0o600); err != nil {
+		t.Fatal(err)
+	}
+	if r := w.CLI("apply", file, "--yes"); r.Code != 0 {
+		t.Fatalf("apply: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
+	}
+	if r := w.CLI("apply", file, "--check"); r.Code != 0 {
+		t.Fatalf("apply again: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
+	}
+}
+
+// WaitInRooms waits until a user is in exactly these rooms.
+func (w *World) WaitInRooms(t *testing.T, handle, want string) {
+	t.Helper()
+	cluster.WaitFor(t, 20*time.Second, handle+" in "+want, func() error {
+		u, _, err := w.View.State().Find(handle)
+		if err != nil {
+			return err
+		}
+		a, err := w.View.Access(u.Key)
+		if err != nil {
+			return err
+		}
+		var rooms []string
+		for _, g := range a.Rooms {
+			rooms = append(rooms, string(g.Room)+":"+string(g.Role))
+		}
+		if got := strings.Join(rooms, " "); got != want {
+			return fmt.Errorf("in %q", got)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,54 @@
+package upgrades
+
+import (
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// A cluster of level 10 goes to this build, back and forward again, one whole node at a time, while a program works in an account.
+// Nothing is refused, lost or doubled meanwhile, and what the release has stored works in every mix.
+func TestUpgradeFromLevel10(t *testing.T) {
+	tier.Slow(t, tier.Timed)
+	t.Parallel()
+	old, now := cluster.Released(t, cluster.Release10), cluster.Binaries(t)
+	w := team.Start(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop", "stats"}})
+	grants := team.GrantWorld{World: w, T: t}
+	w.WriteAdminSeed(w.Admin)
+	useEverything(t, w)
+	checks := []func(){useLevel7(t, w), useLevel8(t, w), useLevel9(t, w), useGrantsOfLevel10(grants), useWorkload(t, w), useShare(grants)}
+	program := startShopProgram(t, w)
+	checks = append(checks, program.checkProgress)
+	sender := w.AddUser("sender")
+	w.Join("counted", sender, bus.Writer)
+	before := readableState(t, w, old)
+
+	rollThereAndBack(t, w, old, now, sender, checks...)
+	wantLevel(t, w, stream.Level10)
+
+	grants.Want(0, "cluster rollout finish --yes")
+	wantLevel(t, w, stream.NewestLevel)
+	if after := readableState(t, w, old); after != before {
+		t.Errorf("gone: %q\nnew: %q", linesMissingFrom(before, after), linesMissingFrom(after, before))
+	}
+	for _, check := range checks {
+		check()
+	}
+	program.stopAndCheck()
+}
+
+// useGrantsOfLevel10 stores a grant with a preset and a limit of connections. The returned function checks that it still holds.
+func useGrantsOfLevel10(w team.GrantWorld) (check func()) {
+	w.T.Helper()
+	p := w.AddUser("with-preset")
+	w.Want(0, "account grant shop with-preset --preset publish:orders.new --allow-publish payments.new --max-connections 7")
+	return func() {
+		w.T.Helper()
+		w.Want(0, "user show with-preset --json", `"max_connections": 7`)
+		w.WaitForRights(team.KeyOfPerson(p), "orders.new payments.new")
+	}
+}
