@@ -1,7 +1,11 @@
-# The version of every program that is not ours, in this place only. unibusctl reads
-# configurations with the parser of the same nats-server; make check compares. GO_VERSION builds
-# releases, and everything else takes the Go of the machine.
+# The version of every program that is not ours, in this place only. GO_VERSION builds releases,
+# and everything else takes the Go of the machine.
 GO_VERSION            := go1.26.12
+# The nats-server of a release, of make verify and of make soak, and the Go that builds it.
+SHIPPED_NATS_VERSION  := v2.15.4
+SHIPPED_NATS_GO       := go1.27.5
+# That of make up and make test: the newest that Go 1.26 builds. unibusctl reads configurations
+# with its parser. make check compares that, and that the two differ only in their patch.
 NATS_SERVER_VERSION   := v2.15.3
 NATSCLI_VERSION       := v0.5.1
 GOLANGCI_LINT_VERSION := v2.15.0

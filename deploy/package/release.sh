@@ -39,7 +39,8 @@ stray=$(
 SOURCE_DATE_EPOCH=$(date -u -d "$day" +%s)
 export SOURCE_DATE_EPOCH TZ=UTC LC_ALL=C GOWORK=off CGO_ENABLED=0 GOAMD64=v1 GOARM64=v8.0 GOEXPERIMENT=''
 export GOFLAGS='-trimpath -buildvcs=false -tags=urfave_cli_no_docs,urfave_cli_no_suggest'
-GOTOOLCHAIN=$(sed -nE 's/^GO_VERSION *:= *//p' tools.mk)
+pinned() { sed -nE "s/^$1 *:= *//p" tools.mk; }
+GOTOOLCHAIN=$(pinned GO_VERSION)
 export GOTOOLCHAIN
 deploy/package/sign-rpm.sh "${RPM_KEY:-}" >/dev/null # fails before the long build, if it must
 plain=${version#v}
@@ -55,7 +56,7 @@ build() { # MODULE OS ARCH FILE
 
 # fetch PACKAGE VARIABLE ARCH DIR: builds a program of others, at the version in tools.mk.
 fetch() {
-	GOMODCACHE=$(go env GOMODCACHE) GOPATH=$work/go GOBIN='' GOOS=linux GOARCH=$3 go install "$1@$(sed -nE "s/^$2 *:= *//p" tools.mk)"
+	GOMODCACHE=$(go env GOMODCACHE) GOPATH=$work/go GOBIN='' GOOS=linux GOARCH=$3 go install "$1@$(pinned "$2")"
 	find "$work/go/bin" -type f -exec mv {} "$4/" \;
 }
 
@@ -79,7 +80,7 @@ for arch in "$host" $([[ $host == arm64 ]] && echo amd64 || echo arm64); do
 	build cli/unibusctl linux "$arch" "$bin/unibusctl"
 	build services/membership linux "$arch" "$bin/unibus-membership"
 	build services/authcallout linux "$arch" "$bin/unibus-authcallout"
-	fetch github.com/nats-io/nats-server/v2 NATS_SERVER_VERSION "$arch" "$bin"
+	GOTOOLCHAIN=$(pinned SHIPPED_NATS_GO) fetch github.com/nats-io/nats-server/v2 SHIPPED_NATS_VERSION "$arch" "$bin"
 	fetch github.com/nats-io/natscli/nats NATSCLI_VERSION "$arch" "$bin"
 	deploy/package/build.sh "$bin" "$out" "$version" "$tools/nfpm" "$arch" "$work/unibus-$plain-linux-$host/bin"
 	deploy/package/notices.sh "$bin"/* >"$work/$name/NOTICES.txt"
