@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,7 +34,7 @@ type heavyWorld struct {
 }
 
 // TestHeavyMember has one member use everything up to its limits. Nobody else may lose
-// a connection, a message or a lease. Revokes must stay fast, and the audit log must be
+// a connection, a message or a lease. Each revoke must end in the promised time, and the audit log must be
 // complete. UNIBUS_HEAVY_FOR=3m gives the test another length.
 func TestHeavyMember(t *testing.T) {
 	tier.Long(t, tier.Timed)
@@ -42,13 +43,31 @@ func TestHeavyMember(t *testing.T) {
 
 // What TestHeavyMember checks also holds for half an hour.
 func TestHeavyMemberForHalfAnHour(t *testing.T) {
-	tier.Soak(t, tier.Timed)
+	tier.Long(t, tier.Timed)
 	testHeavyMember(t, 30*time.Minute)
+}
+
+// BenchmarkHeavyMember measures how much that member slows the slowest revokes down.
+func BenchmarkHeavyMember(b *testing.B) {
+	length := 5 * time.Minute
+	if os.Getenv("UNIBUS_BENCH_SMALL") != "" {
+		length = 20 * time.Second
+	}
+	atRest, beside := runHeavyMember(b, length)
+	fmt.Printf("| p99 of revokes beside a heavy member, against that at rest | %.2fx | |\n", float64(p99(beside))/float64(p99(atRest)))
 }
 
 func testHeavyMember(t *testing.T, usualLength time.Duration) {
 	t.Parallel()
-	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", usualLength)
+	atRest, beside := runHeavyMember(t, durationFromEnv(t, "UNIBUS_HEAVY_FOR", usualLength))
+	limit := tier.Limit(15*time.Second, cluster.Patience) // the README's time for a change of access
+	if slowest := slices.Max(slices.Concat(atRest, beside)); slowest > limit {
+		t.Errorf("a revoke took %s, want at most %s", slowest, limit)
+	}
+}
+
+// runHeavyMember returns the time of each revoke without the member, and beside them.
+func runHeavyMember(t testing.TB, length time.Duration) (atRest, beside []time.Duration) {
 	h := &heavyWorld{world: newWorld(t, cluster.Options{})}
 	h.RaisePriority()
 	h.member = h.AddUser("heavy")
@@ -98,14 +117,12 @@ func testHeavyMember(t *testing.T, usualLength time.Duration) {
 	h.requestCounts.Range(func(what, n any) bool { t.Logf("%s: %d", what, n.(*atomic.Int64).Load()); return true })
 	t.Logf("revokes: p99 %s at rest, %s of %d beside the member; the team said %d messages", p99(rest), p99(under),
 		len(under), h.published.Load())
-	if p99(under) > 3*p99(rest) {
-		t.Errorf("the p99 of revokes is more than three times that at rest")
-	}
 	h.checkAuditLog(t, began, len(under)+len(after))
+	return rest, under
 }
 
 // publishLoop publishes to both rooms every second.
-func (h *heavyWorld) publishLoop(t *testing.T, ctx context.Context, p *team.Person, conn *sdk.Conn) {
+func (h *heavyWorld) publishLoop(t testing.TB, ctx context.Context, p *team.Person, conn *sdk.Conn) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for n := 0; ; n++ {
@@ -135,7 +152,7 @@ func (h *heavyWorld) publishLoop(t *testing.T, ctx context.Context, p *team.Pers
 
 // measureRevokes adds and revokes a user at each interval while more returns true. It returns
 // the duration of each revoke. when is a part of the users' handles.
-func (h *heavyWorld) measureRevokes(t *testing.T, when string, every time.Duration, more func(n int) bool) (took []time.Duration) {
+func (h *heavyWorld) measureRevokes(t testing.TB, when string, every time.Duration, more func(n int) bool) (took []time.Duration) {
 	t.Helper()
 	admin := h.SDK(t, h.Admin)
 	tick := time.NewTicker(every)
@@ -159,7 +176,7 @@ func (h *heavyWorld) measureRevokes(t *testing.T, when string, every time.Durati
 }
 
 // watchHealth checks that every node is healthy until ctx ends.
-func (h *heavyWorld) watchHealth(t *testing.T, ctx context.Context) {
+func (h *heavyWorld) watchHealth(t testing.TB, ctx context.Context) {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -231,7 +248,7 @@ func (h *heavyWorld) abusiveActions() map[string]func(ctx context.Context, api *
 // publishAction returns an action that publishes a message of size bytes and waits for the
 // answer.
 func (h *heavyWorld) publishAction(id bus.RoomID, size int) func(context.Context, *team.Client, int) (*team.Response, error) {
-	room := sync.OnceValue(func() *sdk.Room { return h.OpenRoom(h.T.(*testing.T), h.member, id) })
+	room := sync.OnceValue(func() *sdk.Room { return h.OpenRoom(h.T, h.member, id) })
 	return func(ctx context.Context, _ *team.Client, _ int) (*team.Response, error) {
 		_, err := room().Publish(ctx, "heavy", make([]byte, size))
 		return &team.Response{Status: http.StatusOK}, err
@@ -259,7 +276,7 @@ func (h *heavyWorld) repeatAction(ctx context.Context, name string, do func(cont
 }
 
 // checkAuditLog checks that the audit log is valid and contains all revokes.
-func (h *heavyWorld) checkAuditLog(t *testing.T, since time.Time, revokes int) {
+func (h *heavyWorld) checkAuditLog(t testing.TB, since time.Time, revokes int) {
 	t.Helper()
 	admin := h.SDK(t, h.Admin)
 	found, after := 0, ""

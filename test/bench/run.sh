@@ -8,7 +8,7 @@ set -euo pipefail
 
 out=$(realpath "$1") older=$2 rounds=$3
 read -ra paired <<<"${PAIRED-Rooms Lines Gateway}"
-read -ra others <<<"${OTHERS-Unibus Storm Logins Workloads Files RabbitMQ JobRoom Growth Account WatchedAccount Restore Move Start UI}"
+read -ra others <<<"${OTHERS-Unibus Storm Logins Workloads Files RabbitMQ JobRoom Growth Account WatchedAccount Restore Move Start UI HeavyMember}"
 cd "$(dirname "$0")/../.."
 tmp=$(mktemp -d)
 trap 'rm -rf "$tmp"' EXIT
@@ -20,6 +20,7 @@ bench() { # TREE NAME FILE
 	local package=./bench
 	[[ $2 != UI ]] || package=./ui # beside the tests that drive the browser
 	[[ -d $1/test/$package ]] || package=./operate # where older commits have them
+	[[ $2 != HeavyMember ]] || package=./access
 	(cd "$1/test" && UNIBUS_FULL=1 go test -count=1 -timeout 90m -run '^$' -benchtime 1x -bench "^Benchmark$2\$" "$package") | tee -a "$out/$3"
 }
 this() { bench . "$1" bench.txt || failed=1; }
