@@ -8,7 +8,7 @@ SHELL         := bash
 MODULES := bus cli/unibusctl docs internal services/authcallout services/membership test
 UNITS   := $(filter-out test,$(MODULES))
 BIN     := $(CURDIR)/bin
-TOOLS   := $(BIN)/tools
+TOOLS   := $(CURDIR)/bin/tools
 VERSION := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null || echo unversioned)
 
 # Every module stands on its own go.mod; go.work is for editors.
@@ -53,8 +53,18 @@ certificates:
 	$(call want,certificates)
 
 binaries: ours
+ifdef WITH_SERVER
+	install '$(WITH_SERVER)' $(BIN)/nats-server
+else
 	$(call install,$(BIN),nats-server,github.com/nats-io/nats-server/v2,github.com/nats-io/nats-server/v2,$(NATS_SERVER_VERSION))
+endif
 	$(call install,$(BIN),nats,github.com/nats-io/natscli/nats,github.com/nats-io/natscli,$(NATSCLI_VERSION))
+
+# The nats-server of a release. Go fetches the toolchain that it needs, for this one program.
+SHIPPED := $(TOOLS)/shipped/nats-server
+.PHONY: shipped-server
+shipped-server:
+	GOTOOLCHAIN=$(SHIPPED_NATS_GO) GOBIN=$(dir $(SHIPPED)) go install github.com/nats-io/nats-server/v2@$(SHIPPED_NATS_VERSION)
 
 ours:
 	@mkdir -p $(BIN)
@@ -142,7 +152,7 @@ test-slow: tools report slow-programs ## What make test leaves to .ci/run: earli
 
 # Three releases, and the programs with controls.Points.
 slow-programs: binaries
-	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
+	@cd test && $(CLEAN_ENV) UNIBUS_TEST_SERVER='$(TESTED_SERVER)' go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
 
 test-race: race-units race-clusters ## The race detector: in the unit tests, and in the services and unibusctl of some clusters
 
@@ -191,21 +201,20 @@ TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/brow
 	UNIBUS_NATS_JAVA='$(NATS_JAVA)' UNIBUS_UPDATE=$(UPDATE)
 
 RESULTS ?= $(BIN)/verify
-VERIFY = cd test && go build -o $(BIN)/verify-runner ./cmd/verify && exec $(CLEAN_ENV) $(TOOLS_ENV) $(BIN)/verify-runner \
-	-results '$(abspath $(RESULTS))' -area '$(AREA)' -only '$(value ONLY)' -server '$(abspath $(SERVER))' \
-	$(if $(JOBS),-jobs $(JOBS)) $(if $(FAILED),-failed) $(if $(AGAIN),-again) $(if $(ALL),-all) $(if $(LIST),-list) $(if $(TIMES),-times)
+FOR ?= 8h
+RUNNER = $(BIN)/verify-runner -results '$(abspath $(RESULTS))' -area '$(AREA)' -only '$(value ONLY)' -server '$(abspath $(SERVER))' \
+	$(if $(JOBS),-jobs $(JOBS)) $(if $(LIST),-list) $(if $(TIMES),-times) $(if $(filter soak,$@),-soak '$(FOR)')
 # Otherwise the first jobs would all wait for one compiler, and count that as their own time.
-BEFORE_JOBS = $(if $(AREA)$(value ONLY),binaries,slow-programs)
-AREAS_WITH_NEEDS := clients manual operate programs sso ui workloads
+BEFORE_JOBS = $(if $(SERVER),,shipped-server) $(if $(AREA)$(value ONLY),binaries,slow-programs) TESTED_SERVER='$(or $(abspath $(SERVER)),$(SHIPPED))'
 
-.PHONY: verify soak clients controls monitoring programs sso ui upstream $(addprefix needs-,$(AREAS_WITH_NEEDS))
-verify: ## All that a release needs beyond .ci/run, at one commit; it resumes (AREA=NAME, ONLY=REGEXP, FAILED=1, AGAIN=1, ALL=1, LIST=1, SERVER=FILE)
-	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(BEFORE_JOBS) $(addprefix needs-,$(filter $(or $(AREA),%),$(AREAS_WITH_NEEDS))))
-	@$(VERIFY) $(if $(SEED),-seed $(SEED))
-
-soak: ## The longest forms of tests, all controls, the suites of older releases, and random tests with a new seed (SEED=N resumes)
-	@$(if $(LIST),,$(MAKE) --no-print-directory tools $(BEFORE_JOBS))
-	@$(VERIFY) -soak -seed $(or $(SEED),$$(date +%s))
+.PHONY: verify soak clients controls monitoring programs sso ui upstream
+verify: ## The release gate: the jobs of test/gate.txt, within 90 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
+soak: ## Every test on clusters and every control, the least recently passed first, with a new seed (FOR=8h, and the options of verify)
+soak: SEED ?= $$(date +%s)
+verify soak:
+	@cd test && go build -o $(BIN)/verify-runner ./cmd/verify
+	@$(if $(LIST),,areas=$$(cd test && $(RUNNER) -areas); $(MAKE) --no-print-directory tools $(BEFORE_JOBS) $$(printf 'needs-%s ' $$areas))
+	@cd test && exec $(CLEAN_ENV) $(TOOLS_ENV) $(RUNNER) $(if $(SEED),-seed $(SEED))
 
 clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
 controls: ## Prove that the tests notice: take one protection away at a time
@@ -214,11 +223,15 @@ programs: ## Programs that were written for plain NATS, unmodified, in an accoun
 sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
 upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
 clients controls monitoring programs sso upstream:
-	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1 ALL=1
+	@$(MAKE) --no-print-directory soak AREA=$@
 
 ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
-	@$(MAKE) --no-print-directory verify AREA=$@ AGAIN=1 ALL=1
+	@$(MAKE) --no-print-directory soak AREA=$@
 	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/use/
+
+# Most areas need only make tools.
+needs-%:
+	@:
 
 needs-clients:
 	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
@@ -228,7 +241,7 @@ needs-manual: site
 	$(call need,chromium)
 	@mkdir -p $(BIN)/pictures
 
-needs-operate:
+needs-backup:
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
 
@@ -242,12 +255,12 @@ needs-sso:
 	$(call want,chromium node npm)
 	@test/tools.sh conda $(TOOLS) gitea $(GITEA_VERSION)
 
-needs-workloads:
+needs-accounts:
 	$(call want,node npm curl jq)
 	@test/tools.sh conda $(TOOLS) etcd $(ETCD_VERSION)
 	@test/tools.sh conda $(TOOLS) kube-apiserver $(KUBERNETES_VERSION) kubernetes-server
 
-needs-ui:
+needs-ui needs-network:
 	$(call need,chromium firefox-esr node npm)
 	@test/tools.sh modules $(TOOLS)/axe $(AXE)
 	@test/tools.sh modules $(TOOLS)/browser $(NATS_BROWSER)
@@ -267,7 +280,7 @@ DAYS ?= 250
 OF ?=
 .PHONY: year
 year: ## A year of a team of 50 in half an hour, and what follows for five years (DAYS=20, OF=COMMIT)
-	$(IN_TEST) UNIBUS_TIER=soak UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
+	$(IN_TEST) UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
 
 .PHONY: package
 package: build ## The packages for nodes and for clients, as .deb and .rpm, in bin/package/
@@ -315,11 +328,11 @@ fleet-base:
 	@test/fleet/fleet.sh --base
 
 fleet: package fleet-base ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)
-	@FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
+	@FLEET_BIN=$(BIN) FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
 
 .PHONY: grow
 grow: package fleet-base ## A cluster on one booted system grows to three while users send, and the first one dies (root)
-	@FLEET_GROW=1 test/fleet/fleet.sh
+	@FLEET_BIN=$(BIN) FLEET_GROW=1 test/fleet/fleet.sh
 
 FUZZTIME ?= 20s
 fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI document
@@ -356,6 +369,7 @@ check-lint: check-tools
 check-modules:
 	@for m in $(MODULES); do echo "build $$m"; (cd $$m && go build ./... && go mod tidy -diff) || exit; done
 	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' cli/unibusctl/go.mod || { echo "cli/unibusctl/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
+	@[[ $(basename $(NATS_SERVER_VERSION)) == $(basename $(SHIPPED_NATS_VERSION)) ]] || { echo "tools.mk: the two versions of nats-server differ in more than their patch"; exit 1; }
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
 		git ls-files -z '*go.mod' '*go.sum' go.work '*.go' | xargs -0 cp --parents -t $$tmp; cd $$tmp; \
 		GOWORK=$$tmp/go.work go work sync; \
@@ -393,10 +407,12 @@ check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }
 
 .PHONY: vulnerabilities
-vulnerabilities: build ## Look up the known vulnerabilities of the programs in bin/; it needs the internet
+vulnerabilities: shipped-server ## Look up the known vulnerabilities of the programs, built as for a release; it needs the internet
+	@rm -rf $(BIN)/scanned
+	GOTOOLCHAIN=$(GO_VERSION) $(MAKE) --no-print-directory build BIN=$(BIN)/scanned WITH_SERVER=$(SHIPPED)
 	$(call install,$(TOOLS),govulncheck,golang.org/x/vuln/cmd/govulncheck,golang.org/x/vuln,$(GOVULNCHECK_VERSION))
 	@bad=; for program in unibusctl unibus-membership unibus-authcallout nats-server nats; do \
-		echo "scan $$program"; $(TOOLS)/govulncheck -mode binary $(BIN)/$$program || bad+=" $$program"; done; \
+		echo "scan $$program"; $(TOOLS)/govulncheck -mode binary $(BIN)/scanned/$$program || bad+=" $$program"; done; \
 		[[ -z $$bad ]] || { echo "vulnerable, or not scanned:$$bad"; exit 1; }
 
 .PHONY: clean

@@ -244,7 +244,7 @@ func testSenderCannotBeSpoofed(t *testing.T, w *world, alice, bob userRights) {
 // moment to reach the other nodes, and earlier messages are lost.
 func (w *world) waitForDelivery(from, reader *wire.Conn, subject string) {
 	w.T.Helper()
-	cluster.WaitFor(w.T, 5*time.Second, "interest to reach the other node", func() error {
+	cluster.WaitReady(w.T, 5*time.Second, "interest to reach the other node", func() error {
 		if err := from.Pub(subject, "", "hello"); err != nil {
 			return err
 		}

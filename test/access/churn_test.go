@@ -38,7 +38,7 @@ type resourceUsage struct {
 // For an hour users, members, rooms, connections and files come and go. No process may
 // need more and more memory or open files. UNIBUS_CHURN_FOR=12m shortens the hour.
 func TestChurn(t *testing.T) {
-	tier.Soak(t)
+	tier.Long(t)
 	t.Parallel()
 	length := durationFromEnv(t, "UNIBUS_CHURN_FOR", time.Hour)
 	if length < 3*time.Minute {

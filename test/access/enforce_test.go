@@ -111,7 +111,7 @@ func (e *enforceWorld) publish(t *testing.T, room, text string) {
 // takes a moment to reach the other nodes.
 func (e *enforceWorld) waitForDelivery(t *testing.T, l *listener, room string) {
 	t.Helper()
-	cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
+	cluster.WaitReady(t, 5*time.Second, "interest to reach the other node", func() error {
 		e.publish(t, room, "hello")
 		select {
 		case m := <-l.messages:
@@ -450,7 +450,7 @@ func (e *enforceWorld) testConnectionLimitClosesOldest(t *testing.T) {
 	for n := range 60 {
 		mine = append(mine, w.ConnectRaw(n%3+1, greedy))
 	}
-	cluster.WaitFor(t, 10*time.Second, "fifty connections", func() error {
+	cluster.WaitReady(t, 10*time.Second, "fifty connections", func() error {
 		if n := len(w.OpenConnections(e.sys, greedy)); n != 50 {
 			return fmt.Errorf("%d are open", n)
 		}

@@ -51,7 +51,7 @@ func TestFigures(t *testing.T) {
 
 // What TestFigures checks also holds in 20 rounds.
 func TestFiguresInTwentyRounds(t *testing.T) {
-	tier.Soak(t, tier.Timed)
+	tier.Long(t, tier.Timed)
 	testFigures(t, 20)
 }
 
@@ -82,7 +82,7 @@ func testFigures(t *testing.T, usualRounds int) {
 			fail, mend = w.Pause, w.Resume
 		}
 		var first int
-		cluster.WaitFor(t, time.Minute, "a leader",
+		cluster.WaitReady(t, time.Minute, "a leader",
 			func() (err error) { first, err = team.UsersLeader(t.Context(), w.Cluster); return err })
 		second, last := w.nodesExcept(first)[0], w.nodesExcept(first)[1]
 		w.publishUntilAcked("log", fmt.Sprint("round ", round))

@@ -55,7 +55,7 @@ var partitionFault = fault{
 // fault. Every connection that a change ends must close within 5 s, or within 5 s
 // after the return of its server. No other connection may close.
 func TestEnforceFaults(t *testing.T) {
-	tier.Slow(t, tier.Random, tier.Timed)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	users, each, writers := 36, 6, 3 // each: changes during one fault, half of them revokes and half removals
 	if cluster.Full {
@@ -205,7 +205,7 @@ func (w *revocationWorld) checkAfterRecovery(t *testing.T, f fault, node int, vi
 	if f.cut {
 		w.waitRejoined(t, node)
 	} else {
-		cluster.WaitFor(t, time.Minute, w.Node(node)+" to be back", func() error { return w.NATSHealthy(t.Context(), node) })
+		cluster.WaitReady(t, time.Minute, w.Node(node)+" to be back", func() error { return w.NATSHealthy(t.Context(), node) })
 	}
 	back := time.Now()
 	for _, u := range victims {
@@ -216,7 +216,7 @@ func (w *revocationWorld) checkAfterRecovery(t *testing.T, f fault, node int, vi
 // waitRejoined waits until a server that was cut off answers the others again.
 func (w *revocationWorld) waitRejoined(t *testing.T, node int) {
 	sys := w.connectSys(node%3 + 1)
-	cluster.WaitFor(t, time.Minute, w.Node(node)+" to join the others", func() error {
+	cluster.WaitReady(t, time.Minute, w.Node(node)+" to join the others", func() error {
 		m, err := sys.Request("$SYS.REQ.SERVER.PING.VARZ",
 			[]byte(fmt.Sprintf(`{"server_name":%q,"exact_match":true}`, w.Node(node))), 100*time.Millisecond)
 		if err == nil && len(m.Data) == 0 {

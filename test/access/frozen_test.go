@@ -103,7 +103,7 @@ func TestFrozenNodeAndLostRecords(t *testing.T) {
 // TestFrozenNodeDuringUpgrade freezes services after each step of a rolling upgrade, on the configuration of
 // the older release. No login may be answered twice while nothing is frozen.
 func TestFrozenNodeDuringUpgrade(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	current := cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})

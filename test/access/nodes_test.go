@@ -23,7 +23,7 @@ func TestFourthNodeCountsInProofs(t *testing.T) {
 	w.wantCLI(0, "", "--direct", "bootstrap", "--handle", "admin", "--sign-pub", w.Admin.Key().NKey())
 	alice := w.AddUser("alice")
 	w.StartNode(4, cluster.NATS) // the auth services of the others answer for it
-	cluster.WaitFor(t, time.Minute, "n4 to join", func() error { return w.NATSHealthy(t.Context(), 4) })
+	cluster.WaitReady(t, time.Minute, "n4 to join", func() error { return w.NATSHealthy(t.Context(), 4) })
 	w.WaitForLogin(alice, 4)
 	there := w.ConnectRaw(4, alice)
 	w.Pause(4, cluster.NATS)

@@ -80,7 +80,7 @@ func (s *backupSite) damageMessage(t *testing.T, node int, name string, number i
 func makeLeader(t *testing.T, js jetstream.JetStream, name string, node int) {
 	t.Helper()
 	want := fmt.Sprint("n", node)
-	cluster.WaitFor(t, 2*time.Minute, want+" to lead "+name, func() error {
+	cluster.WaitReady(t, 2*time.Minute, want+" to lead "+name, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		s, err := js.Stream(ctx, name)

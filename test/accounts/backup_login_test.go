@@ -63,7 +63,7 @@ func TestBackupLoginIsLimited(t *testing.T) {
 		}
 		var nc *nats.Conn
 		for _, account := range []string{"APP_ci", "APP_shop"} {
-			cluster.WaitFor(t, time.Minute, "a login", func() (err error) {
+			cluster.WaitReady(t, time.Minute, "a login", func() (err error) {
 				nc, err = dial(account)
 				return err
 			})

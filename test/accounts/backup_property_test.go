@@ -20,7 +20,7 @@ import (
 // Random streams, whose settings have changed since they stored their messages, are the same after a backup and a restore. Each
 // consumer then gets what it would have got, and beyond that only messages that it has had before.
 func TestRandomStreamsSurviveARestore(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	const streams = 24
 	seed := tier.Seed(t)

@@ -109,7 +109,7 @@ func (s *backupSite) read(verb, file string, more ...string) []string {
 func (s *backupSite) enter(t *testing.T, node int, account string) jetstream.JetStream {
 	t.Helper()
 	var nc *nats.Conn
-	cluster.WaitFor(t, time.Minute, "a login to "+account, func() (err error) {
+	cluster.WaitReady(t, time.Minute, "a login to "+account, func() (err error) {
 		nc, err = s.In(t).Dial(node, nats.Nkey(s.bot.Key().NKey(), s.bot.Sign), nats.Token("APP_"+account))
 		return err
 	})
@@ -181,7 +181,7 @@ func dumpStream(t *testing.T, js jetstream.JetStream, name string) (lines []stri
 // nodeOfStream returns the number of the node that leads a stream.
 func nodeOfStream(t *testing.T, s jetstream.Stream) (node int) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, "a leader", func() error {
+	cluster.WaitReady(t, time.Minute, "a leader", func() error {
 		info, err := s.Info(t.Context())
 		if err == nil {
 			_, err = fmt.Sscanf(info.Cluster.Leader, "n%d", &node)

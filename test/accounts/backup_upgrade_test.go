@@ -19,7 +19,7 @@ import (
 // A cluster whose secrets the last release has made gets its backup logins with the upgrade alone. A backup login is replaced
 // together with the key from which it is derived.
 func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8), Long: true})
 	s := &backupSite{World: w, dir: t.TempDir(), bot: w.AddUser("bot")}
@@ -31,7 +31,7 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	w.SetAccounts("shop")
 	s.want(t, 0, s.create("level8.backup"))
 	mustRun(t, w, "cluster", "rollout", "finish", "--yes")
-	cluster.WaitFor(t, time.Minute, "level 9", func() error {
+	cluster.WaitReady(t, time.Minute, "level 9", func() error {
 		if r := w.CLI("account", "grant", "shop", "bot"); r.Code != 0 {
 			return fmt.Errorf("%+v", r)
 		}
@@ -62,7 +62,7 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 // With the auth services of the last release, a backup and a restore say what they may not do. A consumer in a backup of that
 // release begins at its start if its settings tell where that is, and otherwise the restore names it.
 func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	ctx := t.Context()
 	released := cluster.Released(t, cluster.Release9)

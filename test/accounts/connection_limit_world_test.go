@@ -69,7 +69,7 @@ func (w loginWorld) wantClosedLogins(reason string, with credential, nodes ...in
 // waitUntilCounted waits until every auth service knows this many connections, of all users.
 func (w loginWorld) waitUntilCounted(count int) {
 	w.t.Helper()
-	cluster.WaitFor(w.t, time.Minute, fmt.Sprintf("the auth services to know %d connections", count), func() error {
+	cluster.WaitReady(w.t, time.Minute, fmt.Sprintf("the auth services to know %d connections", count), func() error {
 		if sum := w.Metric(cluster.Authcallout, "unibus_enforce_connections"); sum != float64(3*count) {
 			return fmt.Errorf("together they know %.0f", sum)
 		}
@@ -124,7 +124,7 @@ func (w loginWorld) startStockClient(i int, token string) *stockClient {
 			c.refusal.Store(&err)
 		}
 	}
-	cluster.WaitFor(w.t, time.Minute, "a stock client to connect", func() (err error) {
+	cluster.WaitReady(w.t, time.Minute, "a stock client to connect", func() (err error) {
 		c.Conn, err = w.Dial(i, nats.Token(token), nats.Timeout(nats.DefaultTimeout), nats.ReconnectErrHandler(noteError),
 			nats.ErrorHandler(func(nc *nats.Conn, _ *nats.Subscription, err error) { noteError(nc, err) }),
 			nats.ReconnectHandler(func(*nats.Conn) { c.reconnects.Add(1) }),

@@ -291,7 +291,7 @@ func TestDeepCheckOfAFullAccount(t *testing.T) {
 	}
 	w.waitForShop("the check to leave", func(i bus.AppAccountInfo) bool { return i.Usage.Connections == 2 })
 	removeBackstop(t, w.World, 24, 2)
-	cluster.WaitFor(t, 2*time.Minute, "every server to know that the account is full", func() error {
+	cluster.WaitReady(t, 2*time.Minute, "every server to know that the account is full", func() error {
 		r := w.checkDeep()
 		if r.Code != 0 {
 			t.Fatalf("%+v", r)

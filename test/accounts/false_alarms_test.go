@@ -37,7 +37,7 @@ type outage struct {
 // No disk is damaged. So no replica is set aside, no node restarts its server without need, no warning stays, and 20 backups meanwhile
 // are complete.
 func TestProgramsCauseNoFalseAlarm(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	s := startChurnSite(t, tier.Seed(t))
 	stop := s.startPrograms()
@@ -108,7 +108,7 @@ func (s *churnSite) keepEvidence() {
 func (s *churnSite) connect(account string) jetstream.JetStream {
 	s.t.Helper()
 	var nc *nats.Conn
-	cluster.WaitFor(s.t, time.Minute, "a login to "+account, func() (err error) {
+	cluster.WaitReady(s.t, time.Minute, "a login to "+account, func() (err error) {
 		nc, err = nats.Connect(s.URLs(s.NATSURL), nats.Nkey(s.bot.Key().NKey(), s.bot.Sign), nats.Token("APP_"+account), nats.RootCAs(s.CA()),
 			nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ReconnectBufSize(-1),
 			nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
@@ -254,7 +254,7 @@ func (s *churnSite) waitForRestarts() {
 // whenever a program is changing a stream.
 func (s *churnSite) waitServing(nodes []int) {
 	s.t.Helper()
-	cluster.WaitFor(s.t, 2*time.Minute, fmt.Sprint("nodes ", nodes, " to serve"), func() error {
+	cluster.WaitReady(s.t, 2*time.Minute, fmt.Sprint("nodes ", nodes, " to serve"), func() error {
 		s.restartIfNeeded()
 		if err := s.findVerdict(); err != nil {
 			s.t.Fatalf("a false verdict: %v", err)

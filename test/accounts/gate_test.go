@@ -19,7 +19,7 @@ import (
 // A power cut has left a stream without a leader on all nodes of level 9. Today's unibusctl says so, and its gate lets the upgrade
 // through that mends the stream.
 func TestDeadStreamBlocksNoUpgrade(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	now := cluster.Binaries(t)
 	w := startShop(t, "", cluster.Options{Bin: cluster.Released(t, cluster.Release9), Long: true})

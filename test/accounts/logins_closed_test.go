@@ -147,7 +147,7 @@ func (w loginWorld) startStockProgram(options ...nats.Option) *stockProgram {
 				p.authErrors.Add(1)
 			}
 		}))
-	cluster.WaitFor(w.t, patience, "a program to connect", func() (err error) {
+	cluster.WaitReady(w.t, patience, "a program to connect", func() (err error) {
 		p.Conn, err = nats.Connect(w.URLs(w.NATSURL), options...)
 		return err
 	})
@@ -207,7 +207,7 @@ func TestLoginsWithoutQuorumAreClosed(t *testing.T) {
 		w.Kill(i)
 	}
 	w.StartNode(1)
-	cluster.WaitFor(t, patience, "the auth service to listen", func() error {
+	cluster.WaitReady(t, patience, "the auth service to listen", func() error {
 		if tail := w.LogTail(1, cluster.Authcallout, 5); !strings.Contains(tail, "no lease") {
 			return errors.New(tail)
 		}
@@ -426,7 +426,7 @@ func TestValidLoginsAreNotClosed(t *testing.T) {
 // In an upgrade, an auth service without a lease does not close the logins that the older release's auth services admit. The
 // configuration of that release lets it close logins.
 func TestLoginsAreClosedDuringUpgrade(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	current := cluster.Binaries(t)
 	w := startLoginWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9), Env: unlimitedRate, Long: true, Quiet: true})

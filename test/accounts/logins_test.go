@@ -43,7 +43,7 @@ func (w loginWorld) testConnectionsAreKnown() {
 	p := w.granted("known")
 	for round := 1; round <= 3; round++ {
 		w.login(round, keyInShop(p))
-		cluster.WaitFor(w.t, 20*time.Second, "the auth services to know the connection", func() error {
+		cluster.WaitReady(w.t, 20*time.Second, "the auth services to know the connection", func() error {
 			if known := w.Metric(cluster.Authcallout, "unibus_enforce_connections"); int(known) != round*len(w.Nodes()) {
 				return fmt.Errorf("together they know %g", known)
 			}

@@ -255,7 +255,7 @@ func checkMove(s copySite) {
 	late := s.In(s.t).AddUser(handle)
 	mustRun(s.t, s.World, "account", "grant", s.account, handle)
 	s.migrate("check", 0, "ORDERS billing", "unibus has all that the old cluster has", "1 of 2 users are connected", "not yet connected: "+handle)
-	cluster.WaitFor(s.t, time.Minute, "a login", func() error {
+	cluster.WaitReady(s.t, time.Minute, "a login", func() error {
 		nc, err := s.In(s.t).Dial(1, nats.Nkey(late.Key().NKey(), late.Sign), nats.Token("APP_"+s.account))
 		if err == nil {
 			nc.Close()

@@ -48,7 +48,7 @@ func startCopySite(t *testing.T, site *backupSite, account, program string, serv
 	}
 	s := copySite{backupSite: site, t: t, account: account, url: "nats://" + ports[0], here: site.enter(t, 1, account)}
 	var nc *nats.Conn
-	cluster.WaitFor(t, time.Minute, "the old server", func() (err error) {
+	cluster.WaitReady(t, time.Minute, "the old server", func() (err error) {
 		nc, err = nats.Connect(s.url)
 		return err
 	})

@@ -19,7 +19,7 @@ import (
 // Each user of a random configuration publishes, receives and responds on unibus exactly as on the old server, or the plan has
 // said otherwise. Real servers decide both sides.
 func TestMovedRightsAreTheSame(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
 	pinned := filepath.Join(l.bin, "nats-server")

@@ -86,7 +86,7 @@ func ignoreErrors() nats.Option {
 
 func connectPatiently(t *testing.T, url string, options ...nats.Option) (nc *nats.Conn) {
 	t.Helper()
-	cluster.WaitFor(t, patience, "a login", func() (err error) {
+	cluster.WaitReady(t, patience, "a login", func() (err error) {
 		nc, err = nats.Connect(url, append(options, ignoreErrors(), nats.Timeout(patience))...)
 		return err
 	})

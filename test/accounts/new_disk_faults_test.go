@@ -233,7 +233,7 @@ func TestTwoNewDisksNeedAnOperator(t *testing.T) {
 // Nodes of level 10's release do not say whether they have begun empty. Beside them a node only warns, so that the upgrade can go
 // on, and it repairs itself afterwards.
 func TestNewDiskBesideEarlierRelease(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	released := cluster.Released(t, cluster.Release10)
 	s := startNewDiskSite(t)

@@ -25,7 +25,7 @@ func TestNewDiskLosesNoMessage(t *testing.T) {
 
 // The long form of TestNewDiskLosesNoMessage. Every second disk is filled beside busy processors.
 func TestTenNewDisksLoseNoMessage(t *testing.T) {
-	tier.Soak(t, tier.Alone)
+	tier.Long(t, tier.Alone)
 	testNewDisks(t, 10)
 }
 

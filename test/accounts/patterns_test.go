@@ -22,7 +22,7 @@ import (
 
 // What unibusctl says about patterns is what the servers do with the credentials of the auth service.
 func TestPatterns(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	s := startBackupSite(t, "shop")
 	w := loginWorld{s.World, t}
@@ -39,7 +39,7 @@ const patternsNode = 1
 func (w loginWorld) enterShop(p *team.Person, options ...nats.Option) (nc *nats.Conn) {
 	w.t.Helper()
 	options = append(options, nats.Nkey(p.Key().NKey(), p.Sign), nats.Token("APP_shop"))
-	cluster.WaitFor(w.t, patience, "a login of "+p.Name, func() (err error) {
+	cluster.WaitReady(w.t, patience, "a login of "+p.Name, func() (err error) {
 		nc, err = w.Dial(patternsNode, options...)
 		return err
 	})

@@ -241,7 +241,7 @@ func TestLocalAccounts(t *testing.T) {
 // The level rises only when every server runs a configuration that lets the services watch accounts. An account that was declared
 // during the upgrade works from then on.
 func TestAccountsAfterAnUpgrade(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	now := cluster.Binaries(t)
 	base := loginWorld{startWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8), Long: true}), t}

@@ -43,7 +43,7 @@ func (w shopWorld) dialShop(i int, more ...nats.Option) (*nats.Conn, error) {
 
 func (w shopWorld) connectShop(i int, more ...nats.Option) (nc *nats.Conn) {
 	w.t.Helper()
-	cluster.WaitFor(w.t, time.Minute, "a login to shop", func() (err error) {
+	cluster.WaitReady(w.t, time.Minute, "a login to shop", func() (err error) {
 		nc, err = w.dialShop(i, more...)
 		return err
 	})
@@ -186,7 +186,7 @@ func (l localCluster) connectShop() jetstream.JetStream {
 	l.run(0, "account grant shop admin")
 	token := strings.TrimSpace(l.run(0, "token create --account shop"))
 	var nc *nats.Conn
-	cluster.WaitFor(l.t, patience, "a login", func() (err error) {
+	cluster.WaitReady(l.t, patience, "a login", func() (err error) {
 		nc, err = nats.Connect("tls://"+cluster.Loopback(l.portBase), nats.Token(token), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
 			nats.RootCAs(filepath.Join(l.dir, "pki", "client-ca.crt")))
 		return err

@@ -100,7 +100,7 @@ func (s *shareSite) checkVisible(t *testing.T) {
 
 func (s *shareSite) dialAs(t *testing.T, node int, p *team.Person, account string, more ...nats.Option) (nc *nats.Conn) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, "a login of "+p.Name, func() (err error) {
+	cluster.WaitReady(t, time.Minute, "a login of "+p.Name, func() (err error) {
 		nc, err = s.In(t).Dial(node, append(more, nats.Nkey(p.Key().NKey(), p.Sign), nats.Token("APP_"+account))...)
 		return err
 	})

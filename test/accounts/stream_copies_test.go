@@ -180,7 +180,7 @@ func TestOriginsAndReadersAreRestoredApart(t *testing.T) {
 // The deep check finds a stream that release 10 has moved in, and the manual's repair keeps its source from repeating it. With that
 // release's backups and auth services, a restore names what it cannot keep.
 func TestStreamsThatLevel10HasWritten(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	s := startMove(t, cluster.Options{Bin: cluster.Released(t, cluster.Release10)})
 	s.take(fillStream(t, s.old, jetstream.StreamConfig{Name: "ORDERS"}, 5), jetstream.ConsumerConfig{Durable: "billing", InactiveThreshold: time.Hour}, 3)

@@ -22,7 +22,7 @@ import (
 // Random streams with sources, mirrors, thresholds and delayed messages are restored or moved, and then live on through changes of all
 // leaders and restarts of all nodes. Their contents and deliveries stay those of twins on a plain server, which were never copied.
 func TestCopiedStreamsLiveLikeTheirTwins(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	site := startBackupSite(t, "restored streams=50", "moved streams=50")
 	start := func(account string, n uint64) *twinWorld {

@@ -32,7 +32,7 @@ type podWorld struct {
 // The guide's recipes for nats.go and nats.js run through a renewed token, a new signing key, an unreachable issuer, a dead node and
 // a revoke.
 func TestPodsOfARealKubernetes(t *testing.T) {
-	tier.Long(t, tier.Area("workloads"))
+	tier.Long(t)
 	t.Parallel()
 	modules := external.InstallModules(t, cluster.RepositoryFile("test/programs/testdata/echo/echo.cjs"))
 	w := &podWorld{kube: external.StartKubernetes(t), tokenFile: filepath.Join(t.TempDir(), "token")}

@@ -58,7 +58,7 @@ func (j job) token(changes ...external.Claims) string {
 // CI jobs log in with their platform's token, and lose that access like any other. It is not parallel, because a recipe reads the
 // environment.
 func TestWorkloadLogins(t *testing.T) {
-	tier.Long(t, tier.Area("workloads"))
+	tier.Long(t)
 	world := newCIWorld(startLoginWorld(t, cluster.Options{Long: true}))
 	for _, s := range []struct {
 		name string
@@ -319,7 +319,7 @@ func (w ciWorld) testExportAndPrune() {
 
 // A restore revives no workload login, and an access file brings back those that it names. Their programs keep trying meanwhile.
 func TestWorkloadsAfterARestore(t *testing.T) {
-	tier.Long(t, tier.Area("workloads"))
+	tier.Long(t)
 	t.Parallel()
 	s := startBackupSite(t, "shop")
 	w := newCIWorld(loginWorld{s.World, t})

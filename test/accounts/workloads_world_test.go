@@ -95,7 +95,7 @@ func (w loginWorld) createWorkload(machine, name, flags string) string {
 func (w loginWorld) waitForNewTokens(machine string) {
 	w.t.Helper()
 	for _, login := range w.workloads(machine) {
-		cluster.WaitFor(w.t, patience, "the time from which tokens work", func() error {
+		cluster.WaitReady(w.t, patience, "the time from which tokens work", func() error {
 			if time.Now().Truncate(time.Second).Before(login.NotBefore) {
 				return fmt.Errorf("that is %s", login.NotBefore)
 			}

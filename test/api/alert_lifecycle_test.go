@@ -20,7 +20,7 @@ import (
 
 // TestAlertsOfHooks follows alerts from a webhook's body to the commands that respond to them.
 func TestAlertsOfHooks(t *testing.T) {
-	tier.Long(t, tier.Area("monitoring"))
+	tier.Long(t)
 	t.Parallel()
 	w := &alertWorld{hookWorld{apiWorld: newAPIWorld(t, cluster.Options{})}}
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
@@ -132,7 +132,7 @@ func (w *alertWorld) testProgramsOfLevel7(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _, _ = pager.Process.Kill(), pager.Wait() })
-	cluster.WaitFor(t, 30*time.Second, "the pager to work", func() error {
+	cluster.WaitReady(t, 30*time.Second, "the pager to work", func() error {
 		if out, err := old("room", "forwards", "alerts").Output(); !strings.Contains(string(out), "works") {
 			return fmt.Errorf("%s: %w", out, err)
 		}
@@ -271,7 +271,7 @@ func (w *alertWorld) testWatchdog(t *testing.T) {
 
 // TestAlertsReachThePager runs a pager through a topic below alert and the replacement of a leaked webhook.
 func TestAlertsReachThePager(t *testing.T) {
-	tier.Long(t, tier.Area("monitoring"))
+	tier.Long(t)
 	t.Parallel()
 	w := &alertWorld{hookWorld{apiWorld: newAPIWorld(t, cluster.Options{})}}
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})

@@ -72,7 +72,7 @@ func (a *auditWorld) connectOpsTo(t *testing.T, url string) *nats.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	cluster.WaitFor(t, 10*time.Second, "a connection", func() error {
+	cluster.WaitReady(t, 10*time.Second, "a connection", func() error {
 		if !nc.IsConnected() {
 			return errors.New(nc.Status().String())
 		}
@@ -577,7 +577,7 @@ func notifyAtCount(n *atomic.Int64, want int64) <-chan struct{} {
 
 func (a *auditWorld) auditLeader(t *testing.T) (node int) {
 	t.Helper()
-	cluster.WaitFor(t, 20*time.Second, "a leader of the audit", func() error {
+	cluster.WaitReady(t, 20*time.Second, "a leader of the audit", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		for _, h := range stream.HealthOfAll(ctx, a.Ops()) {

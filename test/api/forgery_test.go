@@ -157,7 +157,7 @@ func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 	th.WaitHealthy(time.Minute, 2)
 	again("after a restart", 2)
 	th.Kill(3)
-	cluster.WaitFor(t, 30*time.Second, "the others to serve", func() error {
+	cluster.WaitReady(t, 30*time.Second, "the others to serve", func() error {
 		for _, i := range []int{1, 2} {
 			if r, err := th.API(i, th.bob).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/me"}); err != nil || r.Status != 200 {
 				return fmt.Errorf("n%d: %v %w", i, r, err)

@@ -36,7 +36,7 @@ import (
 // TestHooks checks on a live cluster that programs that cannot sign can send to a
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
-	tier.Slow(t, tier.Area("monitoring"), tier.Timed)
+	tier.Slow(t, tier.Timed)
 	t.Parallel()
 	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it
@@ -813,7 +813,7 @@ func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
 	}
 	for k := range kills {
 		leader, next := 0, 0
-		cluster.WaitFor(t, 20*time.Second, "a leader of the room", func() (err error) {
+		cluster.WaitReady(t, 20*time.Second, "a leader of the room", func() (err error) {
 			leader, err = h.streamLeader(t.Context(), 1, bus.RoomStream("alerts"))
 			return err
 		})
@@ -830,7 +830,7 @@ func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
 		}
 		cluster.Wait(t.Context(), time.Second)
 		h.Kill(leader, cluster.NATS)
-		cluster.WaitFor(t, 30*time.Second, "another leader", func() error {
+		cluster.WaitReady(t, 30*time.Second, "another leader", func() error {
 			now, err := h.streamLeader(t.Context(), next, bus.RoomStream("alerts"))
 			if err == nil && now == leader {
 				err = errors.New("it is dead")
@@ -964,7 +964,7 @@ func (h *hookWorld) runAlertmanager(t *testing.T, secret, config string) (alert 
 			"labels":      jsonObject{"alertname": name, "instance": "db1"},
 			"annotations": jsonObject{"summary": "/var is full"}, "endsAt": ends.Format(time.RFC3339),
 		}})
-		cluster.WaitFor(t, 20*time.Second, "alertmanager to take an alert", func() error {
+		cluster.WaitReady(t, 20*time.Second, "alertmanager to take an alert", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
 			r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+cluster.Loopback(port)+"/api/v2/alerts",

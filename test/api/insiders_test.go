@@ -141,7 +141,7 @@ func (w *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 		t.Fatal(err)
 	}
 	sys := w.Sys()
-	cluster.WaitFor(t, 10*time.Second, "the servers to notice that bob's earlier connections are closed", func() error {
+	cluster.WaitReady(t, 10*time.Second, "the servers to notice that bob's earlier connections are closed", func() error {
 		if got := len(w.OpenConnections(sys, w.Bob)); got != 1 {
 			return fmt.Errorf("bob has %d connections", got)
 		}
@@ -657,7 +657,7 @@ func (w *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
+		cluster.WaitReady(t, 5*time.Second, "interest to reach the other node", func() error {
 			say("hello")
 			if err := c.Flush(); err != nil || len(c.Messages) == 0 {
 				return fmt.Errorf("nothing heard: %w", err)

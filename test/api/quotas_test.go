@@ -68,7 +68,7 @@ func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 	if cluster.Full {
 		order = append(order, stream.Nonces)
 	}
-	cluster.WaitFor(t, 15*time.Second, "the services to know how full the buckets are", func() error {
+	cluster.WaitReady(t, 15*time.Second, "the services to know how full the buckets are", func() error {
 		for bucket, was := range limits {
 			if l := th.Metric(cluster.Membership, fmt.Sprintf("unibus_kv_limit_bytes{stream=%q}", stream.Name(bucket))); l >= float64(was) {
 				return fmt.Errorf("%s: %.0f bytes", bucket, l)
@@ -138,7 +138,7 @@ func (th *threatWorld) checkRaisedLimitCountsAtOnce(t *testing.T, raised int64) 
 		lowered = int64(float64(i.State.Bytes) / 0.96)
 		return lowered
 	})
-	cluster.WaitFor(t, 15*time.Second, "the services to know the lower limit", func() error {
+	cluster.WaitReady(t, 15*time.Second, "the services to know the lower limit", func() error {
 		sum := th.Metric(cluster.Membership, fmt.Sprintf("unibus_kv_limit_bytes{stream=%q}", stream.Name(stream.Users)))
 		if int64(sum) != lowered*int64(len(th.Nodes())) {
 			return fmt.Errorf("the limits of all nodes add up to %.0f bytes", sum)

@@ -48,7 +48,7 @@ var fuzzedRates = map[cluster.Service]map[string]string{
 // in a refusal. UNIBUS_SEED repeats a run: request i of a seed always has the
 // same content, but another signature.
 func TestSchemaFuzz(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	f := newSchemaFuzz(t, tier.Seed(t))
 	f.run(t, schemaFuzzLength)

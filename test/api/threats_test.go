@@ -613,7 +613,7 @@ func (th *threatWorld) testRevokedCallersAreRejected(t *testing.T) {
 				}
 			})
 		}
-		cluster.WaitFor(t, 10*time.Second, handle+" to be let in", func() error {
+		cluster.WaitReady(t, 10*time.Second, handle+" to be let in", func() error {
 			if last.Load() == 0 {
 				return errors.New("not yet")
 			}

@@ -233,7 +233,7 @@ func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 // would recreate its stream.
 func (b *backupSuite) waitRecordedRooms(t *testing.T, rooms float64) {
 	t.Helper()
-	cluster.WaitFor(t, 30*time.Second, "every node to record all rooms", func() error {
+	cluster.WaitReady(t, 30*time.Second, "every node to record all rooms", func() error {
 		all := b.Metric(cluster.Membership, "unibus_recorder_rooms")
 		without := b.Metric(cluster.Membership, "unibus_recorder_unrecorded_rooms")
 		if all != 3*rooms || without != 0 {

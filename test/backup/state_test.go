@@ -359,7 +359,7 @@ func TestStateBackupThroughS3(t *testing.T) {
 	s.UnitEnv, s.CopyCommand = env, rclonePath+` rcat "offsite:unibus/state/$UNIBUS_BACKUP_NAME"`
 	s.populate(t)
 	s.backUpNightly(t)
-	cluster.WaitFor(t, 2*time.Minute, "the S3 server to take a file", func() error {
+	cluster.WaitReady(t, 2*time.Minute, "the S3 server to take a file", func() error {
 		_, err := rclone("moveto", s.nightly, "offsite:unibus/nightly.backup")
 		return err
 	})

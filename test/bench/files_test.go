@@ -85,7 +85,7 @@ func startRoomFiles(b *testing.B, o cluster.Options) fileStore {
 	w, ctx := newWorld(b, o), b.Context()
 	w.AddRoom("files", w.Admin, bus.RoomOptions{})
 	api := w.SDK(b, w.Admin)
-	cluster.WaitFor(b, time.Minute, "the store of files", func() error { _, err := api.Blobs(ctx, "files"); return err })
+	cluster.WaitReady(b, time.Minute, "the store of files", func() error { _, err := api.Blobs(ctx, "files"); return err })
 	return fileStore{
 		put: func(r io.ReadSeeker) error {
 			_, err := api.PutBlob(ctx, "files", "f", r, sdk.BlobOptions{})
@@ -115,7 +115,7 @@ func startObjectStore(b *testing.B, size int64) fileStore {
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Hour))
 	must(b, err)
 	var store jetstream.ObjectStore
-	cluster.WaitFor(b, time.Minute, "the object store", func() (err error) {
+	cluster.WaitReady(b, time.Minute, "the object store", func() (err error) {
 		store, err = js.CreateOrUpdateObjectStore(ctx, jetstream.ObjectStoreConfig{Bucket: "bare", Replicas: 3, MaxBytes: 2 * size})
 		return err
 	})

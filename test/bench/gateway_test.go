@@ -85,7 +85,7 @@ func (w *world) memberSide(b *testing.B, p *team.Person) *gatewaySide {
 	js, err := jetstream.NewWithAPIPrefix(s.nc, bus.JetStreamPrefix(p.Key()))
 	must(b, err)
 	create := func(name, topic string) (c jetstream.Consumer) {
-		cluster.WaitFor(b, time.Minute, "consumer "+name, func() (err error) {
+		cluster.WaitReady(b, time.Minute, "consumer "+name, func() (err error) {
 			c, err = js.CreateOrUpdateConsumer(b.Context(), gatewayStream, jetstream.ConsumerConfig{
 				Durable: name, AckPolicy: jetstream.AckExplicitPolicy, FilterSubject: "store." + gatewayRoom + ".*." + topic,
 			})
@@ -126,7 +126,7 @@ func (w *world) connectService(b *testing.B, node int, key, inbox string) *nats.
 func (s *gatewaySide) startResponder(b *testing.B, nc *nats.Conn, subject string) {
 	_, err := nc.Subscribe(subject, func(m *nats.Msg) { _ = m.Respond(m.Data) })
 	must(b, err)
-	cluster.WaitFor(b, time.Minute, "the responder", func() error {
+	cluster.WaitReady(b, time.Minute, "the responder", func() error {
 		_, err := s.nc.Request(s.request, nil, time.Second)
 		return err
 	})

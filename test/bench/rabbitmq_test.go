@@ -198,7 +198,7 @@ func newStockWorker(b *testing.B, connect func(node int) jetstream.JetStream, st
 func startRabbitMQ(b *testing.B, w *world, senders int) broker {
 	urls := startRabbitNodes(b, filepath.Join(w.Etc(1), "tls"))
 	open := func(node int) (ch *amqp.Channel) {
-		cluster.WaitFor(b, 2*time.Minute, "RabbitMQ", func() error {
+		cluster.WaitReady(b, 2*time.Minute, "RabbitMQ", func() error {
 			conn, err := amqp.DialTLS(urls[node], w.TLSConfig.Clone())
 			if err != nil {
 				return err
@@ -218,7 +218,7 @@ func startRabbitMQ(b *testing.B, w *world, senders int) broker {
 	_, err := worker.QueueDeclare(rabbitQueue, true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
 	must(b, err)
 	for _, ch := range channels[:len(urls)] { // a node that had not joined the cluster would not know it
-		cluster.WaitFor(b, time.Minute, "the queue on each node", func() error {
+		cluster.WaitReady(b, time.Minute, "the queue on each node", func() error {
 			_, err := ch.QueueDeclarePassive(rabbitQueue, true, false, false, false, nil)
 			return err
 		})

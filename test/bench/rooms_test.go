@@ -190,7 +190,7 @@ func (b *roomBench) addMembers(id bus.RoomID, encrypted bool) {
 
 // leader returns the name of the node that leads the stream of a room.
 func (b *roomBench) leader(id bus.RoomID) (name string) {
-	cluster.WaitFor(b.t, 20*time.Second, "a leader of "+string(id), func() error {
+	cluster.WaitReady(b.t, 20*time.Second, "a leader of "+string(id), func() error {
 		s, err := b.streams[0].Stream(b.t.Context(), bus.RoomStream(id))
 		if err == nil && s.CachedInfo().Cluster != nil {
 			name = s.CachedInfo().Cluster.Leader

@@ -218,7 +218,7 @@ func (p *Page) WaitForNewTab(action func()) *Page {
 	var fresh []string
 	before := tabs()
 	action()
-	cluster.WaitFor(p.b.T, 10*time.Second, "another tab", func() error {
+	cluster.WaitReady(p.b.T, 10*time.Second, "another tab", func() error {
 		fresh = slices.DeleteFunc(tabs(), func(id string) bool { return slices.Contains(before, id) })
 		if len(fresh) == 0 {
 			return errors.New("there is none")

@@ -60,7 +60,7 @@ func Firefox(t *testing.T) Tab {
 	cmd.Env = []string{"MOZ_CRASHREPORTER_DISABLE=1", "MOZ_DISABLE_NONLOCAL_CONNECTIONS=1"}
 	launch(t, cmd, home)
 	f := &firefox{t: t}
-	cluster.WaitFor(t, time.Minute, "Firefox", func() (err error) {
+	cluster.WaitReady(t, time.Minute, "Firefox", func() (err error) {
 		f.conn, err = new(net.Dialer).DialContext(t.Context(), "tcp", cluster.Loopback(port))
 		return err
 	})

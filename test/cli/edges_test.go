@@ -461,7 +461,7 @@ func (e *edgeSuite) checkNginx(t *testing.T) {
 	through := func(name string) map[string]string {
 		return map[string]string{"UNIBUS_API_URL": "https://" + cluster.Loopback(e.proxies[name])}
 	}
-	cluster.WaitFor(t, 10*time.Second, "nginx to answer", func() error {
+	cluster.WaitReady(t, 10*time.Second, "nginx to answer", func() error {
 		if r := e.CLIEnvironment(through("right"), nil, "whoami"); r.Code != 0 {
 			return errors.New(r.Stderr)
 		}

@@ -181,7 +181,7 @@ authorization { users: [
   %s
 ] }`, t.TempDir(), cert, key, o.reader.Key().NKey(), o.superuser.Key().NKey(), users.String()))
 	o.url = url
-	cluster.WaitFor(t, 20*time.Second, "the old system", func() error {
+	cluster.WaitReady(t, 20*time.Second, "the old system", func() error {
 		nc, err := o.connect(o.superuser)
 		if err != nil {
 			return err

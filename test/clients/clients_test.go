@@ -484,7 +484,7 @@ func (c *clientSuite) addToRoom(newcomers []*stockClient) {
 // after asking them, and it learns their addresses through that server.
 func waitKnowsPeers(t *testing.T, w *team.World, node int) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, w.Node(node)+" to know the other nodes", func() error {
+	cluster.WaitReady(t, time.Minute, w.Node(node)+" to know the other nodes", func() error {
 		r, err := w.API(node, w.Admin).Send(t.Context(), team.Request{Method: http.MethodGet, Path: "/v1/me"})
 		if err != nil {
 			return err

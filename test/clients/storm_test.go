@@ -116,7 +116,7 @@ func TestNoClientIsLost(t *testing.T) {
 // waitAnyHealthy returns when any node answers 200 to /healthz.
 func waitAnyHealthy(w *team.World) {
 	w.T.Helper()
-	cluster.WaitFor(w.T, 40*time.Second, "the first 200 from healthz", func() error {
+	cluster.WaitReady(w.T, 40*time.Second, "the first 200 from healthz", func() error {
 		var last error
 		for _, i := range w.Nodes() {
 			h, err := w.Healthz(w.T.Context(), i)

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The tested server is the one that a release ships. Built within one of our modules, it would have our versions of its
+// The tested server is built as a release builds it. Built within one of our modules, it would have our versions of its
 // dependencies.
 func TestServerIsTheShippedOne(t *testing.T) {
 	if os.Getenv(ServerEnv) != "" {

@@ -14,6 +14,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"unibus.internal/test/tier"
 )
 
 // Health is the response of the membership service at /healthz.
@@ -207,8 +209,8 @@ func Wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// WaitFor fails the test unless cond returns nil in time. timeout is enough for an idle machine; outside timed
-// runs it waits at least for Patience. what names the condition, such as "n3 to rejoin".
+// WaitFor asserts that cond returns nil in time. timeout is enough for an idle machine; outside timed
+// runs it waits at least for Patience. what names the condition, such as "all messages to arrive".
 func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	WaitWithin(t, Patient(timeout), what, cond)
@@ -218,14 +220,30 @@ func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error
 // or the time after which something else would make cond true.
 func WaitWithin(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
+	if err := wait(t, timeout, what, cond); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// WaitReady is like WaitFor, for what a test only needs in order to go on: a leader, a listening port, a connection. If that
+// does not come, the test may get a second try. So it is never for a message or the end of access: see tier.GiveUp.
+func WaitReady(t testing.TB, timeout time.Duration, what string, cond func() error) {
+	t.Helper()
+	if err := wait(t, Patient(timeout), what, cond); err != nil {
+		tier.GiveUp(t, "%v", err)
+	}
+}
+
+func wait(t testing.TB, timeout time.Duration, what string, cond func() error) error {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	start := time.Now()
-	err := Poll(ctx, func(context.Context) error { return cond() })
-	if err != nil {
-		t.Fatalf("waited %s for %s: %v", time.Since(start).Round(time.Millisecond), what, err)
+	if err := Poll(ctx, func(context.Context) error { return cond() }); err != nil {
+		return fmt.Errorf("waited %s for %s: %w", time.Since(start).Round(time.Millisecond), what, err)
 	}
 	t.Logf("%s: %s", what, time.Since(start).Round(time.Millisecond))
+	return nil
 }
 
 // Hold fails the test if cond returns an error during the given time.

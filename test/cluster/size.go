@@ -7,7 +7,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Full is true if tests run at full size, as in make verify and make bench. It does not decide which tests
+// Full is true if tests run at full size, as in make verify, make soak and make bench. It does not decide which tests
 // run: see package tier.
 var Full = os.Getenv("UNIBUS_FULL") != ""
 
@@ -15,6 +15,6 @@ var Full = os.Getenv("UNIBUS_FULL") != ""
 func RequireFull(t testing.TB) {
 	t.Helper()
 	if !Full {
-		t.Skip(tier.SkipPrefix + "verify; UNIBUS_FULL=1 runs it too")
+		t.Skip(tier.SkipPrefix + "soak; UNIBUS_FULL=1 runs it too")
 	}
 }

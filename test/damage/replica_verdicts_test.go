@@ -76,7 +76,7 @@ func TestLaggingReplica(t *testing.T) {
 	waitForOutput(t, w, 0, "OK", "cluster", "check", "--deep")
 	heal := fault.CutOffReplicas(t, w, "ops", 3)
 	leader := 0
-	cluster.WaitFor(t, time.Minute, "a leader without n3", func() error {
+	cluster.WaitReady(t, time.Minute, "a leader without n3", func() error {
 		_, name, err := replicaOn(t, w, 1, "ops")
 		if leader = map[string]int{"n1": 1, "n2": 2}[name]; leader == 0 {
 			return errors.Join(fmt.Errorf("n1 follows %q", name), err)

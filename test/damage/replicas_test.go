@@ -311,7 +311,7 @@ func (d *damagedCluster) makeLeader(node string) {
 		d.T.Fatal(err)
 	}
 	defer nc.Close()
-	cluster.WaitFor(d.T, time.Minute, node+" to lead", func() error {
+	cluster.WaitReady(d.T, time.Minute, node+" to lead", func() error {
 		for _, s := range stream.Definitions() {
 			if h := stream.HealthOf(d.T.Context(), nc, s.Name); h.Leader != node {
 				_, err := nc.Request("$JS.API.STREAM.LEADER.STEPDOWN."+s.Name,

@@ -356,7 +356,7 @@ func (w *damageWorld) leads(node int, name string) bool {
 func (w *damageWorld) offerLeadership(node int, name string) {
 	w.t.Helper()
 	var asked time.Time
-	cluster.WaitFor(w.t, 2*time.Minute, w.Node(node)+" to lead "+name, func() (err error) {
+	cluster.WaitReady(w.t, 2*time.Minute, w.Node(node)+" to lead "+name, func() (err error) {
 		if w.leads(node, name) {
 			return nil
 		}

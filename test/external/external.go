@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Find returns the path of a program: that in bin/tools, where make puts it, or else
@@ -61,7 +62,7 @@ func Start(t testing.TB, path string, args ...string) (logFile string) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		_ = log.Close()
-		if t.Failed() {
+		if tier.NeedsLogs(t) {
 			t.Logf("--- %s ---\n%s", filepath.Base(path), cluster.Tail(logFile, 40))
 		}
 	})

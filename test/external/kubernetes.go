@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // Kubernetes is a real kube-apiserver with its etcd, on loopback. It has no kubelet, so no pod runs.
@@ -48,7 +49,7 @@ func StartKubernetes(t testing.TB) *Kubernetes {
 	writePrivateFile(t, filepath.Join(k.dir, "tokens.csv"), []byte(k.adminToken+",admin,1,system:masters\n"))
 	t.Cleanup(func() {
 		k.Stop()
-		if t.Failed() {
+		if tier.NeedsLogs(t) {
 			t.Logf("--- kube-apiserver ---\n%s", cluster.Tail(filepath.Join(k.dir, "log"), 10))
 		}
 	})
@@ -92,7 +93,7 @@ func (k *Kubernetes) RestartWithNewKey() {
 		k.t.Fatal(err)
 	}
 	k.server = server
-	cluster.WaitFor(k.t, 3*time.Minute, "kube-apiserver to be ready", func() error {
+	cluster.WaitReady(k.t, 3*time.Minute, "kube-apiserver to be ready", func() error {
 		_, err := k.request(http.MethodGet, "/readyz", "")
 		return err
 	})

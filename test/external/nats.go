@@ -25,7 +25,7 @@ func StartPlainNATS(t testing.TB, server, conf string, flags ...string) string {
 	t.Helper()
 	port := cluster.ReservePorts(t)
 	log := Start(t, server, append(flags, "--config", conf, "--addr", "127.0.0.1", "--port", strconv.Itoa(port))...)
-	cluster.WaitFor(t, time.Minute, "the plain nats-server", func() error {
+	cluster.WaitReady(t, time.Minute, "the plain nats-server", func() error {
 		if lines := cluster.Tail(log, 40); !strings.Contains(lines, "Server is ready") {
 			return errors.New(lines)
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 )
 
 // NtfyPassword is the password of all users of an NtfyServer. It would not survive in a URL.
@@ -45,7 +46,7 @@ func StartNtfy(t testing.TB) NtfyServer {
 	}
 	s := NtfyServer{"http://" + address, Find(t, "ntfy", ""), []string{"NTFY_CONFIG_FILE=" + config, "NTFY_PASSWORD=" + NtfyPassword}}
 	Start(t, s.program, "serve", "--config="+config)
-	cluster.WaitFor(t, 30*time.Second, "ntfy", func() error { _, _, err := cluster.Get(t.Context(), s.URL+"/v1/health"); return err })
+	cluster.WaitReady(t, 30*time.Second, "ntfy", func() error { _, _, err := cluster.Get(t.Context(), s.URL+"/v1/health"); return err })
 	guide := cluster.ReadRepositoryFile(t, "docs/use/calls.md")
 	lines := regexp.MustCompile(`(?m)^ntfy ((?:user|access) [^#\n]*)`).FindAllStringSubmatch(guide, -1)
 	if len(lines) == 0 {
@@ -242,7 +243,7 @@ func StartPager(t testing.TB, cmd *exec.Cmd) *Pager {
 	}()
 	t.Cleanup(func() {
 		p.Kill()
-		if t.Failed() {
+		if tier.NeedsLogs(t) {
 			t.Logf("--- pager %d ---\n%s", cmd.Process.Pid, p.Output)
 		}
 	})

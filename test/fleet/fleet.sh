@@ -14,6 +14,7 @@
 #              go back, finish and remove, instead of everything else
 # FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,
 #              instead of everything else
+# FLEET_BIN    directory with the programs and their packages (default: bin)
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
 #
@@ -22,7 +23,7 @@
 set -euo pipefail
 
 repo=$(cd "$(dirname "$0")/../.." && pwd)
-bin=$repo/bin
+bin=${FLEET_BIN:-$repo/bin}
 cache=${FLEET_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/unibus-fleet}
 base=$cache/bookworm-1
 packages=systemd,systemd-sysv,dbus,openssh-server,rsync,iproute2,ca-certificates,curl,sudo

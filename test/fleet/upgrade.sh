@@ -20,9 +20,9 @@ older() {
 		done
 		mv "$dir.new/bin/membership" "$dir.new/bin/unibus-membership" 2>/dev/null || true
 		mv "$dir.new/bin/authcallout" "$dir.new/bin/unibus-authcallout" 2>/dev/null || true
-		cp "$bin/nats-server" "$dir.new/bin/"
-		cp "$bin/tools/nfpm" "$dir.new/bin/tools/"
-		GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" "$bin/tools/nfpm" >/dev/null || fail "commit $1 makes no package"
+		cp "$repo/bin/nats-server" "$dir.new/bin/"
+		cp "$repo/bin/tools/nfpm" "$dir.new/bin/tools/"
+		GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" "$repo/bin/tools/nfpm" >/dev/null || fail "commit $1 makes no package"
 		mv "$dir.new" "$dir"
 	fi
 	echo "$dir"

@@ -54,7 +54,7 @@ func testRepeatedLeave(t *testing.T, w *world) {
 	waitingPull := func() (leaderSince time.Time) {
 		t.Helper()
 		must(queue.Fetch(1, jetstream.FetchMaxWait(time.Minute)))(t)
-		cluster.WaitFor(t, patience, "the pull to wait", func() error {
+		cluster.WaitReady(t, patience, "the pull to wait", func() error {
 			info := w.serverInfo(t, "left", "left~shared-jobs")
 			if info.NumWaiting == 0 || info.Cluster.LeaderSince == nil {
 				return fmt.Errorf("the queue is %+v", info)

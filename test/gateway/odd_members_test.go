@@ -212,7 +212,7 @@ func roomRoutes(t *testing.T, w *world, mayLeave bool) (routes []string) {
 // A reader, a writer, a limited host, a webhook and a former member repeat every operation that they have, with valid, odd and extreme
 // arguments. Meanwhile another member's jobs are all stored and run, a subscriber misses none, and each removal is confirmed.
 func TestOddMembersHarmNobody(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	rounds := 8
 	if cluster.Full {

@@ -51,7 +51,7 @@ func (w *world) listen(t *testing.T, node int, p *team.Person, room bus.RoomID, 
 		fmt.Sprintf(`"name":"push","inactive_threshold":%d,"deliver_subject":%q`, 5*time.Minute, l.inbox("push")),
 		fmt.Sprintf(`"durable_name":"durable-push","ack_policy":"explicit","deliver_subject":%q`, l.inbox("durable-push")),
 	} {
-		cluster.WaitFor(t, patience, "a push consumer", func() error {
+		cluster.WaitReady(t, patience, "a push consumer", func() error {
 			if r := l.call(t, "CONSUMER.CREATE."+bus.RoomStream(room), `{"config":{"deliver_policy":"new",`+config+`}}`); r.Error != nil {
 				return r.Error
 			}

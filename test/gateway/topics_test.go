@@ -334,7 +334,7 @@ func (f *fleet) testSDK(t *testing.T, w *world) {
 	for _, id := range []bus.RoomID{"live", "fleet"} {
 		room, from := must(conn.Room(ctx, id))(t), must(admin.Room(ctx, id))(t)
 		in := subscribe(t, room, sdk.FromNow())
-		cluster.WaitFor(t, patience, "the subscription on every node", func() error {
+		cluster.WaitReady(t, patience, "the subscription on every node", func() error {
 			if must(from.Publish(ctx, "cmd.web-1.ping", []byte("ping")))(t); len(in.all()) == 0 {
 				return errors.New("no ping yet")
 			}
@@ -386,7 +386,7 @@ func (f *fleet) testSDK(t *testing.T, w *world) {
 func (f *fleet) testPublishStream(t *testing.T, w *world) {
 	for topic, want := range map[string]bus.Code{"status.web-1.load": "", "status.web-2.load": bus.Forbidden, "cmd.all.run": bus.Forbidden} {
 		var ack line.Ack
-		cluster.WaitFor(t, patience, "a node that records the room", func() (err error) {
+		cluster.WaitReady(t, patience, "a node that records the room", func() (err error) {
 			if ack, err = f.publishOverStream(t, w, topic); err == nil && ack.Code == bus.Unavailable {
 				err = errors.New(ack.Detail)
 			}
@@ -427,7 +427,7 @@ func (f *fleet) testDeniedTopic(t *testing.T, w *world) {
 	ctx, admin := t.Context(), w.connect(t, 1, w.Admin)
 	conn := w.Connect(t, f.host, func(c *sdk.DialConfig) { c.API = nil })
 	sub := must(admin.nc.SubscribeSync("room.live.*.status.web-1.once"))(t)
-	cluster.WaitFor(t, patience, "the subscription on the host's node", func() error {
+	cluster.WaitReady(t, patience, "the subscription on the host's node", func() error {
 		must(0, conn.Publish(ctx, "live", "status.web-1.once", []byte("ping")))(t)
 		_, err := sub.NextMsg(time.Second)
 		return err

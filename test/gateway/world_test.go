@@ -85,7 +85,7 @@ func (w *world) connect(t *testing.T, node int, p *team.Person) *client {
 		nats.ReconnectWait(20*time.Millisecond), nats.ReconnectJitter(0, 0), nats.SetCustomDialer(w.From(node)),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	c := &client{Person: p}
-	cluster.WaitFor(t, patience, "a connection of "+p.Name, func() (err error) {
+	cluster.WaitReady(t, patience, "a connection of "+p.Name, func() (err error) {
 		c.nc, err = w.Dial(node, options...)
 		return err
 	})
@@ -111,7 +111,7 @@ func (c *client) publish(t *testing.T, room bus.RoomID, topic, text string) (seq
 func (c *client) create(t *testing.T, room bus.RoomID, config jetstream.ConsumerConfig) (consumer jetstream.Consumer) {
 	t.Helper()
 	var refusal error
-	cluster.WaitFor(t, patience, "a consumer of "+c.Name, func() (err error) {
+	cluster.WaitReady(t, patience, "a consumer of "+c.Name, func() (err error) {
 		consumer, err = c.CreateOrUpdateConsumer(t.Context(), bus.RoomStream(room), config)
 		if api, ok := errors.AsType[*jetstream.APIError](err); ok && api.Code != 503 {
 			refusal, err = err, nil

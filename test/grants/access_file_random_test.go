@@ -23,7 +23,7 @@ import (
 // person. The plan is exactly what then happens, and a second apply changes nothing. All of that holds again with --prune after
 // random changes by hand, and what the plan had left alone is exactly what --prune adds.
 func TestRandomClustersRoundTrip(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	seed, rounds := tier.Seed(t), uint64(1)
 	if cluster.Full {

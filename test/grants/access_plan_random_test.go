@@ -27,7 +27,7 @@ import (
 //
 // The records and the rules of bus/access are the judge, and not bus.ConsequencesOf, which the plan asks.
 func TestPlansPredictRandomChanges(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	seed, rounds := tier.Seed(t), 60
 	if cluster.Full {

@@ -25,7 +25,7 @@ import (
 // Whatever happens between two runs of apply, it changes only what the file names, and widens access only for those whom the
 // file identifies. TestAccessModel in bus/change checks these two rules for single commands.
 func TestApplyObeysAccessRules(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second, Long: true})
 	invite, _ := w.createInvite(t, "web-", 1, "--subscribe", "cmd.{handle}.>", "--reclaim-after", "10s")
 	seed := tier.Seed(t)

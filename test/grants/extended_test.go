@@ -50,7 +50,7 @@ func grantNew(w team.GrantWorld, name string, flags ...string) *team.Person {
 // enterShop connects to n1, where a flush proves that the server has passed a message on.
 func enterShop(w team.GrantWorld, p *team.Person) (nc *nats.Conn) {
 	w.T.Helper()
-	cluster.WaitFor(w.T, time.Minute, "a login of "+p.Name, func() (err error) {
+	cluster.WaitReady(w.T, time.Minute, "a login of "+p.Name, func() (err error) {
 		nc, err = w.Dial(1, team.KeyOfPerson(p), nats.Token("APP_shop"), nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		return err
 	})

@@ -76,7 +76,7 @@ func TestFirstGuesses(t *testing.T) {
 		{"unibusctl room delete-message builds 7 8", 2, "one message at a time"},
 	} {
 		var r cluster.Result
-		cluster.WaitFor(t, time.Minute, "the responder", func() error {
+		cluster.WaitReady(t, time.Minute, "the responder", func() error {
 			if r = s.runLine("admin", guess.line); strings.Contains(r.Stderr, "no responders") {
 				return errors.New(r.Stderr)
 			}

@@ -99,7 +99,7 @@ func TestAlerts(t *testing.T) {
 	t.Parallel()
 	m := newMonitored(t, cluster.Options{})
 	p := m.prometheus(t, shortForDuration)
-	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
+	cluster.WaitReady(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
 	cluster.Hold(t, 10*time.Second, "no alert while nothing is wrong", func() error { return p.checkNoAlerts() })
 	t.Run("a planned rollout", func(t *testing.T) { m.forSubtest(t).checkRolloutIsSilent(t) })
 	for _, f := range alertFaults() {
@@ -134,7 +134,7 @@ func (m *monitored) checkRolloutIsSilent(t *testing.T) {
 	}
 	cluster.Wait(t.Context(), time.Minute)
 	for _, p := range watching {
-		cluster.WaitFor(t, 10*time.Second, "Prometheus to answer", func() error { return p.targetsUp(6) })
+		cluster.WaitReady(t, 10*time.Second, "Prometheus to answer", func() error { return p.targetsUp(6) })
 		if fired, err := p.query(`count_over_time(ALERTS{alertstate="firing"}[10m])`); err != nil || fired > 0 {
 			now, err2 := p.firing()
 			t.Errorf("%d alerts have fired, %v; now %v, %v", fired, err, now, err2)
@@ -239,14 +239,14 @@ func serverHangs(t *testing.T, m *monitored, _ *prometheus) func() {
 	there := m.addUser("there")
 	m.WaitForLogin(there, 3)
 	var known float64
-	cluster.WaitFor(t, 10*time.Second, "all callouts to agree on the open connections", func() error {
+	cluster.WaitReady(t, 10*time.Second, "all callouts to agree on the open connections", func() error {
 		if known = m.Metric(cluster.Authcallout, "unibus_enforce_connections"); int(known)%len(m.Nodes()) != 0 {
 			return fmt.Errorf("%v in sum", known)
 		}
 		return nil
 	})
 	c := m.ConnectRaw(3, there)
-	cluster.WaitFor(t, 10*time.Second, "all callouts to have heard of the connection", func() error {
+	cluster.WaitReady(t, 10*time.Second, "all callouts to have heard of the connection", func() error {
 		if now := m.Metric(cluster.Authcallout, "unibus_enforce_connections"); now < known+3 {
 			return fmt.Errorf("%v, and %v before", now, known)
 		}
@@ -274,7 +274,7 @@ func serverHangs(t *testing.T, m *monitored, _ *prometheus) func() {
 
 func quorumLost(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.API(1, m.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "kept", "durable": true})
-	cluster.WaitFor(t, 30*time.Second, "all nodes to record the room", func() error {
+	cluster.WaitReady(t, 30*time.Second, "all nodes to record the room", func() error {
 		if n := m.Metric(cluster.Membership, "unibus_recorder_rooms"); n != 3 {
 			return fmt.Errorf("%v do", n)
 		}
@@ -743,7 +743,7 @@ func accountStreamWithoutLeader(t *testing.T, m *monitored, _ *prometheus) func(
 	p := m.addUser("producer")
 	team.MustSucceed(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", "producer", "--default") }))
 	var group string
-	cluster.WaitFor(t, time.Minute, "a stream in the account", func() error {
+	cluster.WaitReady(t, time.Minute, "a stream in the account", func() error {
 		nc, err := m.Dial(1, nats.Nkey(p.Key().NKey(), p.Sign))
 		if err != nil {
 			return err

@@ -36,7 +36,7 @@ func TestLossOfAllAuthServicesIsCritical(t *testing.T) {
 	w.Kill(3, cluster.Authcallout)
 	expect(2, "CRITICAL: no auth service works", "cluster", "check")
 	expect(3, "nobody can connect", "status")
-	cluster.WaitFor(t, time.Minute, "/healthz to be 200", func() error { return w.Healthy(t.Context(), 1) })
+	cluster.WaitReady(t, time.Minute, "/healthz to be 200", func() error { return w.Healthy(t.Context(), 1) })
 
 	w.StartNode(2, cluster.Authcallout)
 	expect(1, "n1: its auth service holds no lease", "cluster", "check")

@@ -447,7 +447,7 @@ func (m *monitored) checkScrapeOfDeadServer(t *testing.T) {
 func (m *monitored) checkPrometheus(t *testing.T) {
 	p := m.prometheus(t, shortForDuration)
 	m.startShopProgram(t, "shopper").startHealthyLoad() // for the dashboard of accounts
-	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
+	cluster.WaitReady(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
 	for where, expr := range dashboardExpressions(t) {
 		expr = dashboardVariables.Replace(expr)
 		cluster.WaitFor(t, 20*time.Second, where, func() error { // a rate needs two scrapes
@@ -660,7 +660,7 @@ func (m *monitored) checkDrain(t *testing.T) {
 		c.URL = "https://" + cluster.Loopback(port)
 		return c
 	}
-	cluster.WaitFor(t, 10*time.Second, "haproxy to answer", func() error {
+	cluster.WaitReady(t, 10*time.Second, "haproxy to answer", func() error {
 		resp, err := through(m.Admin).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/me", Host: external.BalancerName})
 		if err == nil && resp.Status != http.StatusOK {
 			err = errors.New(resp.String())

@@ -170,7 +170,7 @@ func (n *night) startPager(t *testing.T) {
 
 func (n *night) activePager(t *testing.T) (p *external.Pager) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, "an active pager", func() error {
+	cluster.WaitReady(t, time.Minute, "an active pager", func() error {
 		i := slices.IndexFunc(n.pagers, (*external.Pager).IsActive)
 		if i < 0 {
 			return errors.New("there is none")
@@ -232,7 +232,7 @@ func (n *night) startAlertmanager(t *testing.T) {
 	external.Start(t, program, "--config.file="+filepath.Join(dir, "alertmanager.yml"), "--storage.path="+dir,
 		"--web.listen-address="+address, "--cluster.listen-address=")
 	n.alertmanager = "http://" + address
-	cluster.WaitFor(t, 30*time.Second, "Alertmanager", func() error {
+	cluster.WaitReady(t, 30*time.Second, "Alertmanager", func() error {
 		_, _, err := cluster.Get(t.Context(), n.alertmanager+"/-/ready")
 		return err
 	})

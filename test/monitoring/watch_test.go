@@ -230,7 +230,7 @@ func (w *watched) checkBalance(t *testing.T) {
 	w.StartNode(3)
 	w.WaitHealthy(2 * time.Minute)
 	team.MustSucceed(t, w.CLI("cluster", "balance", "--dry-run"))
-	cluster.WaitFor(t, 2*time.Minute, "n3 to lead streams of each account", func() error {
+	cluster.WaitReady(t, 2*time.Minute, "n3 to lead streams of each account", func() error {
 		r := w.CLI("cluster", "balance", "--yes")
 		t.Log(r.Stdout, r.Stderr)
 		var jsz struct {

@@ -29,7 +29,7 @@ func (m *monitored) startShopProgram(t *testing.T, name string) *watchedProgram 
 	m.WriteAdminSeed(m.Admin)
 	p := &watchedProgram{t: t, person: m.addUser(name)}
 	team.MustSucceed(t, team.RetryCommand(func() cluster.Result { return m.CLI("account", "grant", "shop", name, "--default") }))
-	cluster.WaitFor(t, time.Minute, "a login to the account", func() error {
+	cluster.WaitReady(t, time.Minute, "a login to the account", func() error {
 		nc, err := nats.Connect(m.URLs(m.NATSURL), nats.RootCAs(m.CA()), nats.Nkey(p.person.Key().NKey(), p.person.Sign),
 			nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		if err != nil {

@@ -61,7 +61,7 @@ func TestMovedNodes(t *testing.T) {
 
 // Today's client works with a cluster of level 7, which announces no addresses and has no WebSocket, and says so.
 func TestUpgradeClientFirst(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	m := w.newMachine()

@@ -20,7 +20,7 @@ import (
 // The guide's script runs in Chromium with nats.js: it subscribes and publishes, and a revoke closes it. A page of
 // another origin gets no connection.
 func TestBrowser(t *testing.T) {
-	tier.Long(t, tier.Area("ui"))
+	tier.Long(t)
 	modules := os.Getenv("UNIBUS_BROWSER_MODULES")
 	if modules == "" {
 		t.Skip("UNIBUS_BROWSER_MODULES is not set: make ui")

@@ -56,7 +56,7 @@ func (w world) checkConsumer(m machine, outsider *cluster.Outsider, front extern
 		t.Fatal(err)
 	}
 	var consumer jetstream.Consumer
-	cluster.WaitFor(t, patience, "a consumer", func() (err error) {
+	cluster.WaitReady(t, patience, "a consumer", func() (err error) {
 		consumer, err = js.CreateOrUpdateConsumer(t.Context(), bus.RoomStream("kept"), jetstream.ConsumerConfig{Durable: "outside"})
 		return err
 	})

@@ -39,7 +39,7 @@ func TestBehindProxy(t *testing.T) {
 			m := w.newMachine("SSL_CERT_FILE="+front.Cert, "HTTPS_PROXY="+proxy)
 			m.command = outsider.Command
 			url := "https://" + front.Address()
-			cluster.WaitFor(t, patience, program, func() error {
+			cluster.WaitReady(t, patience, program, func() error {
 				if out, code := m.wait(m.start("cluster", "wait", "--nodes", "1", "--api-url", url, "--ca", "system", "--timeout", "5s")); code != 0 {
 					return fmt.Errorf("%s", out)
 				}

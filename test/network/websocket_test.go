@@ -86,7 +86,7 @@ func (w world) openSocket(i int, header http.Header) (*rawSocket, int, error) {
 
 func (w world) mustOpenSocket(i int) (s *rawSocket) {
 	w.T.Helper()
-	cluster.WaitFor(w.T, patience, "a WebSocket", func() (err error) {
+	cluster.WaitReady(w.T, patience, "a WebSocket", func() (err error) {
 		s, _, err = w.openSocket(i, nil)
 		return err
 	})

@@ -258,7 +258,7 @@ func reconfigure(t *testing.T, w *team.World, file, text string) {
 		t.Fatal(err)
 	}
 	w.StartNode(1, cluster.NATS)
-	cluster.WaitFor(t, 20*time.Second, "n1 to be back", func() error { return w.NATSHealthy(t.Context(), 1) })
+	cluster.WaitReady(t, 20*time.Second, "n1 to be back", func() error { return w.NATSHealthy(t.Context(), 1) })
 }
 
 // checkGracefulStop stops the auth services one after the other while users connect all
@@ -302,7 +302,7 @@ func checkGracefulStop(t *testing.T, w *team.World) {
 		}
 		t.Logf("add and revoke took %s without n%d's callout", time.Since(started).Round(time.Millisecond), i)
 		w.StartNode(i, cluster.Authcallout)
-		cluster.WaitFor(t, 20*time.Second, "the callout to be back", func() error { return w.CalloutReady(t.Context(), i) })
+		cluster.WaitReady(t, 20*time.Second, "the callout to be back", func() error { return w.CalloutReady(t.Context(), i) })
 	}
 	close(stop)
 	guests.Wait()
@@ -480,5 +480,5 @@ func restartCallout(w *team.World, i int) {
 	w.T.Helper()
 	w.Term(i, cluster.Authcallout)
 	w.StartNode(i, cluster.Authcallout)
-	cluster.WaitFor(w.T, 20*time.Second, "the callout to be back", func() error { return w.CalloutReady(w.T.Context(), i) })
+	cluster.WaitReady(w.T, 20*time.Second, "the callout to be back", func() error { return w.CalloutReady(w.T.Context(), i) })
 }

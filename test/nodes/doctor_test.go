@@ -232,7 +232,7 @@ func TestDoctorServers(t *testing.T) {
 			w.StartNode(3, again...)
 			w.WaitHealthy(time.Minute)
 		})
-		cluster.WaitFor(t, 30*time.Second, "the server to answer", func() error {
+		cluster.WaitReady(t, 30*time.Second, "the server to answer", func() error {
 			conn, err := net.Dial("tcp", strings.TrimPrefix(w.NATSURL(3), "tls://"))
 			if err == nil {
 				_ = conn.Close()
@@ -290,7 +290,7 @@ func TestDoctorServers(t *testing.T) {
 				w.StartNode(3)
 				w.WaitHealthy(time.Minute)
 			})
-			cluster.WaitFor(t, 30*time.Second, "the old server to be there", func() error { return w.NATSHealthy(t.Context(), 3) })
+			cluster.WaitReady(t, 30*time.Second, "the old server to be there", func() error { return w.NATSHealthy(t.Context(), 3) })
 		}, "nats.version", "2.15.1"},
 	} {
 		t.Run(f.name, func(t *testing.T) {

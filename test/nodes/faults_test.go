@@ -107,7 +107,7 @@ func moveLeaders(t *testing.T, w *team.World, node int, all bool) {
 	t.Helper()
 	ops := w.Ops()
 	for _, s := range stream.Definitions() {
-		cluster.WaitFor(t, time.Minute, s.Name+" to be led as wanted", func() error {
+		cluster.WaitReady(t, time.Minute, s.Name+" to be led as wanted", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
 			h := stream.HealthOf(ctx, ops, s.Name)

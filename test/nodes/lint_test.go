@@ -136,7 +136,7 @@ func TestConfigCheckPredictsReload(t *testing.T) {
 	tier.Quick(t)
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true})
-	cluster.WaitFor(t, 30*time.Second, "the server of node 1", func() error { return c.NATSHealthy(t.Context(), 1) })
+	cluster.WaitReady(t, 30*time.Second, "the server of node 1", func() error { return c.NATSHealthy(t.Context(), 1) })
 	old := filepath.Join(t.TempDir(), "running")
 	if err := os.CopyFS(old, os.DirFS(c.Etc(1))); err != nil {
 		t.Fatal(err)

@@ -56,7 +56,7 @@ func TestLocalClusterForeground(t *testing.T) {
 	}
 	wait := sync.OnceValue(supervisor.Wait)
 	t.Cleanup(func() { _ = supervisor.Process.Signal(syscall.SIGTERM); _ = wait(); t.Log(&log) })
-	cluster.WaitFor(t, 2*time.Minute, "the first start", func() error { // the nodes are healthy before there is an admin
+	cluster.WaitReady(t, 2*time.Minute, "the first start", func() error { // the nodes are healthy before there is an admin
 		if !strings.Contains(log.String(), "The cluster is up") {
 			return errors.New(log.String())
 		}

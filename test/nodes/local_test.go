@@ -271,7 +271,7 @@ func TestLocalClusterInterrupted(t *testing.T) {
 	if err := up.Start(); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, time.Minute, "the first process", func() error {
+	cluster.WaitReady(t, time.Minute, "the first process", func() error {
 		if len(r.Processes()) == 0 {
 			return errors.New("none yet")
 		}

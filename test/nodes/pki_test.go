@@ -422,7 +422,7 @@ func (cr *caRotation) checkAllConnected() {
 func listRoutes(w *team.World) map[string]int {
 	w.T.Helper()
 	out := map[string]int{}
-	cluster.WaitFor(w.T, 10*time.Second, "two routes of every server", func() error {
+	cluster.WaitReady(w.T, 10*time.Second, "two routes of every server", func() error {
 		clear(out)
 		for _, i := range w.Nodes() {
 			var z struct {

@@ -73,12 +73,12 @@ func TestPowerCutsA(t *testing.T) {
 }
 
 func TestPowerCutsB(t *testing.T) {
-	tier.Soak(t)
+	tier.Long(t)
 	playTenRounds(t, 2)
 }
 
 func TestPowerCutsC(t *testing.T) {
-	tier.Soak(t)
+	tier.Long(t)
 	playTenRounds(t, 3)
 }
 

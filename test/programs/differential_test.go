@@ -246,7 +246,7 @@ func (d differential) compare(event string) {
 // service again about each login that waits, and holds up all new connections meanwhile.
 func (s *site) waitForReloads(node, count int) {
 	s.t.Helper()
-	cluster.WaitFor(s.t, cluster.Patience, "the reload on "+s.name, func() error {
+	cluster.WaitReady(s.t, cluster.Patience, "the reload on "+s.name, func() error {
 		if strings.Count(s.LogTail(node, cluster.NATS, math.MaxInt), "Reloaded server configuration") < count {
 			return fmt.Errorf("%s has not logged it", s.Node(node))
 		}

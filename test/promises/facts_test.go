@@ -42,7 +42,7 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) {
 			t.Parallel()
-			if r.isLeftToVerify() {
+			if r.isLeftToSoak() {
 				r.requireFullUnlessNewest(t)
 			}
 			test(t, r)
@@ -50,13 +50,13 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	}
 }
 
-// isLeftToVerify reports whether only make verify compares with the release, so that .ci/run does not take longer with each one.
+// isLeftToSoak reports whether only make soak compares with the release, so that .ci/run does not take longer with each one.
 // .ci/run keeps the newest release, and the first two, which differ most from today.
-func (r release) isLeftToVerify() bool {
+func (r release) isLeftToSoak() bool {
 	return r.level > stream.Level7 && r != releases[len(releases)-1]
 }
 
-// requireFullUnlessNewest leaves a costly comparison with an older release to make verify. The newest release has passed that
+// requireFullUnlessNewest leaves a costly comparison with an older release to make soak. The newest release has passed that
 // comparison, and every commit is compared with the newest release.
 func (r release) requireFullUnlessNewest(t *testing.T) {
 	t.Helper()

@@ -25,7 +25,7 @@ import (
 // level: programs that were written and compiled with its SDK keep working.
 // UNIBUS_FORMER selects others than TestSDK, as go test -run does.
 func TestFormerTests(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	eachRelease(t, runFormerTests)
 }
 
@@ -127,7 +127,7 @@ func (r release) amended(suffix string) []controls.Edit {
 // The scripts of each release end with the same exit codes, and print the same for
 // programs. What stderr says to people may change.
 func TestFormerScripts(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	eachRelease(t, runFormerScripts)
 }
 

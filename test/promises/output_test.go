@@ -80,7 +80,7 @@ profile list
 `
 
 func TestOutput(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	releases[0].bin(t) // skips before a cluster starts
 	w := team.Start(t, cluster.Options{})
@@ -89,7 +89,7 @@ func TestOutput(t *testing.T) {
 	keepRoomBusy(t, w)
 	old := map[release]map[string]facts{}
 	for _, r := range releases {
-		if r.isLeftToVerify() && !cluster.Full {
+		if r.isLeftToSoak() && !cluster.Full {
 			continue
 		}
 		old[r] = printedFields(t, w, r.bin(t), fmt.Sprint("old", r.level))

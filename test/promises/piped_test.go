@@ -20,7 +20,7 @@ import (
 // lines print the same text on a cluster of a release and on one of today. What a terminal
 // shows, and stderr, may change. Releases promise this from level 7 on.
 func TestPipedOutput(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	steps, _ := readPipedScript(t)
 	releases[0].tree(t) // skips before a cluster starts
@@ -41,7 +41,7 @@ func TestPipedOutput(t *testing.T) {
 }
 
 func TestPipedScriptHasEveryCommand(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	steps, skipped := readPipedScript(t)
 	manual := strings.ReplaceAll(run(t, releases[len(releases)-1].bin(t), "unibusctl", "manual"), `\-`, "-")

@@ -10,31 +10,30 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The whole suite of each release passes with today's programs, as in make upgrade. Only the newest is a long test:
-// it has passed the suites before it. The older releases keep their upgrade tests, their scripts and TestSDK in make verify.
+// The whole suite of each release passes with today's programs, as in make upgrade.
 
 func TestSuiteOfLevel6(t *testing.T) {
-	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
+	tier.Long(t, tier.Alone)
 	runSuite(t, stream.FirstLevel)
 }
 
 func TestSuiteOfLevel7(t *testing.T) {
-	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
+	tier.Long(t, tier.Alone)
 	runSuite(t, stream.Level7)
 }
 
 func TestSuiteOfLevel8(t *testing.T) {
-	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
+	tier.Long(t, tier.Alone)
 	runSuite(t, stream.Level8)
 }
 
 func TestSuiteOfLevel9(t *testing.T) {
-	tier.Soak(t, tier.Area("upgrades"), tier.Alone)
+	tier.Long(t, tier.Alone)
 	runSuite(t, stream.Level9)
 }
 
 func TestSuiteOfLevel10(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"), tier.Alone)
+	tier.Long(t, tier.Alone)
 	runSuite(t, stream.Level10)
 }
 
@@ -46,12 +45,9 @@ func runSuite(t *testing.T, level stream.Level) {
 func TestEachReleaseHasItsSuite(t *testing.T) {
 	const file = "test/promises/suites_test.go"
 	for _, r := range releases {
-		name, declaration := fmt.Sprintf("TestSuiteOfLevel%d", r.level), "tier.Soak"
-		if r == releases[len(releases)-1] {
-			declaration = "tier.Long"
-		}
-		if !strings.Contains(today.readFile(t, file), "func "+name+"(t *testing.T) {\n\t"+declaration+"(") {
-			t.Errorf("%s needs a %s that is %s", file, name, declaration)
+		name := fmt.Sprintf("TestSuiteOfLevel%d", r.level)
+		if !strings.Contains(today.readFile(t, file), "func "+name+"(t *testing.T) {\n\ttier.Long(") {
+			t.Errorf("%s needs a %s that is tier.Long", file, name)
 		}
 	}
 }

@@ -33,7 +33,7 @@ func (m modelMember) status(needsOwner bool, success int) int {
 // An admin changes a user's access at random. As soon as a change is confirmed, every node allows exactly the operations on queues
 // and consumers that the model does.
 func TestQueueAccessModel(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	w.addQueue(w.addRoom("model", smallJobRoom), "work")

@@ -37,7 +37,7 @@ echo $kind $number >>done`
 // then done or has one dead letter, no healthy job has a dead letter, and no job has overlapped with itself within a worker or after
 // its worker had ended. The commands record their runs in files.
 func TestWorkersThroughDeploys(t *testing.T) {
-	tier.Long(t, tier.Random)
+	tier.Long(t)
 	t.Parallel()
 	const rounds = 4
 	jobsPerRound := 100

@@ -194,7 +194,7 @@ func (w *world) checkConversion(t *testing.T) {
 	publish(t, room, "work", "before")
 	w.run(w.owner, 1, "--max-messages 0", "room", "set", "converted", "--jobs")
 	w.run(w.owner, 0, "", "room", "set", "converted", "--jobs", "--max-messages", "0")
-	cluster.WaitFor(t, time.Minute, "the recorders to know a job room", func() error {
+	cluster.WaitReady(t, time.Minute, "the recorders to know a job room", func() error {
 		if _, err := room.Publish(timeout(t), "other", make([]byte, 300_000)); bus.CodeOf(err) != bus.Invalid {
 			return fmt.Errorf("a large message: %w", err)
 		}

@@ -342,7 +342,7 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 
 // A cluster of the previous release has no queues, and the error says what to do. Its backups stay restorable.
 func TestQueuesAtLevel7(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	publish(t, w.addRoom("old", bus.Retention{}), "jobs", "a")

@@ -66,7 +66,7 @@ func (s *repairScene) owns(words, verb string, args ...string) {
 	s.T.Helper()
 	args = slices.Concat([]string{"queue", verb, s.id, "work", "--yes"}, args)
 	var r cluster.Result
-	cluster.WaitFor(s.T, time.Minute, "a node that can decide", func() error {
+	cluster.WaitReady(s.T, time.Minute, "a node that can decide", func() error {
 		r = team.RetryCommand(func() cluster.Result { return s.CLIEnvironment(s.environment(s.owner), nil, args...) })
 		if r.Code == 3 && strings.Contains(r.Stderr, "no answer from the stream: no leader") { // the lost node has led the users' bucket
 			return errors.New(r.Stderr)

@@ -79,7 +79,7 @@ func TestBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(b.serviceConn.Close)
-	cluster.WaitFor(t, 30*time.Second, "the store of files", func() error {
+	cluster.WaitReady(t, 30*time.Second, "the store of files", func() error {
 		_, err := b.SDK(t, b.reader).Blobs(t.Context(), "ops")
 		return err
 	})

@@ -62,7 +62,7 @@ func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
 
 // What TestDurableRoomsSurviveNodeFaults checks also holds for ten minutes.
 func TestDurableRoomsSurviveTenMinutesOfFaults(t *testing.T) {
-	tier.Soak(t)
+	tier.Long(t)
 	cluster.RequireFull(t)
 	testDurableRoomFaults(t, 10*time.Minute)
 }
@@ -224,7 +224,7 @@ func (d *durableWorld) injectFaults(t *testing.T, length time.Duration) {
 			d.Resume(i, cluster.Membership)
 		}},
 		{"kill the node that leads the nonces", func(i int) {
-			cluster.WaitFor(t, 30*time.Second, "their leader", func() (err error) {
+			cluster.WaitReady(t, 30*time.Second, "their leader", func() (err error) {
 				i, err = team.StreamLeader(t.Context(), d.Cluster, "KV_UNIBUS_nonces")
 				return err
 			})

@@ -109,7 +109,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 		senders++
 		p := w.addMember(id, strconv.Itoa(senders), bus.Writer)
 		var conn *sdk.Conn
-		cluster.WaitFor(t, time.Minute, "a connection to "+w.Node(node), func() error {
+		cluster.WaitReady(t, time.Minute, "a connection to "+w.Node(node), func() error {
 			conn = w.Connect(t, p, nil)
 			if on := w.OpenConnections(system, p); len(on) != 1 || !strings.HasPrefix(on[0], w.Node(node)+"/") {
 				conn.Close()
@@ -143,7 +143,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 		}
 		return err
 	})
-	cluster.WaitFor(t, time.Minute, "every sender to have begun", func() error {
+	cluster.WaitReady(t, time.Minute, "every sender to have begun", func() error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		for name, n := range m.confirmed {
@@ -191,7 +191,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 
 // roomLeader returns the node that leads the stream of a room.
 func (w *world) roomLeader(t *testing.T, id bus.RoomID) (node int) {
-	cluster.WaitFor(t, time.Minute, "a leader of "+string(id), func() error {
+	cluster.WaitReady(t, time.Minute, "a leader of "+string(id), func() error {
 		var jsz sys.Jsz
 		raw, err := w.Monitor(t.Context(), 1, "/jsz?accounts=true&streams=true")
 		if err == nil {

@@ -14,7 +14,7 @@ import (
 // Nodes of the previous release refuse the parameters that keep a lookup independent of a room's size. The client then
 // reads everything, and must come to the same results.
 func TestLookupsOnOlderNodes(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	const room = "ops"
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})

@@ -37,7 +37,7 @@ func (b *blobWorld) testUploadsStreamThroughProxies(t *testing.T) {
 				return new(net.Dialer).DialContext(ctx, network, cluster.Loopback(port))
 			},
 		}}
-		cluster.WaitFor(t, 20*time.Second, program, func() error { return b.checkSignedRequest(by) })
+		cluster.WaitReady(t, 20*time.Second, program, func() error { return b.checkSignedRequest(by) })
 		clients[program], uploads[program] = by, b.startSlowUpload(t, by, program, data)
 		b.writeFirstPart(t, uploads[program], data[:files.ChunkSize])
 	}

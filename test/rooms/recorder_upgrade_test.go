@@ -17,7 +17,7 @@ import (
 // a room that was once plain stores every message once, also without a message id, which is all
 // that would hide a second queue group.
 func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
-	tier.Long(t, tier.Area("upgrades"))
+	tier.Long(t)
 	const room, perStep = "grown", 30
 	current := cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})

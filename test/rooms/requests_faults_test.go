@@ -102,7 +102,7 @@ func TestLiveRequestsSurviveNodeFaults(t *testing.T) {
 // In a cluster of the last release, live requests fail with the reason, and harm nothing else on the connection.
 // Room.Request works there, also with a responder of that release.
 func TestLiveRequestsBeforeLevel8(t *testing.T) {
-	tier.Slow(t, tier.Area("upgrades"))
+	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
 	w.WriteAdminSeed(w.Admin)

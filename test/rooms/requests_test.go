@@ -71,7 +71,7 @@ func (w *world) newRequestRoom(t *testing.T, id bus.RoomID, o bus.RoomOptions) *
 	r.responder = w.addMember(id, "responder", bus.Writer)
 	r.requesterNC, r.responderNC = w.stockClient(t, 1, r.requester), w.stockClient(t, 1, r.responder)
 	if !o.Encrypted {
-		cluster.WaitFor(t, time.Minute, "the gateway", func() error {
+		cluster.WaitReady(t, time.Minute, "the gateway", func() error {
 			m, err := r.requesterNC.RequestMsg(withErrors(r.subject("probe")), time.Second)
 			if err == nil && m.Header.Get("Unibus-Refused") != "not_found" {
 				err = fmt.Errorf("%s", m.Data)
@@ -139,7 +139,7 @@ func textsBefore(t *testing.T, sub *nats.Subscription, last string) (texts []str
 // requestEventually repeats a request while it has no responders: a subscription takes a moment to reach other nodes.
 func requestEventually(t *testing.T, room *sdk.Room, topic, text string) (response sdk.Message, err error) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, "a responder for "+topic, func() error {
+	cluster.WaitReady(t, time.Minute, "a responder for "+topic, func() error {
 		if response, err = room.RequestOne(timeoutContext(t), topic, []byte(text)); errors.Is(err, sdk.ErrNoResponders) {
 			return err
 		}
@@ -556,7 +556,7 @@ func (w *world) scatterGather(t *testing.T) {
 		}
 		return n
 	}
-	cluster.WaitFor(t, time.Minute, "all subscriptions to reach all nodes", func() error {
+	cluster.WaitReady(t, time.Minute, "all subscriptions to reach all nodes", func() error {
 		if _, n := gather(sdk.RequestOptions{Idle: 500 * time.Millisecond}); n != count {
 			return fmt.Errorf("%d responses", n)
 		}

@@ -299,7 +299,7 @@ func (w *world) testSlowHandlerLosesNoMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	noError(t, conn.Flush(t.Context()))
-	cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
+	cluster.WaitReady(t, 5*time.Second, "interest to reach the other node", func() error {
 		noError(t, sender.Publish(t.Context(), "slow-1", "interest", nil))
 		select {
 		case <-reached:
@@ -363,7 +363,7 @@ func (w *world) testRemovalKeepsOtherRooms(t *testing.T) {
 		}
 	}
 	for room := range received {
-		cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
+		cluster.WaitReady(t, 5*time.Second, "interest to reach the other node", func() error {
 			if !reaches(room) {
 				return fmt.Errorf("%s is deaf", room)
 			}
@@ -540,7 +540,7 @@ func (w *world) testPublishSurvivesServerKill(t *testing.T) {
 	}
 	before := received.Load()
 	noError(t, conn.Publish(t.Context(), "d-room", "x", nil))
-	cluster.WaitFor(t, 10*time.Second, "the subscription to be there", func() error {
+	cluster.WaitReady(t, 10*time.Second, "the subscription to be there", func() error {
 		if received.Load() == before {
 			return fmt.Errorf("deaf, %s", conn.Status())
 		}

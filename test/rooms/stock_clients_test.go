@@ -71,7 +71,7 @@ func (w *world) stockClient(t *testing.T, node int, p *team.Person) (nc *nats.Co
 	t.Helper()
 	options := append(p.Options(w.CA()), nats.NoReconnect(), nats.PermissionErrOnSubscribe(true),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
-	cluster.WaitFor(t, time.Minute, p.Name+" to connect", func() (err error) {
+	cluster.WaitReady(t, time.Minute, p.Name+" to connect", func() (err error) {
 		nc, err = w.Dial(node, options...)
 		return err
 	})
@@ -108,7 +108,7 @@ func (w *world) wantEachStoredOnce(t *testing.T, room bus.RoomID, writer *team.P
 	t.Helper()
 	const count = 50
 	nc := w.stockClient(t, 1, writer)
-	cluster.WaitFor(t, time.Minute, "a recorder", func() error {
+	cluster.WaitReady(t, time.Minute, "a recorder", func() error {
 		ack, err := team.PublishDurable(nc, room, writer, "text", "first", "first", nil)
 		if err == nil && ack.Seq == 0 {
 			err = errors.New(ack.Detail)
@@ -271,7 +271,7 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 			Subject: bus.RoomSubject(public, requester.Key(), "ping"), Reply: target, Data: []byte("reboot"),
 			Header: nats.Header{"Unibus-Request": {id}},
 		}
-		cluster.WaitFor(t, time.Minute, "the responder", func() error {
+		cluster.WaitReady(t, time.Minute, "the responder", func() error {
 			noError(t, nc.PublishMsg(m))
 			select {
 			case result = <-results:

@@ -53,7 +53,7 @@ func checkProviderChange(t *testing.T, w *team.World, old *external.OIDCProvider
 	}
 	for _, name := range names {
 		moved.MustCall(t, dict{"op": "person", "subject": name, "name": name}, &struct{}{})
-		cluster.WaitFor(t, 20*time.Second, "a token of a later second", func() error {
+		cluster.WaitReady(t, 20*time.Second, "a token of a later second", func() error {
 			if r := w.CLIEnvironment(people[name].Env(team.CurlBrowser), nil, "join"); r.Code != 1 ||
 				!strings.Contains(r.Stderr, "its token has no claim") {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)

@@ -61,7 +61,7 @@ func TestSSODex(t *testing.T) {
 		t.Fatal(err)
 	}
 	external.Start(t, program, "serve", config)
-	cluster.WaitFor(t, time.Minute, "Dex", func() error {
+	cluster.WaitReady(t, time.Minute, "Dex", func() error {
 		status, _, err := cluster.Get(t.Context(), issuer+"/keys")
 		if err == nil && status != http.StatusOK {
 			err = fmt.Errorf("status %d", status)
@@ -93,7 +93,7 @@ func TestSSODex(t *testing.T) {
 		w.WaitInRooms(t, "ann", "")
 		ann.Run(t, 1, `its token has no claim "groups"`, "join")
 		directory.SetNextUser(t, "1", "ann", "oncall")
-		cluster.WaitFor(t, 20*time.Second, "a token of a later second", func() error { // the refused sign-in has ended her refresh token
+		cluster.WaitReady(t, 20*time.Second, "a token of a later second", func() error { // the refused sign-in has ended her refresh token
 			if r := w.CLIEnvironment(ann.Env(team.CurlBrowser), nil, "join"); r.Code != 0 {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 			}

@@ -104,7 +104,7 @@ func (g *gitea) start(t *testing.T) {
 	if err := g.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, time.Minute, "Gitea", func() error {
+	cluster.WaitReady(t, time.Minute, "Gitea", func() error {
 		status, _, err := cluster.Get(t.Context(), g.url+"/api/healthz")
 		if err == nil && status != http.StatusOK {
 			err = fmt.Errorf("status %d", status)

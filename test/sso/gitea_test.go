@@ -192,7 +192,7 @@ func (g *giteaSuite) checkGroupChange(t *testing.T) {
 		t.Fatal(r.Stderr)
 	}
 	g.gitea.setTeams(t, "rosa", "dev")
-	cluster.WaitFor(t, 20*time.Second, "a token of another second", func() error { // of two that are equally old, the first counts
+	cluster.WaitReady(t, 20*time.Second, "a token of another second", func() error { // of two that are equally old, the first counts
 		s := startJoin(t, n, "join")
 		g.completeLogin(t, s, "rosa")
 		if out, err := s.end(); err != nil {

@@ -297,7 +297,7 @@ func profileOf(t *testing.T, getenv func(string) string) string {
 // waitForSubscriber waits until a client has subscribed to a plain room, which keeps no message for those who come late.
 func waitForSubscriber(t *testing.T, w *team.World, room bus.RoomID) {
 	t.Helper()
-	cluster.WaitFor(t, time.Minute, "a subscriber of room "+string(room), func() error {
+	cluster.WaitReady(t, time.Minute, "a subscriber of room "+string(room), func() error {
 		for _, i := range w.Nodes() {
 			body, err := w.Monitor(t.Context(), i, "/connz?subs=1")
 			if err != nil || strings.Contains(string(body), `"room.`+string(room)+".") {

@@ -77,14 +77,15 @@ func (w *World) TryLogin(i int, p *Person) (LoginResult, error) {
 func (w *World) WaitForLogin(p *Person, nodes ...int) {
 	w.T.Helper()
 	for _, i := range nodes {
-		cluster.WaitFor(w.T, 30*time.Second, fmt.Sprintf("n%d to admit %s", i, p.Name), func() error {
-			result, err := w.TryLogin(i, p)
-			if result != LoginAccepted {
-				return fmt.Errorf("%s: %w", result, err)
-			}
-			return nil
-		})
+		cluster.WaitFor(w.T, 30*time.Second, fmt.Sprintf("n%d to admit %s", i, p.Name), func() error { return w.checkLogin(i, p) })
 	}
+}
+
+func (w *World) checkLogin(i int, p *Person) error {
+	if result, err := w.TryLogin(i, p); result != LoginAccepted {
+		return fmt.Errorf("%s: %w", result, err)
+	}
+	return nil
 }
 
 // WantLoginClosed fails the test unless every node closes a login of p without an answer.

@@ -106,7 +106,7 @@ func (w *World) WantNoSweepFindings() {
 func (w *World) CountRevisions(t testing.TB, bucket, keys string) map[string]uint64 {
 	t.Helper()
 	var info *jetstream.StreamInfo
-	cluster.WaitFor(t, 30*time.Second, "the bucket to be read", func() error { // its leader may have died just now
+	cluster.WaitReady(t, 30*time.Second, "the bucket to be read", func() error { // its leader may have died just now
 		js, err := jetstream.New(w.Ops())
 		if err != nil {
 			return err

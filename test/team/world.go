@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
 	"unibus.internal/test/wire"
 )
 
@@ -49,7 +50,9 @@ func Start(t testing.TB, o cluster.Options) *World {
 		_, err := w.Store.Bootstrap(ctx, w.Admin.key, "admin")
 		return err
 	})
-	w.WaitForLogin(w.Admin, w.Nodes()...)
+	for _, i := range w.Nodes() {
+		cluster.WaitReady(t, 30*time.Second, fmt.Sprintf("n%d to admit admin", i), func() error { return w.checkLogin(i, w.Admin) })
+	}
 	return w
 }
 
@@ -64,7 +67,7 @@ func Open(t testing.TB, c *cluster.Cluster) *World {
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("ops"), CAFile: c.CA(), Name: "test-store", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
 	})
 	if err != nil {
-		t.Fatal(err)
+		tier.GiveUp(t, "connect as ops: %v", err)
 	}
 	view, err := lease.New(lease.Config{Conn: link, Service: "unibusctl", Node: "test", Keep: access.Keep{EncryptionKeys: true}})
 	if err != nil {
@@ -145,18 +148,22 @@ func (w *World) Join(id bus.RoomID, p *Person, role bus.RoomRole) {
 
 // MustSetUp makes a change that the test needs before it begins. While the View of the
 // test has no lease, nothing is written, and it tries again for up to 30 s.
-func (w *World) MustSetUp(what string, change func(context.Context) error) {
+func (w *World) MustSetUp(what string, do func(context.Context) error) {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
-		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && cluster.IsNoLeaseError(err.Error()) {
+		if err = do(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && cluster.IsNoLeaseError(err.Error()) {
 			w.T.Logf("%s is tried again: %v", what, err)
 			return err
 		}
 		return nil
 	})
+	var unproven *change.Unproven
+	if bus.CodeOf(err) == bus.Unavailable || errors.As(err, &unproven) {
+		tier.GiveUp(w.T, "%s: %v", what, err)
+	}
 	if err != nil {
 		w.T.Fatalf("%s: %v", what, err)
 	}

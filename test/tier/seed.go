@@ -13,7 +13,7 @@ const (
 	DefaultSeed = 1
 )
 
-// Seed returns the seed for the random choices of a test, and logs it. Such a test has the option Random.
+// Seed returns the seed for the random choices of a test, and logs it.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(DefaultSeed)

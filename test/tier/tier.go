@@ -4,10 +4,10 @@
 //		tier.Long(t, tier.Alone)
 //
 // A test without one is quick, and may not start a cluster. The runner in cmd/verify reads the declarations
-// from the source, so their arguments are only those of this package, and literals.
+// from the source, so their arguments are only the constants of this package.
 //
-// The tier says when a test runs, and cluster.Full how large it is. make verify finds the quick and the slow
-// tests that ask for the size, and runs them again at full size, so an assertion that needs it is evaluated in every tier.
+// The tier says when a test runs, and cluster.Full how large it is. make soak runs the tests of every tier at full size,
+// and make verify those that test/gate.txt lists.
 package tier
 
 import (
@@ -35,26 +35,19 @@ func HasRaceDetector() bool { return os.Getenv(RaceEnv) != "" }
 const SkipPrefix = "left to make "
 
 // Names lists the tiers, the lowest first.
-var Names = []string{"quick", "slow", "long", "soak"}
+var Names = []string{"quick", "slow", "long"}
 
-// Option tells make verify how to run a test.
+// Option tells make verify and make soak how to run a test.
 type Option string
 
 const (
-	// Alone is for a test that needs the processors or the disk for itself. A test that asserts a promised
+	// Alone is for a test that needs the processors, the disk or bin for itself. A test that asserts a promised
 	// time is Timed instead.
 	Alone Option = "Alone"
-	// Serial is for a test that rebuilds files in bin. No two such tests run at the same time, but others run beside them.
-	Serial Option = "Serial"
 	// Race is for a quick or slow test that make test-race runs too, with the race detector in the test and in
 	// our programs.
 	Race Option = "Race"
-	// Random is for a test that explores by Seed. make soak runs it too, with a new seed.
-	Random Option = "Random"
 )
-
-// Area puts a test into an area of make verify other than that of its directory.
-func Area(name string) Option { return Option(name) }
 
 // Quick declares a test of make test.
 func Quick(t *testing.T, options ...Option) {
@@ -68,16 +61,10 @@ func Slow(t *testing.T, options ...Option) {
 	declare(t, "slow", "test-slow", options)
 }
 
-// Long declares a test that only make verify runs. It takes at most ten minutes; a longer form of it is a soak test.
+// Long declares a test of make soak. make verify runs it too if test/gate.txt lists it.
 func Long(t *testing.T, options ...Option) {
 	t.Helper()
-	declare(t, "long", "verify", options)
-}
-
-// Soak declares a test of make soak, which no release waits for.
-func Soak(t *testing.T, options ...Option) {
-	t.Helper()
-	declare(t, "soak", "soak", options)
+	declare(t, "long", "soak", options)
 }
 
 var declared sync.Map // the tier of each test that has one, by name
@@ -85,7 +72,7 @@ var declared sync.Map // the tier of each test that has one, by name
 func declare(t *testing.T, tier, target string, options []Option) {
 	t.Helper()
 	if strings.Contains(t.Name(), "/") {
-		t.Fatal("a subtest has the tier of its test: use cluster.RequireFull to leave it to make verify")
+		t.Fatal("a subtest has the tier of its test: use cluster.RequireFull to leave it to make soak")
 	}
 	highest := os.Getenv(Env)
 	if highest != "" && !slices.Contains(Names, highest) {

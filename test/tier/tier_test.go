@@ -17,10 +17,9 @@ func TestSelection(t *testing.T) {
 		{"long", "", "", false},
 		{"long", "", "TestDisk", false},
 		{"long", "", "^TestDiskFull$/part", true},
-		{"soak", "", "TestOther|TestDiskFull", true},
+		{"long", "", "TestOther|TestDiskFull", true},
 		{"long", "slow", "TestDiskFull", false},
 		{"quick", "long", "", true},
-		{"soak", "long", "", false},
 	} {
 		if got := isSelected("TestDiskFull", c.tier, c.highest, c.pattern); got != c.want {
 			t.Errorf("%+v: selected: %t", c, got)

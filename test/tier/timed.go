@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Timed is for a test that asserts a promised time. make verify runs it with the machine for itself, and with
+// Timed is for a test that asserts a promised time. make verify and make soak run it with the machine for itself, and with
 // TimedEnv set.
 const Timed Option = "Timed"
 

@@ -217,7 +217,7 @@ func (l *loginSuite) checkLinkFile() {
 		t.Fatal(err)
 	}
 	var way string
-	cluster.WaitFor(t, 10*time.Second, "a browser", func() error {
+	cluster.WaitReady(t, 10*time.Second, "a browser", func() error {
 		output, err := os.ReadFile(filepath.Join(home, "opened"))
 		way = strings.TrimSpace(string(output))
 		return err

@@ -620,7 +620,7 @@ func (u *uiSuite) checkRevokeWithDeadNode(t *testing.T) {
 func (u *uiSuite) checkDeadNode(t *testing.T) {
 	// Clients choose their node by chance, and at least one has to fail over.
 	ivan := u.RegisterViaAPI(t, "ivan", bus.Member)
-	cluster.WaitFor(t, cluster.Patience, "a client on n2", func() error {
+	cluster.WaitReady(t, cluster.Patience, "a client on n2", func() error {
 		conn := u.Connect(t, ivan, nil)
 		if node, _ := conn.Server(); node != "n2" {
 			conn.Close()
@@ -660,7 +660,7 @@ func (u *uiSuite) checkServerExit(t *testing.T) {
 			t.Fatal(err)
 		}
 		var next net.Listener
-		cluster.WaitFor(t, 5*time.Second, "the port", func() (err error) {
+		cluster.WaitReady(t, 5*time.Second, "the port", func() (err error) {
 			next, err = new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1"+strings.Trim(link[strings.LastIndex(link, ":"):strings.Index(link, "#")], "/"))
 			return err
 		})

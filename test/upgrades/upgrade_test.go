@@ -83,7 +83,7 @@ func TestUpgradeFromLevel8(t *testing.T) {
 		t.Errorf("gone: %q\nnew: %q", linesMissingFrom(before, after), linesMissingFrom(after, before))
 	}
 	for _, args := range level9 {
-		cluster.WaitFor(t, time.Minute, "level 9 on every node", func() error {
+		cluster.WaitReady(t, time.Minute, "level 9 on every node", func() error {
 			if r := w.CLI(args...); r.Code != 0 {
 				return fmt.Errorf("%+v", r)
 			}
@@ -107,7 +107,7 @@ func checkOlderCLIKeepsGrant(t *testing.T, w *team.World, old string, p *team.Pe
 	}
 	team.MustSucceed(t, team.RetryCommand(func() cluster.Result { return w.CLI("user", "set", p.Name, "--budget", "3") }))
 	w.Bin = now
-	cluster.WaitFor(t, time.Minute, "JetStream in the account", func() error {
+	cluster.WaitReady(t, time.Minute, "JetStream in the account", func() error {
 		nc, err := w.Dial(1, nats.Nkey(p.Key().NKey(), p.Sign), nats.Token("APP_shop"), nats.RootCAs(w.CA()))
 		if err != nil {
 			return err

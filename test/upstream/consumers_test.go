@@ -164,7 +164,7 @@ func TestFollowersForgetTheLastValueOfASubject(t *testing.T) {
 			t.Fatalf("%s: the first leader says %+v (%v)", name, before, err)
 		}
 		var after *jetstream.ConsumerInfo
-		cluster.WaitFor(t, time.Minute, "another leader of "+name, func() (err error) {
+		cluster.WaitReady(t, time.Minute, "another leader of "+name, func() (err error) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
 			if after, err = consumer.Info(ctx); err != nil || (after.Cluster.Leader != "" && after.Cluster.Leader != before.Cluster.Leader) {

@@ -77,7 +77,7 @@ func TestMessageCounters(t *testing.T) {
 		t.Fatal(err)
 	}
 	monitors := []*sys.Monitor{s.monitor(t, 0), s.monitor(t, 1)}
-	cluster.WaitFor(t, 30*time.Second, "the subscription on the other server", func() error {
+	cluster.WaitReady(t, 30*time.Second, "the subscription on the other server", func() error {
 		var routes struct {
 			Routes []struct {
 				Subscriptions []string `json:"subscriptions_list"`

@@ -22,7 +22,7 @@ func TestAStreamKeepsItsCreationTime(t *testing.T) {
 	first := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "ROOM"}).CachedInfo()
 	update := first.Config
 	update.MaxMsgs = 10
-	cluster.WaitFor(t, time.Minute, "another leader", func() error {
+	cluster.WaitReady(t, time.Minute, "another leader", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		s, err := js.UpdateStream(ctx, update)

@@ -45,7 +45,7 @@ func newEmptyRoom(t *testing.T) *damagedRoom {
 
 func (r *damagedRoom) js(i int) jetstream.JetStream {
 	var js jetstream.JetStream
-	cluster.WaitFor(r.t, time.Minute, "a server to listen", func() error {
+	cluster.WaitReady(r.t, time.Minute, "a server to listen", func() error {
 		conn, err := net.Dial("tcp", r.address(i))
 		if err != nil {
 			return err
@@ -148,7 +148,7 @@ func TestDamageSpreadsFromALeader(t *testing.T) {
 	r.restart(2)
 	js := r.js(1)
 	r.stop(0)
-	cluster.WaitFor(t, time.Minute, "the damaged server to lead", func() error {
+	cluster.WaitReady(t, time.Minute, "the damaged server to lead", func() error {
 		if r.leader(js) == "s2" {
 			return nil
 		}

@@ -68,7 +68,7 @@ system_account: SYS
 		s.cmds = append(s.cmds, cmd)
 	}
 	for i := range n {
-		cluster.WaitFor(t, 20*time.Second, fmt.Sprintf("server %d", i), func() error {
+		cluster.WaitReady(t, 20*time.Second, fmt.Sprintf("server %d", i), func() error {
 			c, err := net.Dial("tcp", s.address(i))
 			if err == nil {
 				_ = c.Close()
@@ -85,7 +85,7 @@ func createReplicatedStream(t *testing.T, js jetstream.JetStream, config jetstre
 	t.Helper()
 	config.Replicas = 3
 	timeout := 500 * time.Millisecond
-	cluster.WaitFor(t, time.Minute, "a stream with three replicas", func() (err error) {
+	cluster.WaitReady(t, time.Minute, "a stream with three replicas", func() (err error) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
 		timeout += timeout / 4 // a slow machine needs longer for the answer

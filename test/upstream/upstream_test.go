@@ -113,7 +113,7 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 		if _, err := js.Conn().Request("$JS.API.STREAM.LEADER.STEPDOWN.USERS", nil, 5*time.Second); err != nil {
 			t.Fatal(err)
 		}
-		cluster.WaitFor(t, 30*time.Second, "another leader", func() error {
+		cluster.WaitReady(t, 30*time.Second, "another leader", func() error {
 			if info, err := s.Info(t.Context()); err != nil || info.Cluster.Leader == "" || info.Cluster.Leader == leader {
 				return errors.New("not yet")
 			}
@@ -240,7 +240,7 @@ func TestALowerLimitClosesAClient(t *testing.T) {
 	if err := s.cmds[0].Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, 10*time.Second, "the server to reload", func() error {
+	cluster.WaitReady(t, 10*time.Second, "the server to reload", func() error {
 		log, err := os.ReadFile(filepath.Join(s.dir, "log0"))
 		if err == nil && !bytes.Contains(log, []byte("Reloaded server configuration")) {
 			err = errors.New("not yet")

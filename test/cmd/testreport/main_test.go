@@ -33,7 +33,7 @@ func TestSkipsAreReportedByReason(t *testing.T) {
 func TestA(t *testing.T) { t.Log("noise"); t.Skip("needs root") }
 func TestB(t *testing.T) { t.Skip("needs root") }
 func TestC(t *testing.T) { t.Run("part", func(t *testing.T) { t.Skip("there is no ntfy: make tools") }) }
-func TestD(t *testing.T) { t.Skip("left to make verify; go test -run TestD runs it too") }
+func TestD(t *testing.T) { t.Skip("left to make soak; go test -run TestD runs it too") }
 func TestE(t *testing.T) { t.Log("noise") }
 func TestF(t *testing.T) { t.SkipNow() }
 `)

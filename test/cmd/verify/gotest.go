@@ -28,16 +28,20 @@ const (
 
 	// serverEnv is the environment variable in which package cluster finds another nats-server than the pinned one.
 	serverEnv = "UNIBUS_TEST_SERVER"
+	fullEnv   = "UNIBUS_FULL"
+
+	gateTimeout = 30 * time.Minute // of a job in the list, with its wait for the processors
+	soakTimeout = 3 * time.Hour
 )
 
 // attempt runs a job once, and writes its log.
-func (r *runner) attempt(ctx context.Context, j job) (result, error) {
+func (r *runner) attempt(ctx context.Context, t try) (result, error) {
 	commit, err := r.commit(ctx)
 	if err != nil {
 		return result{}, err
 	}
-	res := result{input: r.inputOf(j), Commit: commit, Started: time.Now().UTC()}
-	res.Log = filepath.Join("logs", j.name+res.Started.Format("-20060102-150405.000.log"))
+	res := result{Job: t.name, Revision: t.revision, Seed: t.seed, Commit: commit, Started: time.Now().UTC()}
+	res.Log = filepath.Join("logs", t.name+res.Started.Format("-20060102-150405.000.log"))
 	path := filepath.Join(r.resultsDir, res.Log)
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return res, err
@@ -48,10 +52,10 @@ func (r *runner) attempt(ctx context.Context, j job) (result, error) {
 	}
 	defer log.Close() //nolint:errcheck // it is not buffered
 
-	if program, err := r.compiler.compile(ctx, filepath.Join(r.root, j.module, j.pkg), commit); err != nil {
+	if program, err := r.compiler.compile(ctx, filepath.Join(r.root, t.dir), commit); err != nil {
 		fmt.Fprintln(log, err)
 		res.Status, res.Details = failed, []string{"its package does not compile"}
-	} else if err := r.runProgram(ctx, j, program, log, &res); err != nil {
+	} else if err := r.runProgram(ctx, t, program, log, &res); err != nil {
 		return res, err
 	}
 	// Tests build programs and read files while they run. So if the source has changed meanwhile, the
@@ -64,11 +68,15 @@ func (r *runner) attempt(ctx context.Context, j job) (result, error) {
 }
 
 // runProgram runs the tests of a job, and fills in their result.
-func (r *runner) runProgram(ctx context.Context, j job, program string, log io.Writer, res *result) error {
+func (r *runner) runProgram(ctx context.Context, t try, program string, log io.Writer, res *result) error {
+	timeout := soakTimeout
+	if r.gate.has(t.name) {
+		timeout = gateTimeout
+	}
 	cmd := groupCommand(ctx, "go", "tool", "test2json", "-t", program, "-test.v=test2json", "-test.paniconexit0",
-		"-test.parallel=4", "-test.timeout="+j.timeout().String(), "-test.run="+j.pattern)
-	cmd.Dir = filepath.Join(r.root, j.module, j.pkg)
-	settings := r.settings(j)
+		"-test.parallel=4", "-test.timeout="+timeout.String(), "-test.run="+t.pattern)
+	cmd.Dir = filepath.Join(r.root, t.dir)
+	settings := r.settings(t)
 	cmd.Env = append(cmd.Environ(), settings...)
 	fmt.Fprintf(log, "commit %s, in %s: %s %s\n", res.Commit, cmd.Dir, strings.Join(settings, " "), cmd)
 	events, err := cmd.StdoutPipe()
@@ -83,22 +91,24 @@ func (r *runner) runProgram(ctx context.Context, j job, program string, log io.W
 	seen := readEvents(events, log)
 	_ = cmd.Cancel() // a test that has timed out leaves its children behind
 	res.Status, res.Details = seen.judge(cmd.Wait())
-	took := time.Since(began)
-	if !j.alone { // a job that runs alone waits only for its own tests, which is part of its time
-		took = max(0, took-seen.timeWaited())
-	}
-	res.Seconds = took.Round(time.Second / 10).Seconds()
-	res.CPUSeconds = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Round(time.Second / 10).Seconds()
+	res.Seconds = time.Since(began).Round(time.Second).Seconds()
 	return nil
 }
 
 // settings returns the variables of a job. The empty ones override what the runner has inherited.
-func (r *runner) settings(j job) []string {
+func (r *runner) settings(t try) []string {
 	timed := ""
-	if j.timed {
+	if t.timed {
 		timed = "1"
 	}
-	return []string{fullEnv + "=1", tier.Env + "=soak", fmt.Sprint(tier.SeedEnv, "=", r.seed), tier.TimedEnv + "=" + timed, serverEnv + "=" + r.server}
+	return []string{
+		fullEnv + "=1",
+		tier.Env + "=long",
+		tier.SecondTryEnv + "=1",
+		fmt.Sprint(tier.SeedEnv, "=", t.seed),
+		tier.TimedEnv + "=" + timed,
+		serverEnv + "=" + r.server,
+	}
 }
 
 // groupCommand returns a command whose children end with it. The Go tool passes no signal on, so the whole group gets it.
@@ -139,33 +149,11 @@ type outcome struct {
 	passes   int
 	failures []string
 	skips    []string // reasons
-	waits    []interval
+	giveUps  []string // reasons: see tier.GiveUp
+	hasRace  bool     // also in a program whose output a test has only logged
 }
 
-type interval struct{ from, to time.Time }
-
-var (
-	logLine = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
-	// waitLine is what test/cluster/scheduler.go logs when it admits a test. A line with more indentation
-	// is only a test's quotation of it.
-	waitLine = regexp.MustCompile(`^    [\w.-]+\.go:\d+: waited (\w+) (to start|for a processor|for another quiet test)\n`)
-)
-
-// timeWaited returns how long the scheduler has held up the job. Parallel subtests wait at the same time, which counts once.
-func (o outcome) timeWaited() time.Duration {
-	var sum time.Duration
-	var end time.Time
-	for _, wait := range slices.SortedFunc(slices.Values(o.waits), func(a, b interval) int { return a.from.Compare(b.from) }) {
-		if wait.from.After(end) {
-			end = wait.from
-		}
-		if wait.to.After(end) {
-			sum += wait.to.Sub(end)
-			end = wait.to
-		}
-	}
-	return sum
-}
+var logLine = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
 
 // readEvents copies the text of go test -json to a log.
 func readEvents(in io.Reader, log io.Writer) outcome {
@@ -173,21 +161,18 @@ func readEvents(in io.Reader, log io.Writer) outcome {
 	lastMessage := map[string]string{}
 	for lines := bufio.NewReader(in); ; {
 		line, err := lines.ReadBytes('\n')
-		var e struct {
-			Time                 time.Time
-			Action, Test, Output string
-		}
+		var e struct{ Action, Test, Output string }
 		if json.Unmarshal(line, &e) != nil {
 			e.Output = string(line)
 		}
 		fmt.Fprint(log, e.Output)
 		if m := logLine.FindStringSubmatch(e.Output); m != nil {
 			lastMessage[e.Test] = m[1]
+			if reason, ok := strings.CutPrefix(m[1], tier.GiveUpPrefix); ok {
+				o.giveUps = append(o.giveUps, e.Test+": "+reason)
+			}
 		}
-		if m := waitLine.FindStringSubmatch(e.Output); m != nil {
-			waited, _ := time.ParseDuration(m[1]) // anything else is no wait
-			o.waits = append(o.waits, interval{e.Time.Add(-waited), e.Time})
-		}
+		o.hasRace = o.hasRace || strings.Contains(e.Output, "WARNING: DATA RACE")
 		switch {
 		case err != nil:
 			return o
@@ -211,6 +196,10 @@ func (o outcome) judge(exit error) (status, []string) {
 		return failed, o.failures
 	case exit != nil:
 		return failed, []string{"it has ended without a failed test, as after a timeout: " + exit.Error()}
+	case o.hasRace:
+		return failed, []string{"its log reports a data race"}
+	case len(o.giveUps) > 0:
+		return inconclusive, o.giveUps
 	case slices.ContainsFunc(o.skips, isCurable):
 		return skipped, o.skips
 	case len(o.skips) > 0:

@@ -1,7 +1,6 @@
-// Command verify runs what a release needs beyond .ci/run, job by job, and keeps every result. A later run goes on
-// where this one has stopped. It runs in the directory test, behind make verify and make soak, which install the
-// tools of the tests. It exits with 1 unless all selected jobs have passed, and in a whole run or a list unless they
-// have done so at the current commit.
+// Command verify runs the long tests job by job, and keeps every result. Behind make verify it runs the release gate, which is
+// the list in test/gate.txt. Behind make soak it runs any job for a given time, the least recently passed first. Both resume
+// where they have stopped. It runs in the directory test, and the two targets install the tools of the tests.
 package main
 
 import (
@@ -15,7 +14,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -23,8 +21,12 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// jobsPerProcessor is more than one because tests on clusters wait most of their time.
-const jobsPerProcessor = 3
+const (
+	// jobsPerProcessor is more than one because tests on clusters wait most of their time.
+	jobsPerProcessor = 2
+	// shippedServer is where the Makefile builds the nats-server of a release.
+	shippedServer = "bin/tools/shipped/nats-server"
+)
 
 func main() {
 	if err := run(); err != nil {
@@ -34,104 +36,69 @@ func main() {
 }
 
 func run() (err error) {
-	r := runner{root: "..", processors: runtime.NumCPU(), out: os.Stdout, commit: currentCommit}
-	var s selection
+	r := runner{root: "..", out: os.Stdout, commit: currentCommit}
 	flag.StringVar(&r.resultsDir, "results", "../bin/verify", "`DIR` for results and logs")
-	flag.IntVar(&r.parallel, "jobs", jobsPerProcessor*r.processors, "how many jobs run at the same time, at most")
-	flag.Uint64Var(&r.seed, "seed", tier.DefaultSeed, "the seed of all tests; results of other seeds do not count")
-	flag.BoolVar(&r.failedOnly, "failed", false, "run only the jobs that have run and not passed")
-	flag.BoolVar(&r.again, "again", false, "run the selected jobs whatever their results are")
-	flag.BoolVar(&r.listOnly, "list", false, "show the result of each job and the time of all, and run nothing")
-	flag.BoolVar(&s.soak, "soak", false, "select the soak tests, the random ones and all controls")
-	all := flag.Bool("all", false, "also select the tests that .ci/run runs at the same size, and the controls that have not changed")
+	flag.IntVar(&r.parallel, "jobs", jobsPerProcessor*runtime.NumCPU(), "how many jobs run at the same time, at most")
+	flag.Uint64Var(&r.seed, "seed", tier.DefaultSeed, "the seed of the tests")
+	flag.BoolVar(&r.listOnly, "list", false, "show the result of each job, and run nothing")
+	flag.Func("soak", "run any job, and start none after this `TIME`, such as 90m or 8h", r.setSoakTime)
 	areas := flag.String("area", "", "select these `AREAS`, separated by spaces")
 	only := flag.String("only", "", "select the jobs whose names match `REGEXP`")
-	server := flag.String("server", "", "test this nats-server `FILE` in place of the pinned one; its results are kept apart")
-	writeTimes := flag.Bool("times", false, "at the end, write the measured times into "+timesFile)
+	server := flag.String("server", "", "test this nats-server `FILE` in place of the shipped one; its results are kept apart")
+	writeTimes := flag.Bool("times", false, "at the end, write the measured times into "+gateFile)
+	printAreas := flag.Bool("areas", false, "only print the areas of the selected jobs")
 	patternOf := flag.String("pattern", "", "only print the pattern for go test -run that selects the tests of `TIER`")
 	flag.Parse()
 
-	if *patternOf != "" {
-		tests, err := scanTests(".")
-		if err == nil {
-			fmt.Println(patternOfTier(tests, *patternOf))
-		}
+	tests, err := findTests(r.root)
+	if err != nil {
 		return err
+	}
+	if *patternOf != "" {
+		fmt.Println(patternOfTier(tests, *patternOf))
+		return nil
 	}
 	if r.parallel < 1 {
-		return errors.New("-jobs must be at least 1")
+		return errors.New("JOBS must be at least 1")
 	}
-	s.areas = strings.Fields(*areas)
-	if s.only, err = regexp.Compile(*only); err != nil {
-		return fmt.Errorf("-only: %w", err)
+	r.selection.areas = strings.Fields(*areas)
+	if *only != "" {
+		if r.selection.only, err = regexp.Compile(*only); err != nil {
+			return fmt.Errorf("ONLY: %w", err)
+		}
 	}
-	r.isWhole = s.isWhole()
 	if err := r.useServer(*server); err != nil {
-		return fmt.Errorf("-server: %w", err)
+		return fmt.Errorf("SERVER: %w", err)
 	}
-	if r.recorded, err = readMeasurements(filepath.Join(r.root, timesFile)); err != nil {
+	if err := r.plan(planJobs(tests, controls.Table)); err != nil {
 		return err
+	}
+	if *printAreas {
+		fmt.Println(strings.Join(areasOf(r.selected), " "))
+		return nil
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	tests, code, err := findTests(r.root)
-	if err != nil {
-		return err
-	}
-	jobs, err := r.selectJobs(ctx, s, *all, tests, code)
-	if err != nil {
-		return err
-	}
-	err = r.verify(ctx, jobs)
+	err = r.run(ctx)
 	if *writeTimes && r.history != nil {
-		err = errors.Join(err, r.measurements().write(filepath.Join(r.root, timesFile), planJobs(tests, controls.Table)))
+		err = errors.Join(err, r.gate.writeTimes(r.history))
 	}
 	return err
 }
 
+// useServer chooses the nats-server of the tests. Its path is absolute, because each test runs in the directory of its package.
 func (r *runner) useServer(file string) (err error) {
 	if file == "" {
-		return nil
+		r.server, err = filepath.Abs(filepath.Join(r.root, shippedServer))
+		return err
 	}
-	if r.server, err = filepath.Abs(file); err != nil { // each test runs in the directory of its package
+	if r.server, err = filepath.Abs(file); err != nil {
 		return err
 	}
 	if _, err := exec.LookPath(r.server); err != nil {
 		return err
 	}
-	r.serverDigest, err = digestOf(r.server)
+	content, err := os.ReadFile(r.server) // another program may be put at the same path
+	r.resultsDir = filepath.Join(r.resultsDir, "server-"+digestOf(content))
 	return err
-}
-
-// selectJobs leaves out what has been shown before, unless all is set: the tests that .ci/run covers, and the controls that
-// have not changed since the newest release.
-func (r *runner) selectJobs(ctx context.Context, s selection, all bool, tests []declaration, code *source) ([]job, error) {
-	jobs, err := s.apply(planJobs(tests, controls.Table))
-	if err != nil || all || s.soak {
-		return jobs, err
-	}
-	if r.server == "" { // .ci/run shows nothing about another server
-		tests = slices.DeleteFunc(slices.Clone(tests), declaration.isCoveredByCI)
-	}
-	table := controls.Table
-	if slices.ContainsFunc(jobs, func(j job) bool { return j.area == "controls" }) {
-		release, err := newestRelease(r.root)
-		if err != nil {
-			return nil, err
-		}
-		if changed, err := findChanges(ctx, r.root, release, code); err != nil {
-			fmt.Fprintf(r.out, "all controls count as changed, because release %s cannot be read: %v\n", release, err)
-		} else {
-			table = changed.selectControls(table)
-			fmt.Fprintf(r.out, "%d of %d controls have changed since release %s\n", len(table), len(controls.Table), release)
-		}
-	}
-	needed := planJobs(tests, table)
-	needed = slices.DeleteFunc(needed, func(n job) bool {
-		return !slices.ContainsFunc(jobs, func(j job) bool { return j.name == n.name })
-	})
-	if len(needed) == 0 {
-		return nil, errors.New("the selected tests run in .ci/run at the same size, or are controls that have not changed: ALL=1 runs them")
-	}
-	return needed, nil
 }

@@ -7,88 +7,62 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"unibus.internal/test/controls"
 	"unibus.internal/test/tier"
 )
 
-const (
-	maxJobTime  = 10 * time.Minute // the summary names a job that takes longer
-	jobTimeout  = 45 * time.Minute // includes the wait for the processors
-	soakTimeout = 3 * time.Hour
-)
-
 // job is one run of the test program of a package, which has one result.
 type job struct {
-	name    string
-	area    string
-	module  string // from the root of the repository
-	pkg     string
-	pattern string // for go test -run
-	soak    bool   // only make soak runs it
-	inSoak  bool   // make soak runs it too
-	alone   bool
-	serial  bool
-	timed   bool
+	name     string
+	dir      string // of its package, from the root of the repository
+	pattern  string // for go test -run
+	revision string // of a job with several tests or controls: it changes with them, and earlier passes then do not count
+	alone    bool
+	timed    bool
 }
 
-func (j job) timeout() time.Duration {
-	if j.soak {
-		return soakTimeout
+// area returns the job's folder in test, or "units" for one of another module.
+func (j job) area() string {
+	folder, ok := strings.CutPrefix(j.dir, "test/")
+	if !ok {
+		return "units"
 	}
-	return jobTimeout
+	area, _, _ := strings.Cut(folder, "/")
+	return area
 }
 
-// isTimed reports whether the test is to judge its promised times. A test without a tier cannot declare the option
-// Timed, so it counts as timed if it reads that variable.
-func (d declaration) isTimed() bool {
-	if d.tier == "" {
-		return d.readsTimed
+func areasOf(jobs []job) []string {
+	areas := map[string]bool{}
+	for _, j := range jobs {
+		areas[j.area()] = true
 	}
-	return d.has(tier.Timed)
-}
-
-// isCoveredByCI reports whether .ci/run evaluates every assertion of the test.
-func (d declaration) isCoveredByCI() bool {
-	return d.tier != "long" && d.tier != "soak" && !d.isLarger && !d.isTimed()
+	return slices.Sorted(maps.Keys(areas))
 }
 
 // planJobs puts each of the tests into exactly one job. A test that declares a tier is a job of its own. The other tests
-// are short, so those of a package share one job, or two jobs if some of them are timed.
+// are short, so those of a package share one.
 func planJobs(tests []declaration, table []controls.Control) []job {
 	var jobs []job
 	undeclared := map[job][]string{}
 	for _, d := range tests {
-		j := job{
-			name:   path.Join(d.module, d.dir),
-			area:   d.area,
-			module: d.module,
-			pkg:    "./" + d.dir,
-			soak:   d.tier == "soak",
-			inSoak: d.has(tier.Random),
-			alone:  d.has(tier.Alone) || d.isTimed(),
-			serial: d.has(tier.Serial),
-			timed:  d.isTimed(),
-		}
-		if d.tier == "" {
+		j := job{name: d.dir, dir: d.dir, alone: d.has(tier.Alone) || d.has(tier.Timed), timed: d.has(tier.Timed)}
+		switch {
+		case d.tier == "":
 			undeclared[j] = append(undeclared[j], d.name)
-			continue
-		}
-		j.name = path.Join(j.name, d.name)
-		j.pattern = anyOf(d.name)
-		if d.name == "TestControls" {
+		case d.name == "TestControls":
+			j.pattern = anyOf(d.name)
 			jobs = append(jobs, splitControls(j, table)...)
-		} else {
+		default:
+			j.name = path.Join(d.dir, d.name)
+			j.pattern = anyOf(d.name)
 			jobs = append(jobs, j)
 		}
 	}
 	declared := len(jobs)
 	for j, names := range undeclared {
-		if j.timed {
-			j.name += "-timed"
-		}
 		j.pattern = anyOf(names...)
+		j.revision = digestOf([]byte(j.pattern))
 		jobs = append(jobs, j)
 	}
 	slices.SortFunc(jobs[declared:], func(a, b job) int { return strings.Compare(a.name, b.name) })
@@ -99,6 +73,7 @@ func planJobs(tests []declaration, table []controls.Control) []job {
 // they are the controls of one test on a cluster, or those of the unit tests of one package.
 func splitControls(all job, table []controls.Control) []job {
 	subtests := map[string][]string{}
+	rows := map[string][]byte{}
 	for _, c := range table {
 		for _, test := range c.Tests {
 			group := test.Dir
@@ -107,13 +82,14 @@ func splitControls(all job, table []controls.Control) []job {
 				group = path.Join(test.Dir, top)
 			}
 			subtests[group] = append(subtests[group], c.SubtestName(test))
+			rows[group] = fmt.Append(rows[group], c.Name, c.Edits, test)
 		}
 	}
 	var jobs []job
 	for _, group := range slices.Sorted(maps.Keys(subtests)) {
 		j := all
 		j.name = "controls/" + group
-		j.inSoak = true
+		j.revision = digestOf(rows[group])
 		j.pattern += "/" + anyOf(subtests[group]...)
 		jobs = append(jobs, j)
 	}
@@ -141,34 +117,26 @@ func patternOfTier(tests []declaration, tier string) string {
 
 // selection is the part of the jobs that a run is about.
 type selection struct {
-	soak  bool
-	areas []string // none: all
-	only  *regexp.Regexp
+	areas []string       // none: all
+	only  *regexp.Regexp // nil: all
 }
 
-func (s selection) isWhole() bool { return !s.soak && len(s.areas) == 0 && s.only.String() == "" }
+func (s selection) isWhole() bool { return len(s.areas) == 0 && s.only == nil }
 
 // apply returns the selected jobs. To select nothing is an error, because it would look like success.
 func (s selection) apply(all []job) ([]job, error) {
-	var jobs []job
-	known := map[string]bool{}
-	for _, j := range all {
-		inTarget := !j.soak
-		if s.soak {
-			inTarget = j.soak || j.inSoak
-		}
-		if !inTarget {
-			continue
-		}
-		known[j.area] = true
-		inArea := len(s.areas) == 0 || slices.Contains(s.areas, j.area)
-		if inArea && s.only.MatchString(j.name) {
-			jobs = append(jobs, j)
+	known := areasOf(all)
+	for _, area := range s.areas {
+		if !slices.Contains(known, area) {
+			return nil, fmt.Errorf("unknown area %q: there are %s", area, strings.Join(known, ", "))
 		}
 	}
-	for _, area := range s.areas {
-		if !known[area] {
-			return nil, fmt.Errorf("unknown area %q: there are %s", area, strings.Join(slices.Sorted(maps.Keys(known)), ", "))
+	var jobs []job
+	for _, j := range all {
+		inArea := len(s.areas) == 0 || slices.Contains(s.areas, j.area())
+		matches := s.only == nil || s.only.MatchString(j.name)
+		if inArea && matches {
+			jobs = append(jobs, j)
 		}
 	}
 	if len(jobs) == 0 {

@@ -4,14 +4,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/test/controls"
-	"unibus.internal/test/tier"
 )
 
 // Each test and each control of this repository belongs to exactly one job.
 func TestNothingFallsBetweenJobs(t *testing.T) {
-	tests, err := scanTests("../..")
+	tests, err := findTests("../../..")
 	if err != nil || len(tests) < 200 {
 		t.Fatalf("%d tests: %v", len(tests), err)
 	}
@@ -23,7 +23,7 @@ func TestNothingFallsBetweenJobs(t *testing.T) {
 	wantOneJob := func(dir, test string) {
 		var found []string
 		for i, j := range jobs {
-			if j.pkg == "./"+dir && patterns[i].MatchString(test) {
+			if j.dir == dir && patterns[i].MatchString(test) {
 				found = append(found, j.name)
 			}
 		}
@@ -38,28 +38,25 @@ func TestNothingFallsBetweenJobs(t *testing.T) {
 	}
 	for _, c := range controls.Table {
 		for _, test := range c.Tests {
-			wantOneJob(".", "TestControls/"+c.SubtestName(test))
+			wantOneJob("test/controls", "TestControls/"+c.SubtestName(test))
 		}
 	}
 }
 
 func TestSelectionOfJobs(t *testing.T) {
 	all := planJobs([]declaration{
-		{module: "test", dir: "api", name: "TestPlain", area: "api"},
-		{module: "test", dir: "api", name: "TestFuzz", tier: "long", area: "api", options: []tier.Option{tier.Random}},
-		{module: "test", dir: "api", name: "TestPage", tier: "quick", area: "ui"},
-		{module: "test", dir: "api", name: "TestYear", tier: "soak", area: "api"},
-		{module: "test", dir: ".", name: "TestControls", tier: "long", area: "controls"},
-		{module: "bus", dir: ".", name: "TestModel", area: "units", isLarger: true},
+		{dir: "test/api", name: "TestPlain"},
+		{dir: "test/api", name: "TestFuzz", tier: "long"},
+		{dir: "test/ui", name: "TestPage", tier: "quick"},
+		{dir: "test/controls", name: "TestControls", tier: "long"},
+		{dir: "bus", name: "TestModel"},
 	}, []controls.Control{{Name: "kick", Tests: []controls.Test{{Dir: "sys", Name: "TestKick"}}}})
-	everything := regexp.MustCompile("")
 	for want, s := range map[string]selection{
-		"test/api/TestFuzz test/api/TestPage controls/sys bus test/api": {only: everything},
-		"test/api/TestFuzz test/api/TestYear controls/sys":              {only: everything, soak: true},
-		"test/api/TestPage bus":                                         {only: everything, areas: []string{"ui", "units"}},
-		"test/api/TestFuzz":                                             {only: regexp.MustCompile("Fuzz|Year")},
-		`unknown area "web": there are api, controls, ui, units`:        {only: everything, areas: []string{"ui", "web"}},
-		`no job matches "Year"`:                                         {only: regexp.MustCompile("Year")},
+		"test/api/TestFuzz test/ui/TestPage controls/sys bus test/api": {},
+		"test/ui/TestPage bus": {areas: []string{"ui", "units"}},
+		"test/api/TestFuzz":    {only: regexp.MustCompile("Fuzz|Year")},
+		`unknown area "web": there are api, controls, ui, units`: {areas: []string{"ui", "web"}},
+		`no job matches "Year"`:                                  {only: regexp.MustCompile("Year")},
 	} {
 		if isWhole := strings.HasSuffix(want, "bus test/api"); s.isWhole() != isWhole {
 			t.Errorf("%s: whole: %t", want, s.isWhole())
@@ -74,6 +71,25 @@ func TestSelectionOfJobs(t *testing.T) {
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("got %q, want %s", got, want)
+		}
+	}
+}
+
+func TestChangedControlIsFirstInTheSoak(t *testing.T) {
+	plan := func(edit string) []job {
+		return splitControls(job{}, []controls.Control{
+			{Name: "barrier", Tests: []controls.Test{{Dir: "lease", Name: "TestBarrier"}}},
+			{Name: "kick", Edits: []controls.Edit{{New: edit}}, Tests: []controls.Test{{Dir: "sys", Name: "TestKick"}}},
+		})
+	}
+	r := runner{history: &history{}}
+	for i, j := range plan("false") {
+		r.history.all = append(r.history.all, result{Job: j.name, Revision: j.revision, Status: passed, Started: time.Unix(int64(i), 0)})
+	}
+	for edit, want := range map[string]string{"false": "controls/lease", "true": "controls/sys"} {
+		r.selected = plan(edit)
+		if got := r.soakOrder()[0].name; got != want {
+			t.Errorf("with the edit %s, %s is first", edit, got)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -18,38 +19,34 @@ import (
 type status string
 
 const (
-	passed      status = "passed"
-	failed      status = "failed"
-	flaky       status = "flaky"       // it has failed and passed with the same source and seed
-	skipped     status = "skipped"     // a tool or privilege is missing
-	unavailable status = "unavailable" // this machine cannot run some of it, and the rest has passed
-	pending     status = "pending"     // it has not run, or is to run again
-	outdated    status = "outdated"    // it has passed with another source, which does not count for a release; never stored
+	passed       status = "passed"
+	failed       status = "failed"
+	inconclusive status = "inconclusive" // only a set-up or wait has failed, and it gets a second try
+	stalled      status = "stalled"      // that has happened in the second try too
+	skipped      status = "skipped"      // a tool or privilege is missing
+	unavailable  status = "unavailable"  // this machine cannot run some of it, and the rest has passed
+	pending      status = "pending"      // it has not run; never stored
 )
 
 func (s status) isGreen() bool { return s == passed || s == unavailable }
 
-// input is what a result depends on, apart from the source.
-type input struct {
-	Job     string `json:"job"`
-	Pattern string `json:"pattern,omitempty"` // of go test -run; without it a control that joins a group would never run
-	Seed    uint64 `json:"seed"`
-	Server  string `json:"server,omitempty"` // the digest of a nats-server other than the pinned one
-}
+// isFinal reports whether the gate runs the job again only after a change of the source.
+func (s status) isFinal() bool { return s.isGreen() || s == failed || s == stalled }
 
 // result is a line of results.jsonl.
 type result struct {
-	input
-	Status     status    `json:"status"`
-	Commit     string    `json:"commit"`
-	Started    time.Time `json:"started"`
-	Seconds    float64   `json:"seconds"`               // without compilation, and without the wait for other jobs
-	CPUSeconds float64   `json:"cpu_seconds,omitempty"` // of the test and all that it has started
-	Log        string    `json:"log,omitempty"`         // from the directory of the results
-	Details    []string  `json:"details,omitempty"`     // the tests that failed, or the reasons for skips
+	Job      string    `json:"job"`
+	Revision string    `json:"revision,omitempty"` // of the job
+	Seed     uint64    `json:"seed"`
+	Status   status    `json:"status"`
+	Commit   string    `json:"commit"`
+	Started  time.Time `json:"started"`
+	Seconds  float64   `json:"seconds"`           // without compilation
+	Log      string    `json:"log,omitempty"`     // from the directory of the results
+	Details  []string  `json:"details,omitempty"` // the tests that failed, or why they gave up or were skipped
 }
 
-func (r result) duration() time.Duration { return time.Duration(r.Seconds * float64(time.Second)) }
+func (r result) duration() time.Duration { return time.Duration(r.Seconds) * time.Second }
 
 // history is every result that a directory has. It only grows.
 type history struct {
@@ -93,55 +90,71 @@ func (h *history) read() error {
 	return nil
 }
 
-// add stores a result and returns it. A pass becomes flaky if the same job has failed with this source and seed, in any
-// run: only a change of the source can make it green.
-func (h *history) add(r result) (result, error) {
+func (h *history) add(r result) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if r.Status.isGreen() {
-		for _, old := range h.all {
-			if old.input == r.input && old.Commit == r.Commit && old.Status == failed {
-				r.Status = flaky
-				r.Log = old.Log // keep the failure's log, which is the one worth reading
-				r.Details = old.Details
-			}
-		}
-	}
 	line, err := json.Marshal(r)
 	if err != nil {
-		return r, err
+		return err
 	}
 	if _, err := h.file.Write(append(line, '\n')); err != nil {
-		return r, err
+		return err
 	}
 	h.all = append(h.all, r)
-	return r, h.file.Sync()
+	return h.file.Sync()
 }
 
-// last returns the last result at a commit, or else the last one at any other.
-func (h *history) last(in input, commit string) result {
+// of returns the results of a job, the oldest first.
+func (h *history) of(j job) (results []result) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	found := result{input: in, Status: pending}
 	for _, r := range h.all {
-		if r.input == in && (r.Commit == commit || found.Commit != commit) {
-			found = r
+		if r.Job == j.name {
+			results = append(results, r)
 		}
 	}
-	return found
+	return results
 }
 
-// measurements returns the time of each job's last pass with the pinned server. A failure may have ended early, or hung.
-func (h *history) measurements() measurements {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	all := measurements{}
-	for _, r := range h.all {
-		if r.Status == passed && r.Server == "" {
-			all[r.Job] = measurement{r.Seconds, r.CPUSeconds}
+func (h *history) findLast(j job, matches func(result) bool) result {
+	for _, r := range slices.Backward(h.of(j)) {
+		if r.Revision == j.revision && matches(r) {
+			return r
 		}
 	}
-	return all
+	return result{Job: j.name, Status: pending}
+}
+
+func (h *history) last(j job) result { return h.findLast(j, func(result) bool { return true }) }
+
+func (h *history) lastPass(j job) result {
+	return h.findLast(j, func(r result) bool { return r.Status.isGreen() })
+}
+
+// at returns the result of a job at a commit. A failure stands, however often the job passes with the same source.
+func (h *history) at(j job, commit string) result {
+	failure := h.findLast(j, func(r result) bool { return r.Commit == commit && (r.Status == failed || r.Status == stalled) })
+	if failure.Status != pending {
+		return failure
+	}
+	return h.findLast(j, func(r result) bool { return r.Commit == commit })
+}
+
+// openFailures returns the failures of a job that no later pass has closed, which takes the same seed and another source.
+func (h *history) openFailures(j job) (open []result) {
+	for _, r := range h.of(j) {
+		switch {
+		case r.Status == failed:
+			open = append(open, r)
+		case r.Status.isGreen():
+			open = slices.DeleteFunc(open, func(failure result) bool {
+				// An uncommitted change may be taken back, so it mends only what was uncommitted too.
+				isLasting := !hasUncommittedChanges(r.Commit) || hasUncommittedChanges(failure.Commit)
+				return failure.Seed == r.Seed && failure.Commit != r.Commit && isLasting
+			})
+		}
+	}
+	return open
 }
 
 // hasUncommittedChanges reports whether a result of currentCommit includes uncommitted changes.
@@ -165,8 +178,4 @@ func currentCommit(ctx context.Context) (string, error) {
 	return commit, nil
 }
 
-// digestOf names a program by its content, because another one may be put at the same path.
-func digestOf(file string) (string, error) {
-	content, err := os.ReadFile(file)
-	return fmt.Sprintf("%.4x", sha256.Sum256(content)), err
-}
+func digestOf(content []byte) string { return fmt.Sprintf("%.4x", sha256.Sum256(content)) }

@@ -1,9 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -36,6 +36,7 @@ type sample struct {
 	t      *testing.T
 	root   string
 	commit string
+	list   string // the gate; "": every job
 }
 
 func newSample(t *testing.T, tests string) *sample {
@@ -63,22 +64,27 @@ func (s *sample) runs() string {
 
 // verify runs the runner, with the settings of r.
 func (s *sample) verify(ctx context.Context, r runner) (output string, err error) {
-	tests, _, err := findTests(s.root)
+	tests, err := findTests(s.root)
 	if err != nil {
 		return "", err
 	}
-	jobs := slices.DeleteFunc(planJobs(tests, nil), func(j job) bool { return j.pkg != "./sample" })
-	var out strings.Builder
+	jobs := slices.DeleteFunc(planJobs(tests, nil), func(j job) bool { return j.dir != "test/sample" })
+	var everyJob, out strings.Builder
+	for _, j := range jobs {
+		everyJob.WriteString("1 " + j.name + "\n")
+	}
+	writeFile(s.t, filepath.Join(s.root, gateFile), cmp.Or(s.list, everyJob.String()))
 	r.root = s.root
-	r.resultsDir = filepath.Join(s.root, "results")
+	r.resultsDir = filepath.Join(s.root, "results", r.resultsDir)
 	r.parallel = max(1, r.parallel)
-	r.processors = 2
 	r.commit = func(context.Context) (string, error) {
 		suffix, _ := os.ReadFile(filepath.Join(s.root, "test", "sample", "edited")) // a test creates this file to simulate a change of the source
 		return s.commit + string(suffix), nil
 	}
 	r.out = &out
-	err = r.verify(ctx, jobs)
+	if err = r.plan(jobs); err == nil {
+		err = r.run(ctx)
+	}
 	return out.String(), err
 }
 
@@ -102,40 +108,40 @@ func TestBrokenTestFailsUntilItIsCorrected(t *testing.T) {
 func TestGood(t *testing.T) { tier.Long(t); ran(t) }
 func TestBroken(t *testing.T) { tier.Long(t); ran(t); t.Error("the guard lets a stranger in") }`
 	s := newSample(t, tests)
-	out := s.expect(runner{}, errNotVerified, "TestGood TestBroken TestBroken",
-		`failed +test/sample/TestBroken \(sample\) at first`, "1 failed, 1 passed", `\[1/2, about \d+ min left\]`)
+	out := s.expect(runner{}, errNotPassed, "TestGood TestBroken",
+		`failed +test/sample/TestBroken at first`, "1 failed, 1 passed", `\[1/2 after \d+ min\]`)
 	log, err := os.ReadFile(regexp.MustCompile(`\S+\.log`).FindString(out))
 	if err != nil || !strings.Contains(string(log), "the guard lets a stranger in") {
 		t.Errorf("the log: %v\n%s", err, log)
 	}
-	s.expect(runner{}, errNotVerified, "TestGood TestBroken TestBroken", "1 failed, 1 passed")
+	s.expect(runner{}, errNotPassed, "TestGood TestBroken", "1 failed, 1 passed")
 
 	s.write(strings.Replace(tests, "t.Error", "t.Log", 1))
 	s.commit = "second"
-	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestBroken", "2 passed", "commits: 1 at first, 1 at second",
-		"a release needs all of make verify at one commit")
+	s.expect(runner{selection: only("Broken")}, nil, "TestGood TestBroken TestBroken", "a release needs all of make verify at one commit")
+	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestGood", "all jobs have passed at commit second")
 }
+
+func only(pattern string) selection { return selection{only: regexp.MustCompile(pattern)} }
 
 func TestReleaseNeedsOneCommit(t *testing.T) {
 	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t) }`)
-	s.expect(runner{isWhole: true}, nil, "TestA", "all jobs have passed at commit first")
+	s.expect(runner{}, nil, "TestA", "all jobs have passed at commit first")
 	s.commit = "second"
-	s.expect(runner{}, nil, "TestA", "1 at first; the source is at second")
-	s.expect(runner{listOnly: true}, errOtherCommits, "TestA", `outdated +test/sample/TestA \(sample\) at first`)
-	s.expect(runner{isWhole: true, failedOnly: true}, errOtherCommits, "TestA", ": 1 outdated\n")
-	s.expect(runner{isWhole: true}, nil, "TestA TestA", "all jobs have passed at commit second")
+	s.expect(runner{listOnly: true}, errNotPassed, "TestA", `pending +test/sample/TestA`)
+	s.expect(runner{}, nil, "TestA TestA", "all jobs have passed at commit second")
 
 	s.commit = "second+edit"
-	s.expect(runner{isWhole: true}, errUncommitted, "TestA TestA TestA", "this run cannot verify a release", ": 1 passed\n")
+	s.expect(runner{}, errUncommitted, "TestA TestA TestA", "this run cannot verify a release", ": 1 passed\n")
 	s.expect(runner{listOnly: true}, errUncommitted, "TestA TestA TestA")
-	s.expect(runner{}, nil, "TestA TestA TestA")
+	s.expect(runner{selection: only("A")}, nil, "TestA TestA TestA")
 	s.commit = "second"
-	s.expect(runner{isWhole: true, listOnly: true}, nil, "TestA TestA TestA", "all jobs have passed at commit second")
+	s.expect(runner{listOnly: true}, nil, "TestA TestA TestA", "all jobs have passed at commit second")
 }
 
 func TestResultOfAChangingSourceCountsForNoCommit(t *testing.T) {
 	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t); os.WriteFile("edited", []byte("-later"), 0o600) }`)
-	s.expect(runner{isWhole: true}, errOtherCommits, "TestA", "1 at first..first-later")
+	s.expect(runner{}, errNotPassed, "TestA", "at first-later: 1 pending")
 }
 
 func TestResultsOfAnotherServerAreKeptApart(t *testing.T) {
@@ -152,15 +158,91 @@ func TestA(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.expect(runner{}, nil, "TestA")
-	s.expect(other, errNotVerified, "TestA TestA TestA", ": 1 failed\n", `nats-server: /\S+/tools.sh \(\w{8}\)`)
-	s.expect(runner{listOnly: true}, nil, "TestA TestA TestA", ": 1 passed\n")
+	s.expect(other, errNotPassed, "TestA TestA", ": 1 failed\n", `results/server-\w{8}`)
+	s.expect(runner{listOnly: true}, nil, "TestA TestA", ": 1 passed\n")
 }
 
-func TestFlakyTestIsNeverGreen(t *testing.T) {
-	s := newSample(t, `func TestFlaky(t *testing.T) { tier.Long(t); if ran(t) == 1 { t.Error("too early") } }`)
-	s.expect(runner{}, errNotVerified, "TestFlaky TestFlaky", `flaky +test/sample/TestFlaky`, ": 1 flaky\n")
-	s.expect(runner{failedOnly: true}, errNotVerified, "TestFlaky TestFlaky TestFlaky", ": 1 flaky\n")
-	s.expect(runner{again: true}, errNotVerified, "TestFlaky TestFlaky TestFlaky TestFlaky", ": 1 flaky\n")
+// A loss stands although the job passes afterwards, and although a wait has failed beside it.
+func TestLossInTheFirstTryFailsTheGate(t *testing.T) {
+	const loss, wait = `t.Error("message 7 is lost")`, `tier.GiveUp(t, "no leader")`
+	for name, fault := range map[string]string{
+		"alone":            loss,
+		"before a wait":    loss + ";" + wait,
+		"in a cleanup":     "t.Cleanup(func() {" + loss + "});" + wait,
+		"beside a subtest": `t.Run("a", func(t *testing.T) {` + wait + "});" + loss,
+		"race":             `t.Log("WARNING: DATA RACE");` + wait,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSample(t, "func TestA(t *testing.T) { tier.Long(t); if ran(t) == 1 {"+fault+"} }")
+			s.expect(runner{}, errNotPassed, "TestA", ": 1 failed\n")
+			s.expect(runner{soakTime: time.Hour}, errNotPassed, "TestA TestA", `passed +\S+/TestA in`, ": 1 failed\n")
+			s.expect(runner{}, errNotPassed, "TestA TestA", ": 1 failed\n")
+		})
+	}
+}
+
+func TestFailedSetUpGetsASecondTryAlone(t *testing.T) {
+	s := newSample(t, `
+func first(t *testing.T) bool { return os.Mkdir(t.Name(), 0o700) == nil }
+func TestA(t *testing.T) { tier.Long(t); if first(t) { defer t.Log("the nodes' logs"); tier.GiveUp(t, "no leader") } }
+func TestB(t *testing.T) { tier.Long(t); if first(t) { t.Run("part", func(t *testing.T) { tier.GiveUp(t, "no port") }) } }`)
+	const report = `second try +\S+/TestA, because of\n +TestA: no leader\n.*\.log\nsecond try +\S+/TestB, because of\n +TestB/part: no port\n`
+	s.expect(runner{parallel: 4}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs have passed")
+	s.expect(runner{listOnly: true}, nil, "", report)
+}
+
+func TestThereIsNoThirdTry(t *testing.T) {
+	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); if ran(t) < 3 { tier.GiveUp(t, "no leader") } }`)
+	s.expect(runner{}, errNotPassed, "TestA TestA", ": 1 stalled\n")
+	s.expect(runner{}, errNotPassed, "TestA TestA", ": 1 stalled\n")
+}
+
+func TestSecondTrySurvivesAnInterruption(t *testing.T) {
+	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t); tier.GiveUp(t, "no leader") }`)
+	writeFile(t, filepath.Join(s.root, "results", "results.jsonl"), `{"job":"test/sample/TestA","status":"inconclusive","commit":"first"}`+"\n")
+	s.expect(runner{}, errNotPassed, "TestA", ": 1 stalled\n")
+}
+
+func TestSoakBeginsWithTheOldestPass(t *testing.T) {
+	s := newSample(t, `
+func TestA(t *testing.T) { tier.Long(t); ran(t) }
+func TestB(t *testing.T) { tier.Long(t, tier.Alone); ran(t) }
+func TestC(t *testing.T) { tier.Slow(t); ran(t) }`)
+	s.list = "1 test/sample/TestA"
+	s.expect(runner{}, nil, "TestA")
+	moment := runner{soakTime: time.Nanosecond}
+	s.expect(moment, nil, "TestA TestB", "2 passed, 1 pending")
+	s.commit = "second"
+	s.expect(moment, nil, "TestA TestB TestC", "each has passed since")
+	s.expect(moment, nil, "TestA TestB TestC TestA")
+	s.expect(runner{soakTime: time.Hour}, nil, "TestA TestB TestC TestA TestB TestC TestA")
+}
+
+func TestFailureInTheSoakBlocksTheRelease(t *testing.T) {
+	const tests = `
+func TestListed(t *testing.T) { tier.Long(t) }
+func TestStalls(t *testing.T) { tier.Long(t); tier.GiveUp(t, "no leader") }
+func TestRandom(t *testing.T) { tier.Long(t); if tier.Seed(t) == 7 { t.Error("message 7 is lost") } }`
+	const list = "1 test/sample/TestListed\n"
+	s := newSample(t, tests)
+	s.list = list
+	s.expect(runner{soakTime: time.Hour, seed: 7}, errNotPassed, "", "1 failed, 1 passed, 1 stalled")
+	s.commit = "second"
+	s.expect(runner{}, errSoakFailure, "", `blocked by +\S+/TestRandom, which failed at first with seed 7`)
+
+	s.list = list + "excuse test/sample/TestRandom first the test miscounts"
+	s.expect(runner{}, nil, "")
+	again := runner{soakTime: time.Hour, seed: 8, selection: only("Random")}
+	s.expect(again, errNotPassed, "", `failed +\S+ at second with seed 7`)
+	s.expect(runner{}, errSoakFailure, "")
+
+	s.list = list
+	s.write(strings.Replace(tests, "t.Error", "t.Log", 1))
+	s.commit = "second+edit"
+	s.expect(again, errNotPassed, "", `passed +\S+/TestRandom in`)
+	s.commit = "third"
+	s.expect(again, nil, "")
+	s.expect(runner{}, nil, "", "all jobs have passed at commit third")
 }
 
 func TestInterruptedRunResumes(t *testing.T) {
@@ -179,19 +261,18 @@ func TestLast(t *testing.T) { tier.Long(t); ran(t) }`)
 	if out, err := s.verify(ctx, runner{}); !errors.Is(err, errInterrupted) || !strings.Contains(out, "1 passed, 2 pending") {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	s.expect(runner{failedOnly: true}, errNotVerified, "TestFirst TestHangs", "1 passed, 2 pending")
+	s.expect(runner{listOnly: true}, errNotPassed, "TestFirst TestHangs", "1 passed, 2 pending")
 	s.expect(runner{}, nil, "TestFirst TestHangs TestHangs TestLast", "2 jobs to run", ": 3 passed\n")
 }
 
 func TestSizeAndSeedReachTheTests(t *testing.T) {
 	s := newSample(t, `
 func TestRandom(t *testing.T) {
-	tier.Soak(t)
+	tier.Long(t)
 	if ran(t) != int(tier.Seed(t))-6 || os.Getenv("UNIBUS_FULL") == "" { t.Fail() }
 }`)
-	s.expect(runner{seed: 7}, nil, "TestRandom", "with seed 7: 1 passed")
-	s.expect(runner{seed: 8}, nil, "TestRandom TestRandom", "with seed 8: 1 passed")
-	s.expect(runner{seed: 7, listOnly: true}, nil, "TestRandom TestRandom", `passed +test/sample/TestRandom`)
+	s.expect(runner{seed: 7}, nil, "TestRandom", "with seed 7", ": 1 passed")
+	s.expect(runner{seed: 8, soakTime: time.Hour}, nil, "TestRandom TestRandom", "with seed 8", ": 1 passed")
 }
 
 func TestJobWithANewTestRunsAgain(t *testing.T) {
@@ -204,10 +285,10 @@ func TestJobWithANewTestRunsAgain(t *testing.T) {
 
 func TestSkipIsNoPass(t *testing.T) {
 	s := newSample(t, `func TestPart(t *testing.T) { tier.Long(t); ran(t); t.Run("ui", func(t *testing.T) { t.Skip("there is no chromium") }) }`)
-	s.expect(runner{}, errNotVerified, "TestPart", "TestPart/ui: there is no chromium", ": 1 skipped\n")
+	s.expect(runner{}, errNotPassed, "TestPart", "TestPart/ui: there is no chromium", ": 1 skipped\n")
 	s.write(`func TestPart(t *testing.T) { tier.Long(t); ran(t); t.Skip("this machine has no IPv6") }`)
 	s.expect(runner{}, nil, "TestPart TestPart", "TestPart: this machine has no IPv6", ": 1 unavailable\n")
-	for target, want := range map[string]status{"test": unavailable, "verify": skipped} {
+	for target, want := range map[string]status{"test": unavailable, "soak": skipped} {
 		if got, _ := (outcome{skips: []string{"TestA: left to make " + target}}).judge(nil); got != want {
 			t.Errorf("left to make %s: %s", target, got)
 		}
@@ -216,7 +297,7 @@ func TestSkipIsNoPass(t *testing.T) {
 
 func TestJobFailsIfNothingRuns(t *testing.T) {
 	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); missing() }`)
-	s.expect(runner{}, errNotVerified, "", "does not compile", ": 1 failed\n")
+	s.expect(runner{}, errNotPassed, "", "does not compile", ": 1 failed\n")
 	if got, _ := (outcome{passes: 1}).judge(errors.New("exit status 2")); got != failed {
 		t.Errorf("the program has crashed after a pass: %s", got)
 	}
@@ -229,42 +310,25 @@ func TestAloneTestHasNoNeighbour(t *testing.T) {
 	s := newSample(t, `
 func TestAlone(t *testing.T) { tier.Long(t, tier.Alone); if ran(t); tier.IsTimed() { t.Fail() } }
 func TestTimed(t *testing.T) { tier.Quick(t, tier.Timed); if ran(t); !tier.IsTimed() { t.Fail() } }
-func TestUndeclared(t *testing.T) { if ran(t); !tier.IsTimed() { t.Fail() } }
 func TestShared(t *testing.T) { tier.Long(t); if ran(t); tier.IsTimed() { t.Fail() } }`)
-	s.expect(runner{parallel: 6}, nil, "TestShared TestAlone TestTimed TestUndeclared",
-		`passed +\S+/TestShared.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestTimed\npassed.*\nstart +test/sample-timed\n`)
+	s.expect(runner{parallel: 6}, nil, "TestShared TestAlone TestTimed",
+		`passed +\S+/TestShared.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestTimed\npassed`)
 }
 
 func TestJobInheritsNoSetting(t *testing.T) {
-	settings := new(runner).settings(job{})
+	settings := new(runner).settings(try{})
 	if !slices.Contains(settings, "UNIBUS_TIMED=") || !slices.Contains(settings, "UNIBUS_TEST_SERVER=") {
 		t.Errorf("%q", settings)
 	}
 }
 
-func TestLongestJobStartsFirstAndSerialOnesTakeTurns(t *testing.T) {
+func TestLongestJobStartsFirst(t *testing.T) {
 	s := newSample(t, `
-func TestShort(t *testing.T) { tier.Long(t) }
-func TestLong(t *testing.T) { tier.Long(t) }
-func TestSerialA(t *testing.T) { tier.Long(t, tier.Serial) }
-func TestSerialB(t *testing.T) { tier.Long(t, tier.Serial) }`)
-	recorded := measurements{"test/sample/TestShort": {seconds: 10}, "test/sample/TestLong": {seconds: 500}}
-	s.expect(runner{parallel: 6, recorded: recorded}, nil, "",
-		`start +\S+/TestSerialA\nstart +\S+/TestLong\nstart +\S+/TestShort\npassed`, `passed +\S+/TestSerialA.*\nstart +\S+/TestSerialB`)
-}
-
-func TestListEstimatesAndNamesLongJobs(t *testing.T) {
-	s := newSample(t, `
-func TestLong(t *testing.T) { tier.Long(t) }
-func TestTimed(t *testing.T) { tier.Long(t, tier.Timed) }
-func TestNew(t *testing.T) { tier.Long(t) }`)
-	writeFile(t, filepath.Join(s.root, "results", "results.jsonl"),
-		`{"job":"test/sample/TestLong","pattern":"^(TestLong)$","status":"passed","commit":"first","seconds":660}`+"\n")
-	recorded := measurements{"test/sample/TestLong": {seconds: 5}, "test/sample/TestTimed": {seconds: 180}}
-	s.expect(runner{listOnly: true, recorded: recorded}, errNotVerified, "",
-		`longer than 10 min, .*: test/sample/TestLong \(11m0s\)\n`,
-		"about 21 min on 2 processors: 18 min for 2 jobs, up to 1 at a time, and 3 min for 1 that run alone",
-		"2 of 3 jobs are measured; each of the others counts as 7m0s", "2 are left to run, in about 10 min")
+func TestShort(t *testing.T) { tier.Long(t); ran(t) }
+func TestLong(t *testing.T) { tier.Long(t); ran(t) }
+func TestOther(t *testing.T) { tier.Long(t); ran(t) }`)
+	s.list = "60 test/sample/TestShort\n480 test/sample/TestLong\n"
+	s.expect(runner{}, nil, "TestLong TestShort", "2 jobs to run .* about 9 min")
 }
 
 func TestHalfALineIsDropped(t *testing.T) {
@@ -275,12 +339,12 @@ func TestHalfALineIsDropped(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := h.add(result{input: input{Job: name}, Status: failed}); err != nil {
+		if err := h.add(result{Job: name, Status: failed}); err != nil {
 			t.Fatal(err)
 		}
-		got := []status{h.last(input{Job: "a"}, "").Status, h.last(input{Job: "b"}, "").Status, h.last(input{Job: "c"}, "").Status}
-		if !slices.Equal(got, []status{passed, pending, failed}) || !maps.Equal(h.measurements(), measurements{"a": {seconds: 30}}) {
-			t.Errorf("%s; measured: %v", got, h.measurements())
+		got := []status{h.last(job{name: "a"}).Status, h.last(job{name: "b"}).Status, h.last(job{name: "c"}).Status}
+		if !slices.Equal(got, []status{passed, pending, failed}) {
+			t.Errorf("%s", got)
 		}
 		if err := h.file.Close(); err != nil {
 			t.Fatal(err)

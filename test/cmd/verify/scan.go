@@ -1,15 +1,17 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"os"
+	"path"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"unibus.internal/test/tier"
@@ -17,48 +19,67 @@ import (
 
 // declaration is a test function, and what its first statement says about it.
 type declaration struct {
-	module  string // from the root of the repository
-	dir     string // of its package, from the root of the module
+	dir     string // of its package, from the root of the repository
 	name    string
 	tier    string // "" if it declares none
-	area    string
 	options []tier.Option
-
-	// findTests derives these from all the code that the test reaches.
-	isLarger   bool // it does more at full size, or with a tool that only make verify installs
-	readsTimed bool
 }
 
 func (d declaration) has(o tier.Option) bool { return slices.Contains(d.options, o) }
 
-// scanTests returns all tests of the module test, which is in root. It compiles nothing.
-func scanTests(root string) ([]declaration, error) {
+// findTests returns the tests of the repository that belong to a job. It compiles nothing.
+func findTests(root string) ([]declaration, error) {
 	var all []declaration
-	var faults []error
-	err := filepath.WalkDir(root, func(file string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
+	err := fs.WalkDir(os.DirFS(root), ".", func(dir string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.IsDir() || dir == "." {
 			return err
-		case entry.Name() == "testdata", entry.Name() == "node_modules":
+		}
+		if strings.HasPrefix(entry.Name(), ".") || slices.Contains([]string{"bin", "testdata", "node_modules"}, entry.Name()) {
 			return fs.SkipDir
-		case !strings.HasSuffix(file, "_test.go"):
-			return nil
 		}
-		dir, err := filepath.Rel(root, filepath.Dir(file))
-		if err != nil {
-			return err
-		}
-		found, err := scanFile(file, filepath.ToSlash(dir))
+		found, err := scanPackage(root, dir)
 		all = append(all, found...)
-		faults = append(faults, err)
-		return nil
+		return err
 	})
-	return all, errors.Join(append(faults, err)...)
+	return all, err
 }
 
-func scanFile(file, dir string) ([]declaration, error) {
+// scanPackage returns the tests in a directory. Outside the module test they have no tier, and .ci/run shows all that they can
+// show, unless one of their files names the variable for the full size or for promised times.
+func scanPackage(root, dir string) (tests []declaration, err error) {
+	files, err := fs.Glob(os.DirFS(root), dir+"/*_test.go")
+	if err != nil {
+		return nil, err
+	}
+	var isLarger, isTimed bool
+	for _, file := range files {
+		text, err := os.ReadFile(filepath.Join(root, file))
+		if err != nil {
+			return nil, err
+		}
+		found, err := scanFile(file, text)
+		if err != nil {
+			return nil, err
+		}
+		tests = append(tests, found...)
+		isLarger = isLarger || bytes.Contains(text, []byte(fullEnv))
+		isTimed = isTimed || bytes.Contains(text, []byte(tier.TimedEnv))
+	}
+	switch {
+	case strings.HasPrefix(dir+"/", "test/"):
+	case isTimed:
+		for i := range tests {
+			tests[i].options = []tier.Option{tier.Timed}
+		}
+	case !isLarger:
+		return nil, nil
+	}
+	return tests, nil
+}
+
+func scanFile(file string, text []byte) ([]declaration, error) {
 	positions := token.NewFileSet()
-	source, err := parser.ParseFile(positions, file, nil, parser.SkipObjectResolution)
+	source, err := parser.ParseFile(positions, file, text, parser.SkipObjectResolution)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +91,7 @@ func scanFile(file, dir string) ([]declaration, error) {
 		if !ok || !isTest(fn) {
 			continue
 		}
-		d := declaration{module: "test", dir: dir, name: fn.Name.Name, area: areaOf(dir)}
+		d := declaration{dir: path.Dir(file), name: fn.Name.Name}
 		if call := firstCall(fn); tierOf(call) != "" {
 			read[call] = true
 			d.tier = tierOf(call)
@@ -89,15 +110,6 @@ func scanFile(file, dir string) ([]declaration, error) {
 		return true
 	})
 	return found, errors.Join(faults...)
-}
-
-// areaOf returns the area of the tests in a directory that name no other.
-func areaOf(dir string) string {
-	area, _, _ := strings.Cut(dir, "/")
-	if area == "." {
-		return "units"
-	}
-	return area
 }
 
 func isTest(fn *ast.FuncDecl) bool {
@@ -142,22 +154,11 @@ func nameInPackageTier(e ast.Expr) string {
 
 func (d *declaration) readOptions(args []ast.Expr) error {
 	for _, arg := range args {
-		if name := nameInPackageTier(arg); name != "" {
-			d.options = append(d.options, tier.Option(name))
-			continue
+		name := nameInPackageTier(arg)
+		if name == "" {
+			return errors.New("an option must be a constant of package tier")
 		}
-		call, ok := arg.(*ast.CallExpr)
-		if !ok || nameInPackageTier(call.Fun) != "Area" || len(call.Args) != 1 {
-			return errors.New(`an option must be a constant of package tier, or tier.Area("name")`)
-		}
-		literal, ok := call.Args[0].(*ast.BasicLit)
-		if !ok {
-			return errors.New("the name of an area must be a literal")
-		}
-		var err error
-		if d.area, err = strconv.Unquote(literal.Value); err != nil {
-			return fmt.Errorf("the name of an area: %w", err)
-		}
+		d.options = append(d.options, tier.Option(name))
 	}
 	return nil
 }

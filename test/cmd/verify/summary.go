@@ -11,100 +11,124 @@ import (
 )
 
 var (
-	errNotVerified  = errors.New("not all jobs have passed")
-	errOtherCommits = errors.New("a release needs all results at one commit: make verify repeats the outdated ones")
-	errUncommitted  = errors.New("a release needs all results at one commit, and there are uncommitted changes")
+	errNotPassed   = errors.New("not all jobs have passed")
+	errUncommitted = errors.New("a release needs all results at one commit, and there are uncommitted changes")
+	errSoakFailure = errors.New("a failure in the soak blocks the release: mend it and run make soak ONLY=JOB, or excuse it in " + gateFile)
 )
 
-// summarize prints what is not green, and from which commits the results are. It returns an error unless all is green.
-// A whole run and a list answer whether the commit can be released, so only its own results count there.
-func (r *runner) summarize(jobs []job, commit string) error {
-	needsOneCommit := r.isWhole || r.listOnly
-	statuses := map[status]int{}
-	commits := map[string]int{}
-	var tooLong []string
-	fmt.Fprintln(r.out)
-	for _, j := range jobs {
-		last := r.history.last(r.inputOf(j), commit)
-		if last.Status.isGreen() && needsOneCommit && last.Commit != commit {
-			last.Status = outdated
-		}
-		statuses[last.Status]++
-		if last.Status != pending {
-			commits[last.Commit]++
-		}
-		if !j.soak && last.duration() > maxJobTime {
-			tooLong = append(tooLong, fmt.Sprintf("%s (%s)", j.name, last.duration().Round(time.Second)))
-		}
-		r.printResult(j, last)
-	}
-	if len(tooLong) > 0 {
-		fmt.Fprintf(r.out, "longer than %s, so a part belongs in make soak: %s\n", formatMinutes(maxJobTime), strings.Join(tooLong, ", "))
-	}
-	if r.server != "" {
-		fmt.Fprintf(r.out, "nats-server: %s (%s), whose results are kept apart\n", r.server, r.serverDigest)
-	}
-	fmt.Fprintf(r.out, "%d jobs with seed %d: %s\n", len(jobs), r.seed, formatCounts(statuses, "%d %s"))
-	if len(commits) > 0 {
-		fmt.Fprintf(r.out, "commits: %s; the source is at %s\n", formatCounts(commits, "%d at %s"), commit)
-	}
+// summarizeGate prints the results at a commit, and returns an error unless they are green. Of the whole list it says
+// whether the commit can be released.
+func (r *runner) summarizeGate(commit string) error {
+	counts := r.printResults(r.selected, func(j job) result { return r.history.at(j, commit) })
+	r.printSecondTries(func(first result) bool { return first.Commit == commit })
+	isBlocked := r.selection.isWhole() && r.printBlockingFailures()
+	fmt.Fprintf(r.out, "%d jobs at %s: %s\n", len(r.selected), commit, formatCounts(counts))
 	if r.listOnly {
-		r.printEstimate(jobs, commit)
+		fmt.Fprintf(r.out, "they take about %s without builds, %d at a time\n", formatMinutes(r.gate.estimate(r.selected, r.parallel)), r.parallel)
+	} else {
+		fmt.Fprintf(r.out, "this run took %s\n", formatMinutes(time.Since(r.began)))
 	}
 	switch {
-	case statuses[passed]+statuses[unavailable]+statuses[outdated] < len(jobs):
-		return errNotVerified
-	case needsOneCommit && hasUncommittedChanges(commit):
-		return errUncommitted
-	case statuses[outdated] > 0:
-		return errOtherCommits
-	case r.isWhole:
-		fmt.Fprintf(r.out, "all jobs have passed at commit %s\n", commit)
-	default:
+	case counts[passed]+counts[unavailable] < len(r.selected):
+		return errNotPassed
+	case !r.selection.isWhole():
 		fmt.Fprintln(r.out, "these jobs have passed; a release needs all of make verify at one commit")
+	case hasUncommittedChanges(commit):
+		return errUncommitted
+	case isBlocked:
+		return errSoakFailure
+	default:
+		fmt.Fprintf(r.out, "all jobs have passed at commit %s\n", commit)
 	}
 	return nil
 }
 
-func (r *runner) printResult(j job, last result) {
-	needsAttention := last.Status != passed && last.Status != outdated && last.Status != pending
-	switch {
-	case !r.listOnly && !needsAttention:
-	case last.Status == pending:
-		fmt.Fprintf(r.out, "%-11s %s (%s)\n", pending, j.name, j.area)
-	default:
-		fmt.Fprintf(r.out, "%-11s %s (%s) at %s in %s\n", last.Status, j.name, j.area, last.Commit, last.duration().Round(time.Second))
+// summarizeSoak prints the state of each job, and returns an error if one has run and is not green. A job for which there
+// was no time is no error.
+func (r *runner) summarizeSoak() error {
+	jobs := r.soakOrder()
+	counts := r.printResults(jobs, func(j job) result {
+		if failures := r.unexcusedFailures(j); len(failures) > 0 {
+			return failures[0]
+		}
+		return r.history.last(j)
+	})
+	r.printSecondTries(func(first result) bool { return first.Started.After(r.began) })
+	fmt.Fprintf(r.out, "%d jobs: %s\n", len(jobs), formatCounts(counts))
+	if oldest := r.history.lastPass(jobs[0]); oldest.Status != pending {
+		fmt.Fprintf(r.out, "each has passed since %s UTC\n", oldest.Started.Format(time.DateTime))
 	}
-	if needsAttention {
-		for _, detail := range append(slices.Clone(last.Details), filepath.Join(r.resultsDir, last.Log)) {
-			fmt.Fprintf(r.out, "%13s %s\n", "", detail)
+	if counts[passed]+counts[unavailable]+counts[pending] < len(jobs) {
+		return errNotPassed
+	}
+	return nil
+}
+
+func (r *runner) unexcusedFailures(j job) []result {
+	return slices.DeleteFunc(r.history.openFailures(j), func(failure result) bool {
+		return slices.Contains(r.gate.excuses, excuse{j.name, failure.Commit})
+	})
+}
+
+// printBlockingFailures prints the failures of any job that are neither mended nor excused, and reports whether there are any.
+func (r *runner) printBlockingFailures() (found bool) {
+	for _, j := range r.all {
+		for _, failure := range r.unexcusedFailures(j) {
+			found = true
+			fmt.Fprintf(r.out, "%-12s %s, which failed at %s with seed %d\n", "blocked by", j.name, failure.Commit, failure.Seed)
+			if !r.gate.has(j.name) {
+				r.printDetails(failure)
+			}
+		}
+	}
+	return found
+}
+
+// printResults prints the results that need attention, or all for a list, and counts them.
+func (r *runner) printResults(jobs []job, resultOf func(job) result) map[status]int {
+	counts := map[status]int{}
+	fmt.Fprintln(r.out)
+	for _, j := range jobs {
+		res := resultOf(j)
+		counts[res.Status]++
+		needsAttention := res.Status != passed && res.Status != pending
+		switch {
+		case !r.listOnly && !needsAttention:
+		case res.Status == pending:
+			fmt.Fprintf(r.out, "%-12s %s\n", pending, j.name)
+		default:
+			fmt.Fprintf(r.out, "%-12s %s at %s with seed %d in %s\n", res.Status, j.name, res.Commit, res.Seed, res.duration())
+		}
+		if needsAttention {
+			r.printDetails(res)
+		}
+	}
+	return counts
+}
+
+func (r *runner) printSecondTries(isReported func(first result) bool) {
+	for _, j := range r.selected {
+		for _, first := range r.history.of(j) {
+			if first.Status == inconclusive && isReported(first) {
+				fmt.Fprintf(r.out, "%-12s %s, because of\n", "second try", j.name)
+				r.printDetails(first)
+			}
 		}
 	}
 }
 
-func (r *runner) printEstimate(jobs []job, commit string) {
-	all := r.estimate(jobs, nil)
-	fmt.Fprintf(r.out, "time: about %s on %d processors: %s for %d jobs, up to %d at a time",
-		formatMinutes(all.total()), r.processors, formatMinutes(all.shared), len(jobs)-all.aloneJobs, r.parallel)
-	if all.aloneJobs > 0 {
-		fmt.Fprintf(r.out, ", and %s for %d that run alone", formatMinutes(all.alone), all.aloneJobs)
-	}
-	fmt.Fprintf(r.out, "\n      %d of %d jobs are measured", all.measuredJobs, len(jobs))
-	if all.measuredJobs < len(jobs) {
-		fmt.Fprintf(r.out, "; each of the others counts as %s, the average over all areas", all.unmeasured.Round(time.Second))
-	}
-	fmt.Fprintln(r.out)
-	if due := r.dueJobs(jobs, commit); len(due) < len(jobs) {
-		fmt.Fprintf(r.out, "      %d are left to run, in about %s\n", len(due), formatMinutes(r.estimate(due, nil).total()))
+func (r *runner) printDetails(res result) {
+	for _, detail := range append(slices.Clone(res.Details), filepath.Join(r.resultsDir, res.Log)) {
+		fmt.Fprintf(r.out, "%14s %s\n", "", detail)
 	}
 }
 
 func formatMinutes(d time.Duration) string { return fmt.Sprintf("%.0f min", d.Minutes()) }
 
-func formatCounts[K ~string](counts map[K]int, format string) string {
+func formatCounts(counts map[status]int) string {
 	var parts []string
-	for _, key := range slices.Sorted(maps.Keys(counts)) {
-		parts = append(parts, fmt.Sprintf(format, counts[key], key))
+	for _, s := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, fmt.Sprintf("%d %s", counts[s], s))
 	}
 	return strings.Join(parts, ", ")
 }

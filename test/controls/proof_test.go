@@ -1,4 +1,4 @@
-package test
+package controls_test
 
 import (
 	"errors"
@@ -18,9 +18,9 @@ import (
 )
 
 // TestControls checks that each protection has a test that fails without it, for this
-// reason and in time, and passes with it. make verify runs its subtests in groups, side by side.
+// reason and in time, and passes with it. make soak runs its subtests in groups, side by side.
 func TestControls(t *testing.T) {
-	tier.Long(t, tier.Area("controls"))
+	tier.Long(t)
 	runs := controlRuns{dir: t.TempDir(), results: map[string]runResult{}}
 	for _, c := range controls.Table {
 		for _, test := range c.Tests {

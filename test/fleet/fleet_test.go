@@ -1,0 +1,24 @@
+// Package fleet lets make verify and make soak run the scripts of this folder, and record them like any other test.
+package fleet
+
+import (
+	"testing"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+func TestFleet(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet")
+}
+
+func TestFleetGrowsFromOneMachine(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "grow")
+}
+
+func TestFleetUpgradesByPackages(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release10)
+}
