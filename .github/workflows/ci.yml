@@ -5,13 +5,13 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 5 * * 1" # a vulnerability can become known without any commit
+    - cron: "17 1 * * *" # for the soak, and because a vulnerability can become known without any commit
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -23,26 +23,59 @@ jobs:
       image: golang:1.26-bookworm
       options: --privileged # the tests boot systems, and mount disks
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the tests build the earlier releases
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
+  soak:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged # the tests boot systems, and mount disks
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the tests build the earlier releases
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache/restore@v5 # each night goes on where the last has ended
+        with:
+          path: bin/verify/results.jsonl
+          key: soak-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: soak-
+      - run: make soak FOR=4h
+        timeout-minutes: 345
+      - uses: actions/cache/save@v5
+        if: always()
+        with:
+          path: bin/verify/results.jsonl
+          key: soak-${{ github.run_id }}-${{ github.run_attempt }}
+      - uses: actions/upload-artifact@v6 # make verify reads it before a release
+        if: always()
+        with:
+          name: soak
+          path: bin/verify
+
   vulnerabilities:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
-          check-latest: true
+          go-version: "1.26" # make fetches the toolchains of a release, which tools.mk names
           cache: false
       - run: make vulnerabilities
