@@ -1,4 +1,4 @@
-# Run by `make check` in every module. The rules behind the bans are in CONTRIBUTING.md.
+# Run by `make check` in every module. The rules behind the bans are in ARCHITECTURE.md.
 # test/style checks the rules of style that these linters cannot.
 version: "2"
 

@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 from mkdocs.exceptions import PluginError
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = ["README.md", "NEWS.md", "CONTRIBUTING.md", "deploy/*/README.md", "docs/**/*.md"]
+PAGES = ["README.md", "NEWS.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "deploy/*/README.md", "docs/**/*.md"]
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(#[^)]*)?\)")

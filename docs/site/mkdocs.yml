@@ -137,3 +137,4 @@ nav:
           - security/decisions/limits.md
           - security/decisions/nodes.md
       - CONTRIBUTING.md
+      - ARCHITECTURE.md
