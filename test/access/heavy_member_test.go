@@ -54,7 +54,7 @@ func BenchmarkHeavyMember(b *testing.B) {
 		length = 20 * time.Second
 	}
 	atRest, beside := runHeavyMember(b, length)
-	fmt.Printf("| p99 of revokes beside a heavy member, against that at rest | %.2fx | |\n", float64(p99(beside))/float64(p99(atRest)))
+	fmt.Fprintf(os.Stdout, "| p99 of revokes beside a heavy member, against that at rest | %.2fx | |\n", float64(p99(beside))/float64(p99(atRest)))
 }
 
 func testHeavyMember(t *testing.T, usualLength time.Duration) {
