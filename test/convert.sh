@@ -30,7 +30,7 @@ same() { diff "$work/before" <(seen) || fail "the cluster has something else aft
 
 mkdir "$work/old"
 git archive 3fdae2c | tar -x -C "$work/old"
-make -C "$work/old" ours GOFLAGS= >"$work/log" 2>&1 || fail "commit 3fdae2c does not build: $(tail -n 3 "$work/log")"
+MAKEFLAGS='' make -C "$work/old" ours GOFLAGS= >"$work/log" 2>&1 || fail "commit 3fdae2c does not build: $(tail -n 3 "$work/log")"
 cp "$bin/nats-server" "$work/old/bin/"
 
 PATH=$work/old/bin:$path
