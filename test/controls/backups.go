@@ -53,6 +53,11 @@ var backupControls = []Control{
 		[]Test{{Dir: streamIODir, Name: "TestInterimSettings"}},
 	},
 	{
+		"restore-start", "a restored consumer at the start of its stream skips its backlog when another server leads it",
+		[]Edit{{streamIODir + "/consumers.go", "s.markStarted(state)", "state"}},
+		[]Test{{Dir: "test/accounts", Name: "TestRestoredConsumersChooseNoNewStart", WantMessage: "has skipped"}},
+	},
+	{
 		"restore-identity", "a stream that sources a restored one copies everything again when leaders change",
 		[]Edit{{streamIODir + "/interim.go", "return w.own().Replicas > 1 && w.rights.updatesStreams", "return false"}},
 		[]Test{{Dir: "test/accounts", Name: "TestStreamIsMovedInAndRestored", WantMessage: "want the new order"}},

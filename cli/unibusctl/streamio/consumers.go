@@ -78,7 +78,7 @@ func (w *Writer) PlaceConsumers(exact map[string]jsapi.ConsumerState, read ReadF
 			w.states[s.Name] = told
 			continue
 		}
-		w.states[s.Name] = state
+		w.states[s.Name] = s.markStarted(state)
 		if doubt != "" {
 			w.note("consumer %s %s", s.Name, doubt)
 		}

@@ -77,8 +77,22 @@ func (s *startSearch) hasLostStart() bool {
 }
 
 func (s *startSearch) needsMessages() bool {
-	hasFixedStart := s.settings.DeliverPolicy == "all" || s.settings.DeliverPolicy == "by_start_sequence"
-	return s.lastBySubject != nil || (s.hasLostStart() && !hasFixedStart)
+	return s.lastBySubject != nil || (s.hasLostStart() && !s.hasFixedStart())
+}
+
+func (s *startSearch) hasFixedStart() bool {
+	return s.settings.DeliverPolicy == "all" || s.settings.DeliverPolicy == "by_start_sequence"
+}
+
+// markStarted keeps the servers from choosing the consumer's start again. A new replica takes a state of only zeros for no state.
+// If it becomes the leader, it applies the deliver policy to the whole stream, and skips messages (nats-server consumer.go,
+// setLeader). So such a consumer counts one delivery.
+func (s *startSearch) markStarted(state jsapi.ConsumerState) jsapi.ConsumerState {
+	if state.Delivered == (jsapi.SequencePair{}) && !s.hasFixedStart() && s.stream.Messages > 0 {
+		state.Delivered.Consumer = 1
+		state.AckFloor.Consumer = 1
+	}
+	return state
 }
 
 func (s *startSearch) selects(subject string) bool {

@@ -61,6 +61,9 @@ func (s shortfall) explain() string {
 func (s shortfall) mayBeConsumed() bool {
 	var deliveries uint64
 	for _, here := range s.here.consumers {
+		if here.Delivered.Stream == 0 { // it has had nothing, although its copy may count one delivery
+			continue
+		}
 		old, _ := s.old.consumer(here.Name)
 		deliveries += here.Delivered.Consumer - min(here.Delivered.Consumer, old.AckFloor.Consumer)
 	}
