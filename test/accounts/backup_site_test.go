@@ -161,6 +161,7 @@ func dumpStream(t *testing.T, js jetstream.JetStream, name string) (lines []stri
 			return err
 		}
 		info := s.CachedInfo()
+		delete(info.Config.Metadata, "_nats.ver") // the version of the server that answers
 		config, _ := json.Marshal(info.Config)
 		lines = []string{fmt.Sprintf("%s: %d messages up to %d", config, info.State.Msgs, info.State.LastSeq)}
 		for seq := uint64(1); seq <= info.State.LastSeq; seq++ {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/mod/semver"
 
 	"unibus.internal/bus/sys"
 )
@@ -61,17 +62,21 @@ func ackSubject(t *testing.T, s *servers) string {
 	return job.Reply()
 }
 
-// Adding the flag that pins the format of acks needs a restart, and a server that has the flag still reloads. If this
+// Before 2.15.4, adding the flag that pins the format of acks needs a restart, and a server that has the flag still reloads. If this
 // fails, the upgrade guide is wrong, or no certificate can be renewed without a restart.
 func TestFeatureFlagsNeedARestart(t *testing.T) {
 	const pin = "feature_flags { js_ack_fc_v2: false }\n"
+	needsRestart := false
 	reload := func(before, added string) error {
 		s := start(t, 1, before)
 		s.append(t, 0, added)
 		admin := s.connect(t, 0, "sys")
+		needsRestart = semver.Compare("v"+admin.ConnectedServerVersion(), "v2.15.4") < 0
 		return sys.Reload(t.Context(), admin, admin.ConnectedServerId())
 	}
-	if err := reload("", pin); err == nil || !strings.Contains(err.Error(), "FeatureFlags") {
+	err := reload("", pin)
+	isRefused := err != nil && strings.Contains(err.Error(), "FeatureFlags")
+	if isRefused != needsRestart || (err != nil && !isRefused) {
 		t.Errorf("a reload that adds the pin: %v", err)
 	}
 	if err := reload(pin, "max_connections: 100\n"); err != nil {
