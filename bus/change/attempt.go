@@ -85,7 +85,18 @@ func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	defer cancel()
 	if turn, err := a.lockKey(wait, filter); err == nil {
 		a.unlock = turn
+		if filter == allUsersFilter && a.countWrite(filter)%writesPerPause == 0 {
+			_ = a.barrier(wait) // only a pause, in which a revoke on another node can win
+		}
 	}
+}
+
+// countWrite counts a write under the lock of filter, which the caller holds. It returns the length of the unbroken series.
+func (c *storeCore) countWrite(filter string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.keyLocks[filter].writes++
+	return c.keyLocks[filter].writes
 }
 
 func (a *Attempt) unlockWrites() {

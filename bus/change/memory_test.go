@@ -50,7 +50,7 @@ func NewMemory(now time.Time) *Memory {
 		core: &storeCore{
 			bucketReader: m, view: m, proofs: m, js: m, log: log, now: clock,
 			servers:  &serverClient{fetchNodes: noServers, log: log, now: clock},
-			keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
+			keyLocks: map[string]*keyLock{}, bucketUsage: map[string]usageSample{},
 		},
 		caller: Caller{Name: "direct"}, onWait: func(lease.Holder, time.Duration) {},
 	}

@@ -90,7 +90,7 @@ func newTestStore(t *testing.T) (s *Store, r *fakeStream, alice bus.UserKey) {
 				log: log, now: now, nodes: []string{},
 				nodesFetchedAt: r.T,
 			},
-			keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
+			keyLocks: map[string]*keyLock{}, bucketUsage: map[string]usageSample{},
 		},
 		caller: Caller{Name: "direct"}, onWait: func(lease.Holder, time.Duration) {},
 	}

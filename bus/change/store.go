@@ -49,7 +49,7 @@ type storeCore struct {
 	scannedInvites atomic.Pointer[map[bus.Handle][]string] // see scanInvitesOnce
 
 	mu             sync.Mutex
-	keyLocks       map[string]chan struct{}
+	keyLocks       map[string]*keyLock
 	bucketUsage    map[string]usageSample // last measurement of each stream
 	dedupOnlyAfter time.Time              // when the grace period of allWritersDeduplicate ends
 }
@@ -124,7 +124,7 @@ func New(cfg Config) (*Store, error) {
 		servers: &serverClient{
 			fetchNodes: cfg.View.Nodes, holders: cfg.View.Holders, conn: viewConfig.Conn,
 			log: viewConfig.Log, now: viewConfig.Now,
-		}, keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
+		}, keyLocks: map[string]*keyLock{}, bucketUsage: map[string]usageSample{},
 	}
 	return &Store{core: core, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
 }
@@ -286,30 +286,47 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 	}
 }
 
+// keyLock is the lock of one key. It exists while somebody holds it or waits for it.
+type keyLock struct {
+	held    chan struct{} // has an element while the lock is held
+	callers int           // the holder and those who wait; guarded by storeCore.mu
+	writes  int           // since the lock was last free; guarded likewise
+}
+
 // lockKey serializes changes of one key in this process, and returns the unlock function. Without the lock, a second
 // change could return before the first is confirmed.
+//
+// Callers get the lock in the order of their arrival. Otherwise some would reach writeLockTimeout while the queue moves, write
+// without the lock, and make its holders lose their compare-and-set.
 func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
-	for {
+	c.mu.Lock()
+	lock, isTaken := c.keyLocks[key]
+	if !isTaken {
+		lock = &keyLock{held: make(chan struct{}, 1)}
+		lock.held <- struct{}{}
+		c.keyLocks[key] = lock
+	}
+	lock.callers++
+	c.mu.Unlock()
+	leave := func() {
 		c.mu.Lock()
-		busy, taken := c.keyLocks[key]
-		if !taken {
-			done := make(chan struct{})
-			c.keyLocks[key] = done
-			c.mu.Unlock()
-			return func() {
-				c.mu.Lock()
-				delete(c.keyLocks, key)
-				c.mu.Unlock()
-				close(done)
-			}, nil
+		defer c.mu.Unlock()
+		if lock.callers--; lock.callers == 0 {
+			delete(c.keyLocks, key)
 		}
-		c.mu.Unlock()
+	}
+	if isTaken {
 		select {
-		case <-busy:
+		case lock.held <- struct{}{}:
 		case <-ctx.Done():
+			leave()
 			return nil, bus.E(bus.Unavailable, "another change of %s is still being confirmed", key)
 		}
 	}
+	return func() {
+		<-lock.held
+		leave()
+	}, nil
 }
 
 // errRaced marks a lost compare-and-set after which the change may be tried again.
