@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -67,6 +68,41 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return err
 	}
+	return l.declared.check(account, l.Now, func() error { return l.checkRunningServersHave(ctx, account) })
+}
+
+// declaredTTL is how long the servers' word that they have an account serves further grants. It is shorter than a grant may
+// wait between its check and its write anyway.
+const declaredTTL = 250 * time.Millisecond
+
+// declaredAccounts spares the servers three requests for each grant of a large access file. The zero value is ready to use.
+type declaredAccounts struct {
+	mu      sync.Mutex
+	foundAt map[bus.AppAccount]time.Time
+}
+
+// check calls request, unless that has just succeeded for account. It remembers no error, so a new account works at once.
+func (d *declaredAccounts) check(account bus.AppAccount, now func() time.Time, request func() error) error {
+	d.mu.Lock()
+	foundAt, isKnown := d.foundAt[account]
+	d.mu.Unlock()
+	if isKnown && now().Sub(foundAt).Abs() < declaredTTL {
+		return nil
+	}
+	if err := request(); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.foundAt == nil {
+		d.foundAt = map[bus.AppAccount]time.Time{}
+	}
+	d.foundAt[account] = now()
+	return nil
+}
+
+// checkRunningServersHave returns an error unless most servers respond, and all of those have the account.
+func (l *Live) checkRunningServersHave(ctx context.Context, account bus.AppAccount) error {
 	servers, nodes, err := l.requestDeclaredAccounts(ctx)
 	if err != nil {
 		return err

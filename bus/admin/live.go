@@ -33,6 +33,8 @@ type Live struct {
 	Config // the Store acts on behalf of the caller
 	caller Caller
 	close  func()
+
+	declared *declaredAccounts // shared by all copies
 }
 
 // Config holds the dependencies of a Live. They must already be running.
@@ -73,7 +75,7 @@ func New(cfg Config) *Live {
 	if cfg.Changed == nil {
 		cfg.Changed = func(bus.Change, time.Duration) {}
 	}
-	l := &Live{Config: cfg, close: func() {}}
+	l := &Live{Config: cfg, close: func() {}, declared: &declaredAccounts{}}
 	return l.As(Caller{Caller: cfg.Store.Caller()})
 }
 
