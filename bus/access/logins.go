@@ -127,6 +127,7 @@ func (s State) TokenHolder(id string) (bus.User, bool) {
 // UsersWithLogins returns the users who have or had a grant or a login token, sorted by key. It leaves out replaced keys, and new
 // ones that have not taken over yet.
 func (s State) UsersWithLogins() (users []bus.User) {
+	users = slices.Grow(users, s.table.withLogins.Len())
 	for e := range withPrefix(s.table.withLogins, "") {
 		if e.user.RotatedTo == nil && e.user.Becomes == "" {
 			users = append(users, *e.user)
