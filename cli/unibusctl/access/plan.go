@@ -189,6 +189,7 @@ type planner struct {
 	refusal         error
 	entry           []any // see enter
 	checkedAccounts map[bus.AppAccount]bool
+	grantGroups     map[bus.Handle]int // see grantConflictKey
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported

@@ -218,10 +218,31 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 			}
 			return done, err
 		})
+	if stepPhase == phaseMembers {
+		p.lastStep().ConflictKey = p.grantConflictKey(key.user)
+	}
 	if have.Account != "" {
 		p.lastStep().Changes = true
 		p.lastStep().Headline = fmt.Sprintf("change the grant of %s for account %s", key.user, key.account)
 	}
+}
+
+// maxConcurrentGrants is lower than the limit of memberships, with which grants share a phase. A grant changes its user's
+// record, and a node writes those one at a time. Writers that have waited for a second go ahead and spoil each other's
+// compare-and-set, so the queue must stay short.
+const maxConcurrentGrants = 32
+
+// grantConflictKey returns one of maxConcurrentGrants values for Step.ConflictKey, the same for all grants of user h.
+func (p *planner) grantConflictKey(h bus.Handle) string {
+	if p.grantGroups == nil {
+		p.grantGroups = map[bus.Handle]int{}
+	}
+	group, isKnown := p.grantGroups[h]
+	if !isKnown {
+		group = len(p.grantGroups) % maxConcurrentGrants
+		p.grantGroups[h] = group
+	}
+	return fmt.Sprint("grants ", group)
 }
 
 // markGrantGift records how long the additional access lasts that the last step gives by turning have into want.
