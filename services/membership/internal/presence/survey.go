@@ -27,6 +27,7 @@ type survey struct {
 	began, ended time.Time
 	connected    map[string]bool // by nkey, and by login token: see tokenPrefix
 	silent       []string        // nodes whose server or membership service has not responded
+	connections  int64           // see countConnections
 	// epoch changes whenever a user may have been missed or was unable to connect. It is empty if that is the case now.
 	epoch string
 }
@@ -35,7 +36,7 @@ type survey struct {
 // of connections, so the time for which it is reused does too.
 func (s *survey) isFresh(now time.Time) bool {
 	age := now.Sub(s.ended)
-	return age >= 0 && age < time.Second+time.Duration(len(s.connected))*time.Millisecond
+	return age >= 0 && age < time.Second+time.Duration(max(s.connections, int64(len(s.connected))))*time.Millisecond
 }
 
 // isContinuous reports whether the time between two surveys counts as observed. A long gap means that this process was
@@ -134,6 +135,9 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	running.Go(func() { noLedger = t.fetchLedgers(ctx, t.nodes) })
 	running.Wait()
 
+	if user == nil {
+		s.connections = t.countConnections(lists)
+	}
 	var servers []string
 	for id, list := range lists.Whole {
 		servers = append(servers, id)
@@ -153,6 +157,19 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	}
 	s.ended = t.cfg.Now()
 	return s
+}
+
+// countConnections returns roughly how many connections the servers had to go through for lists of all users. A list that has
+// not arrived in time was no cheaper, so then the last count stands, with the events since.
+func (t *Tracker) countConnections(lists sys.ConnectionLists) (n int64) {
+	for _, list := range lists.Whole {
+		n += int64(len(list.Rows))
+	}
+	if len(lists.Missing) > 0 {
+		n = max(n, t.connections.Load())
+	}
+	t.connections.Store(n)
+	return n
 }
 
 // currentEpoch returns a text that changes when a server or service restarts, or when this node loses its lease or events.

@@ -25,6 +25,9 @@ const eventsSubject = "$SYS.ACCOUNT." + sys.UserAccount + ".*"
 // a node may be down for days.
 const minRetryInterval = 2 * time.Second
 
+// waitPerConnection gives the least time between two periodic surveys: 200 s with 10,000 connections.
+const waitPerConnection = 20 * time.Millisecond
+
 // Config configures a Tracker.
 type Config struct {
 	Conn     *nats.Conn // in account CTRL
@@ -45,6 +48,7 @@ type Tracker struct {
 	events      *nats.Subscription
 	appEvents   atomic.Pointer[nats.Subscription] // nil before level 9
 	leaseLosses atomic.Uint64
+	connections atomic.Int64 // an estimate: see countConnections
 
 	surveying chan struct{} // the survey lock, which guards the following fields
 	last      *survey
@@ -74,6 +78,12 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	e, ok := sys.ParseEvent(m.Data)
 	if !ok || len(e.User) == 0 {
 		return
+	}
+	switch {
+	case strings.HasSuffix(m.Subject, ".CONNECT"):
+		t.connections.Add(1)
+	case strings.HasSuffix(m.Subject, ".DISCONNECT"):
+		t.connections.Add(-1)
 	}
 	if t.cfg.OnEvent != nil {
 		t.cfg.OnEvent(m, e)
@@ -132,10 +142,23 @@ func (t *Tracker) Run(ctx context.Context) {
 			epoch = s.epoch
 		}
 		t.save()
-		if stream.Pause(ctx, wait) != nil {
+		if t.waitForSurvey(ctx, wait) != nil {
 			return
 		}
 	}
+}
+
+// waitForSurvey waits for at least wait, and with many connections for up to surveyInterval. Surveys fail, and are repeated, just
+// when the servers are busy with clients that reconnect. So the clients that arrive during the wait prolong it.
+func (t *Tracker) waitForSurvey(ctx context.Context, wait time.Duration) error {
+	for waited := time.Duration(0); waited < wait; {
+		if err := stream.Pause(ctx, wait-waited); err != nil {
+			return err
+		}
+		waited = wait
+		wait = min(time.Duration(t.connections.Load())*waitPerConnection, surveyInterval)
+	}
+	return nil
 }
 
 func (t *Tracker) save() {
