@@ -165,7 +165,8 @@ func readDeliveries(ctx context.Context, monitor Monitor, open []connection) (ma
 			continue
 		}
 		var detail connectionList
-		if err := monitor.Read(ctx, fmt.Sprintf("/connz?subs=detail&cid=%d", c.CID), &detail); err != nil {
+		// Without acc, the server copies its map of all connections, under a lock that every login needs.
+		if err := monitor.Read(ctx, fmt.Sprintf("/connz?subs=detail&acc=%s&cid=%d", sys.UserAccount, c.CID), &detail); err != nil {
 			return nil, err
 		}
 		for _, service := range detail.Connections {
