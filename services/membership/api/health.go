@@ -33,6 +33,8 @@ const (
 	maxProbeAge     = 2*probeInterval + probeTimeout
 	probeTimeout    = 1500 * time.Millisecond
 	postureInterval = 10 * time.Second
+	// permissionsGrace is how long the proof that a server enforces permissions lasts while that server responds too late.
+	permissionsGrace = time.Minute
 
 	// leaderGrace is how long a stream may be without a leader before the node reports itself unhealthy. It covers an
 	// election, which takes up to 9 s or two rounds if the vote is split, plus the probe that notices the result. A
@@ -69,6 +71,8 @@ type HealthConfig struct {
 type Health struct {
 	cfg      HealthConfig
 	probeNow chan struct{} // makes Run measure at once
+
+	permissions permissionsProof // only Run uses it
 
 	mu             sync.Mutex
 	probedAt       time.Time // time of the last finished measurement
@@ -258,10 +262,33 @@ func (h *Health) peersSeen() bool {
 func (h *Health) hasPermissionLimits(ctx context.Context) bool {
 	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	server := h.cfg.Conn.ConnectedServerId()
 	m, err := h.cfg.Conn.RequestWithContext(pctx, "$SYS.REQ.USER.INFO", nil)
-	if err != nil {
-		return false
+	return h.permissions.update(server, h.cfg.Now(), m, err)
+}
+
+// permissionsProof says which server has last shown that it confines our connection, and when.
+type permissionsProof struct {
+	server string // its ID, which changes at a restart
+	at     time.Time
+}
+
+// update takes the result of a request to server, and reports whether the proof holds. A timeout does not end it at once: the
+// response waits in one queue with events and lists of connections, and a busy node that left service would burden the others.
+func (p *permissionsProof) update(server string, now time.Time, response *nats.Msg, err error) bool {
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return server == p.server && now.Sub(p.at) < permissionsGrace
+	case err == nil && isConfined(response.Data):
+		*p = permissionsProof{server, now}
+		return true
 	}
+	*p = permissionsProof{}
+	return false
+}
+
+// isConfined reports whether a response to USER.INFO shows account CTRL and limited permissions.
+func isConfined(userInfo []byte) bool {
 	var info struct {
 		Data struct {
 			Account     string `json:"account"`
@@ -271,7 +298,7 @@ func (h *Health) hasPermissionLimits(ctx context.Context) bool {
 			} `json:"permissions"`
 		} `json:"data"`
 	}
-	if json.Unmarshal(m.Data, &info) != nil || info.Data.Account != "CTRL" || info.Data.Permissions == nil {
+	if json.Unmarshal(userInfo, &info) != nil || info.Data.Account != "CTRL" || info.Data.Permissions == nil {
 		return false
 	}
 	p := info.Data.Permissions
