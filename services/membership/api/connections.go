@@ -3,11 +3,9 @@ package api
 import (
 	"context"
 	"net/http"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 )
 
 type connectionQuery struct {
@@ -33,27 +31,7 @@ type kickRequest struct {
 }
 
 func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuery) (bus.ConnectionList, error) {
-	var after func(bus.ConnectionInfo) bool
-	if in.After != "" {
-		var err error
-		if after, err = change.ParseConnectionCursor(in.After); err != nil {
-			return bus.ConnectionList{}, invalidf("after is not a cursor that this list gave")
-		}
-	}
-	list, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server), Account: in.Account})
-	if err != nil {
-		return list, err
-	}
-	page := list.Connections
-	if after != nil {
-		page = slices.DeleteFunc(page, func(c bus.ConnectionInfo) bool { return !after(c) })
-	}
-	if len(page) > in.Limit {
-		page = page[:in.Limit]
-		list.Next = change.ConnectionCursor(page[in.Limit-1])
-	}
-	list.Connections = page
-	return list, nil
+	return a.connectionPages.read(c.key, in, func(q bus.ConnectionQuery) (bus.ConnectionList, error) { return c.admin.Connections(ctx, q) })
 }
 
 func (r *kickRequest) check(*caller) error {
@@ -71,7 +49,7 @@ func connectionOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",
 			summary:  "List the open connections",
-			detail:   "Admins and auditors only. Sorted by server and cid. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
+			detail:   "Admins and auditors only. Sorted by server and cid. The first page is current, and later ones may be 5 s old. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
 			response: example, errors: errors,
 		}, connectionList, (*api).listConnections),
 		queryOperation(operationSpec{

@@ -81,6 +81,8 @@ type api struct {
 	connEvents  *connevents.Tracker
 	streamAudit *streamaudit.Recorder
 
+	connectionPages connectionPages
+
 	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 
 	routes     chi.Router
