@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The grants of a large file run 32 at a time, and those of one user in turn.
+// The new users and the grants of a large file run 32 at a time, and the grants of one user in turn.
 func TestFewGrantsRunAtOnce(t *testing.T) {
 	const machines = 100
 	var users, grants strings.Builder
@@ -27,6 +27,9 @@ func TestFewGrantsRunAtOnce(t *testing.T) {
 	keys := map[string]bool{}
 	keysOfUsers := map[[2]string]bool{}
 	for _, step := range plan.Steps {
+		if strings.HasPrefix(step.Description, "add ") && step.Concurrency != 32 {
+			t.Fatalf("%d users are added at once", step.Concurrency)
+		}
 		if strings.HasPrefix(step.Description, "grant account ") {
 			keys[step.ConflictKey] = true
 			keysOfUsers[[2]string{string(step.Effects[0].User), step.ConflictKey}] = true

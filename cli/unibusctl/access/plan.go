@@ -242,6 +242,23 @@ const (
 // takesAccess reports whether the steps of the phase take access away.
 func (ph phase) takesAccess() bool { return ph == phaseRevoke || ph >= phaseRevokeSelf }
 
+// maxConcurrentUserSteps limits the steps that add users, change them or give them grants. Concurrent steps share one request,
+// audit block and wait for the confirmation. But a node writes user records one at a time, and writers that have waited for a
+// second go ahead and spoil each other's compare-and-set.
+const maxConcurrentUserSteps = 32
+
+// concurrency returns how many steps of the phase may run at once.
+func (ph phase) concurrency() int {
+	switch ph {
+	case phaseRooms, phaseMembers:
+		return admin.MaxConcurrentChanges
+	case phaseUsers:
+		return maxConcurrentUserSteps
+	default:
+		return admin.MaxConcurrentUserChanges
+	}
+}
+
 // MakePlan returns the steps that bring the cluster from state s to the state that f describes. The error lists every problem
 // with the file, including tests in it that would fail. If there is an error, the caller must not apply any step.
 func MakePlan(f File, s State, o Options) (Plan, error) {
@@ -261,10 +278,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	}
 	for _, s := range p.steps {
 		s.Stage = int(s.phase)
-		s.Concurrency = admin.MaxConcurrentUserChanges
-		if s.phase == phaseRooms || s.phase == phaseMembers {
-			s.Concurrency = admin.MaxConcurrentChanges
-		}
+		s.Concurrency = s.concurrency()
 		out.ResignsCaller = out.ResignsCaller || s.phase == phaseResign
 		out.Steps = append(out.Steps, s.Step)
 	}

@@ -227,19 +227,15 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 	}
 }
 
-// maxConcurrentGrants is lower than the limit of memberships, with which grants share a phase. A grant changes its user's
-// record, and a node writes those one at a time. Writers that have waited for a second go ahead and spoil each other's
-// compare-and-set, so the queue must stay short.
-const maxConcurrentGrants = 32
-
-// grantConflictKey returns one of maxConcurrentGrants values for Step.ConflictKey, the same for all grants of user h.
+// grantConflictKey returns one of maxConcurrentUserSteps values for Step.ConflictKey, the same for all grants of user h.
+// Grants share their phase with memberships, of which more may run at once.
 func (p *planner) grantConflictKey(h bus.Handle) string {
 	if p.grantGroups == nil {
 		p.grantGroups = map[bus.Handle]int{}
 	}
 	group, isKnown := p.grantGroups[h]
 	if !isKnown {
-		group = len(p.grantGroups) % maxConcurrentGrants
+		group = len(p.grantGroups) % maxConcurrentUserSteps
 		p.grantGroups[h] = group
 	}
 	return fmt.Sprint("grants ", group)
