@@ -23,9 +23,12 @@ import (
 )
 
 const (
-	// sweepTimeout is how long a change waits for the servers to list their connections, and then again for them to close
-	// connections. A dead server delays a change by this much.
+	// sweepTimeout is how long a change waits for the servers to list their connections, and then for each one that they are to
+	// close. A dead server delays a change by this much.
 	sweepTimeout = 2 * time.Second
+	// busySweepTimeout replaces it if every server has just shown that it runs. The clients that a change has disconnected all
+	// come again at once, and can keep a server busy for seconds.
+	busySweepTimeout = lease.MaxLease
 	// maxConcurrentKicks is the largest number of simultaneous requests to close a connection.
 	maxConcurrentKicks = 64
 	// nodeCacheTTL is how long the list of nodes is cached. A node added since then is still found if it has authorized a
@@ -76,9 +79,22 @@ func (s *serverClient) withHolders(nodes []string) []string {
 	return nodes
 }
 
+// sweepTimeoutAfter returns how long to wait for the servers after a change with these acknowledgements. An auth service
+// acknowledges through the server of its own node, so that server was running a moment ago.
+func (s *serverClient) sweepTimeoutAfter(ctx context.Context, proven lease.Proven) time.Duration {
+	nodes, err := s.nodeNames(ctx, false)
+	hasNotAcked := func(node string) bool {
+		return !slices.ContainsFunc(proven.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
+	}
+	if err != nil || len(proven.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
+		return sweepTimeout
+	}
+	return busySweepTimeout
+}
+
 // listConnections asks the servers for the connections of a user, or of all users if user is
 // zero. If node is not empty, it asks only that node.
-func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string) (sys.ConnectionLists, error) {
+func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string, timeout time.Duration) (sys.ConnectionLists, error) {
 	nodes, err := s.nodeNames(ctx, false)
 	if err != nil {
 		return sys.ConnectionLists{}, err
@@ -91,7 +107,7 @@ func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, no
 	if user != (bus.UserKey{}) {
 		name = user.NKey()
 	}
-	listCtx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	lists := sys.List(listCtx, s.conn, nodes, name, s.now)
 	if len(lists.Missing) > 0 { // somebody may have removed a node meanwhile
@@ -135,7 +151,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 			return ok && m.Status == bus.Present
 		}
 	}
-	lists, err := s.core.servers.listConnections(ctx, user, q.Server)
+	lists, err := s.core.servers.listConnections(ctx, user, q.Server, sweepTimeout)
 	if err != nil {
 		return bus.ConnectionList{}, err
 	}
@@ -216,12 +232,12 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 	if !ok {
 		return Result{}, state.UserNotFoundError(user)
 	}
-	lists, err := s.core.servers.listConnections(ctx, user, node)
+	lists, err := s.core.servers.listConnections(ctx, user, node, sweepTimeout)
 	if err != nil {
 		return Result{}, err
 	}
 	res := Result{Revision: revision, Swept: &DisconnectResult{}}
-	s.core.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
+	s.core.servers.closeConnections(ctx, &res, lists, sweepTimeout, func(c sys.Connection) bool {
 		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
 	})
 	closed, missing := s.core.servers.queryPublishStreams(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
@@ -237,10 +253,14 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 }
 
 // closeConnections closes the connections for which mustClose returns true. It adds their number to res, along with the
-// servers that did not confirm.
-func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists sys.ConnectionLists, mustClose func(sys.Connection) bool) {
-	kickCtx, cancel := context.WithTimeout(ctx, sweepTimeout)
+// servers that did not confirm. It gives up when none has confirmed anything for timeout.
+func (s *serverClient) closeConnections(
+	ctx context.Context, res *Result, lists sys.ConnectionLists, timeout time.Duration, mustClose func(sys.Connection) bool,
+) {
+	kickCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	silence := time.AfterFunc(timeout, cancel)
+	defer silence.Stop()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	semaphore := make(chan struct{}, maxConcurrentKicks)
@@ -259,6 +279,9 @@ func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists 
 				s.log.Info("connection closed", "key", string(c.User), "server", l.Node, "client", c.CID, "result", out)
 				mu.Lock()
 				defer mu.Unlock()
+				if out.IsConfirmed() {
+					silence.Reset(timeout)
+				}
 				switch {
 				case out == sys.Closed:
 					res.Closed++

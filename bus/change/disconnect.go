@@ -36,7 +36,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	if len(users) == 1 {
 		only = users[0]
 	}
-	lists, err := a.servers.listConnections(ctx, only, "")
+	timeout := a.servers.sweepTimeoutAfter(ctx, res.Proven)
+	lists, err := a.servers.listConnections(ctx, only, "", timeout)
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
@@ -47,7 +48,7 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 		for _, k := range users {
 			affected[k] = true
 		}
-		a.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
+		a.servers.closeConnections(ctx, &res, lists, timeout, func(c sys.Connection) bool {
 			k, err := bus.ParseUserKey(string(c.User))
 			if err != nil || !affected[k] {
 				return false
