@@ -13,9 +13,9 @@ const (
 	// in full, plus the first from each of a few addresses. One summary entry reports the number of the rest. Otherwise a
 	// client that repeats a request in a loop would push older entries out of the stream.
 	foldWindow    = time.Minute
-	maxUnfolded   = 16 // equal entries that are written in full
-	maxFoldAddrs  = 8  // addresses whose first entry is written even beyond maxUnfolded
-	maxFolds      = 4096
+	maxUnfolded   = 16       // equal entries that are written in full
+	maxFoldAddrs  = 8        // addresses whose first entry is written even beyond maxUnfolded
+	maxFolds      = 16 << 10 // enough for all users of a large cluster to log in at one node
 	sweepInterval = 5 * time.Second
 )
 
