@@ -164,7 +164,7 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 		l.addCritical(l.settingPos(connectionsPath),
 			fmt.Sprintf("the application accounts may open %.0f connections, and a server takes %.0f: they could lock out the rooms and the services",
 				connections, server),
-			fmt.Sprintf("lower connections in nodes.env, or write max_connections: %.0f into nats.conf beside it", connections/maxConnectionsFraction))
+			fmt.Sprintf("lower connections in nodes.env, remove your own max_connections, or write max_connections: %.0f into nats.conf", connections/maxConnectionsFraction))
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 const shopRows = "ACCOUNT_1='shop disk=7GB memory=128MB connections=5000' ACCOUNTS_DISK_GB=7\n"
 
-// The largest account that an inventory allows has no findings, and each way to endanger the rest has a finding.
+// The largest account that the default limits allow has no findings, and each way to endanger the rest has a finding.
 func TestAppAccountRules(t *testing.T) {
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)
@@ -51,6 +51,19 @@ func TestAppAccountRules(t *testing.T) {
 	writeFile(t, base.file("nodes.env"), inventoryText, 0o644)
 	if got := formatFindings(stale.check(true)); !strings.Contains(got, "nodes.env says") {
 		t.Errorf("an account that the inventory lacks:\n%s", got)
+	}
+}
+
+func TestInventoryAloneRaisesTheLimitOfConnections(t *testing.T) {
+	base := newFixture(t)
+	writeFile(t, base.file("nodes.env"), inventoryText+strings.Replace(shopRows, "5000", "12000", 1), 0o644)
+	l := base.render(t)
+	if got := formatFindings(l.check(true)); got != "" {
+		t.Fatalf("the rendered account has findings:\n%s", got)
+	}
+	l.replaceInFile(mainConf, "max_connections:   24000", "max_connections: 23999")
+	if got := formatFindings(l.check(true)); !strings.Contains(got, "could lock out the rooms") {
+		t.Errorf("with a lower limit of the operator:\n%s", got)
 	}
 }
 

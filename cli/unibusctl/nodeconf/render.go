@@ -175,7 +175,11 @@ func splitStorage(store int) storageLimits {
 // serverLimits are the limits of a node's nats-server for all accounts together.
 type serverLimits struct {
 	DiskGB, MemoryMB int
+	Connections      int
 }
+
+// minServerConnections is the max_connections of a server whose application accounts need no more.
+const minServerConnections = 10_000
 
 // ownMemoryMB is the memory for streams that the accounts CTRL and BUS may use together.
 const ownMemoryMB = 128
@@ -184,9 +188,14 @@ const ownMemoryMB = 128
 // may fill at most 70% of the space set aside for them: the servers exchange an account's usage with a
 // delay, and so can let it store more than its limit.
 func newServerLimits(inv *nodes.Inventory) serverLimits {
+	inAccounts := 0
+	for _, a := range inv.Accounts {
+		inAccounts += a.Limits.Connections
+	}
 	return serverLimits{
-		DiskGB:   inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up
-		MemoryMB: ownMemoryMB + inv.AccountsMemoryMB,
+		Connections: max(minServerConnections, 2*inAccounts),     // the other half is for rooms, services and logins in progress
+		DiskGB:      inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up
+		MemoryMB:    ownMemoryMB + inv.AccountsMemoryMB,
 	}
 }
 
