@@ -96,6 +96,10 @@ func refusalReasons() map[string]Explanation {
 			"unibusctl conn list --account {account}",
 		},
 		"pace": {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
+		"server_stalled": {
+			"the login was allowed, but the node's server stalled or died before it admitted the client",
+			"The client may have seen a refusal. Restart the program if it has stopped.", nextStatus,
+		},
 
 		"no_lease": unavailable, "no_barrier": unavailable, "lease_lost": unavailable, "unswept": unavailable,
 		"no_users": restoring, "restoring": restoring,

@@ -28,6 +28,7 @@ const (
 type listRequest struct {
 	Auth       bool   `json:"auth"`
 	User       string `json:"user,omitempty"`
+	CID        uint64 `json:"cid,omitempty"`
 	Limit      int    `json:"limit"`
 	Offset     int    `json:"offset"`
 	ServerName string `json:"server_name,omitempty"`
@@ -58,6 +59,16 @@ type ConnectionLists struct {
 // for the servers named in nodes until ctx is done. A node that does not respond is listed in Missing, and must not be assumed
 // to have no connections. The result also includes any other servers that respond.
 func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
+	return list(ctx, nc, nodes, "", user, now)
+}
+
+// ListNode is like List for all users, but asks only the server of one node.
+func ListNode(ctx context.Context, nc *nats.Conn, node string, now func() time.Time) ConnectionLists {
+	return list(ctx, nc, []string{node}, node, "", now)
+}
+
+// list asks the server of the node asked, or every server if that is empty.
+func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string, now func() time.Time) ConnectionLists {
 	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
 	open := map[string]*Listing{}
 	waiting := slices.Clone(nodes)
@@ -72,7 +83,7 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 	next := func(node string, offset int) error {
 		return sendListRequest(nc, inbox, listRequest{User: user, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != ""})
 	}
-	if next("", 0) != nil {
+	if next(asked, 0) != nil {
 		out.Missing = waiting
 		return out
 	}
@@ -111,21 +122,32 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 	return out
 }
 
+// pingInterval is how often AnyResponds asks. A request to a server that is cut off is lost, and the server may return meanwhile.
+const pingInterval = 500 * time.Millisecond
+
 // AnyResponds reports whether any of the nodes responds before ctx ends.
 func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
+	responses := make(chan *nats.Msg, responseBufferSize)
+	sub, err := nc.ChanSubscribe(inbox, responses)
 	if err != nil {
 		return false
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	for _, n := range nodes {
-		if sendListRequest(nc, inbox, listRequest{Limit: 1, ServerName: n, Exact: true}) != nil {
+	for {
+		for _, n := range nodes { // with a limit in place of a cid, the server would describe and sort all its connections
+			if sendListRequest(nc, inbox, listRequest{CID: 1, ServerName: n, Exact: true}) != nil {
+				return false
+			}
+		}
+		select {
+		case m := <-responses:
+			return len(m.Data) > 0
+		case <-ctx.Done():
 			return false
+		case <-time.After(pingInterval):
 		}
 	}
-	m, err := sub.NextMsgWithContext(ctx)
-	return err == nil && len(m.Data) > 0
 }
 
 // connzPage is one answer to a CONNZ request.

@@ -316,16 +316,57 @@ func TestLeaseFencingRejectsLateResponse(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true})
 	p := w.AddUser("alice")
-	w.restartCallouts("UNIBUS_DELAY_REPLY", "7s")
+	w.restartCallouts("UNIBUS_DELAY_REPLY", "10s")
 	if err := w.checkLateResponseRejected(p); err != nil {
 		t.Fatal(err)
 	}
 }
 
+// A server that stalls for 4 s while a login waits for its answer admits the client. After a longer stall it refuses the client,
+// and the operator is told.
+func TestStalledServerRefusesNoValidLogin(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Points: true, Quiet: true})
+	w.WriteAdminSeed(w.Admin)
+	p := w.AddUser("alice")
+	w.restartCallouts("UNIBUS_DELAY_REPLY", "1s")
+	logInAcross := func(stall time.Duration) error {
+		c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, cluster.Patience)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		result := make(chan error, 1)
+		go func() { result <- c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)) }()
+		cluster.Wait(t.Context(), 500*time.Millisecond) // half of the delay: the server has asked, and has no answer
+		w.Pause(1, cluster.NATS)
+		cluster.Wait(t.Context(), stall)
+		w.Resume(1, cluster.NATS)
+		return <-result
+	}
+	if err := logInAcross(4 * time.Second); err != nil {
+		t.Fatalf("a valid login has failed after a short stall: %v", err)
+	}
+	w.WaitHealthy(time.Minute)
+	if n := w.Metric(cluster.Authcallout, "unibus_auth_unused_total"); n > 0 {
+		t.Errorf("%v admissions count as unused", n)
+	}
+	if err := logInAcross(9500 * time.Millisecond); err == nil {
+		t.Fatal("an answer that came late opened a connection")
+	}
+	cluster.WaitFor(t, time.Minute, "the refusal to be reported", func() error {
+		if r := w.CLI("conn", "problems", "--json"); !strings.Contains(r.Stdout, "server_stalled") {
+			return errors.New(r.Stdout + r.Stderr)
+		}
+		return nil
+	})
+}
+
 // checkLateResponseRejected waits for the late response much longer than a normal client does,
 // as an attacker could.
 func (w *world) checkLateResponseRejected(p *team.Person) error {
-	c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, 12*time.Second)
+	c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, 15*time.Second)
 	if err != nil {
 		return err
 	}

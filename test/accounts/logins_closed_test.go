@@ -97,15 +97,31 @@ func (l *loginEnds) count(end loginEnd) int {
 // keepTrying makes one client for each credential log in to node i until it is admitted, or until stop is called. Their attempts
 // are spread over the time that one takes.
 func (w loginWorld) keepTrying(i int, credentials []credential) (ends *loginEnds, stop func()) {
+	return w.repeatLogins(i, credentials, func(c *wire.Conn) bool { return c != nil })
+}
+
+// logInOverAndOver is like keepTrying, but each client closes its connection, and begins again.
+func (w loginWorld) logInOverAndOver(i int, credentials []credential) (ends *loginEnds, stop func()) {
+	return w.repeatLogins(i, credentials, func(c *wire.Conn) bool {
+		if c != nil {
+			c.Close()
+		}
+		return false
+	})
+}
+
+// repeatLogins calls isLast after each attempt, with the connection if that was admitted.
+func (w loginWorld) repeatLogins(i int, credentials []credential, isLast func(*wire.Conn) bool) (ends *loginEnds, stop func()) {
 	ends = &loginEnds{}
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var clients sync.WaitGroup
 	for n, with := range credentials {
 		clients.Go(func() {
 			cluster.Wait(ctx, 2*time.Second*time.Duration(n)/time.Duration(len(credentials)))
-			for end := loginEnd(""); end != endAdmitted && ctx.Err() == nil; cluster.Wait(ctx, 100*time.Millisecond) {
-				end, _ = w.attempt(i, with)
+			for isDone := false; !isDone && ctx.Err() == nil; cluster.Wait(ctx, 100*time.Millisecond) {
+				end, c := w.attempt(i, with)
 				ends.add(end)
+				isDone = isLast(c)
 			}
 		})
 	}
@@ -177,7 +193,7 @@ func TestLoginOverItsRateIsClosed(t *testing.T) {
 	limit := map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1:5"}}
 	w := startLoginWorld(t, cluster.Options{Env: limit})
 	token, _ := w.token(w.granted("program"), "--account", "shop")
-	ends, stop := w.keepTrying(1, slices.Repeat([]credential{tokenOf(token)}, 60))
+	ends, stop := w.logInOverAndOver(1, slices.Repeat([]credential{tokenOf(token)}, 60))
 	w.waitForEnds(ends, endClosed, 40)
 	w.wantRefused("a wrong token", tokenOf(token[:len(token)-32]+strings.Repeat("a", 32)))
 	w.wantRefused("an unknown key", keyInShop(team.NewPerson(t, "stranger")))
@@ -361,12 +377,15 @@ func (w loginWorld) withholdLease() {
 // may be closed, neither before nor after its admission.
 //
 // An overloaded machine needs more attempts: requests are shed, answers expire on their way and so are refused, and a server that
-// lists its connections too late counts as unswept. No auth service admits such a login.
+// is silent for long counts as unswept. No auth service admits such a login.
 func (w loginWorld) wantStormAdmitted(with credential, frozen ...int) {
 	w.t.Helper()
 	const inStorm, inTurn = 300, 6
 	const unswept = `unibus_auth_requests_total{reason="unswept",result="error"}`
-	unsweptBefore := w.Metric(cluster.Authcallout, unswept)
+	countUndecidable := func() float64 {
+		return w.Metric(cluster.Authcallout, unswept) + w.Metric(cluster.Authcallout, "unibus_auth_shed_total")
+	}
+	before := countUndecidable()
 	for _, i := range frozen {
 		w.Pause(i, cluster.Authcallout)
 	}
@@ -390,8 +409,8 @@ func (w loginWorld) wantStormAdmitted(with credential, frozen ...int) {
 	for _, i := range frozen {
 		w.Resume(i, cluster.Authcallout)
 	}
-	undecidable := int(w.Metric(cluster.Authcallout, unswept) - unsweptBefore)
-	w.t.Logf("attempts: %v; unswept: %d; shed so far: %v", ends.counts, undecidable, w.Metric(cluster.Authcallout, "unibus_auth_shed_total"))
+	undecidable := int(countUndecidable() - before)
+	w.t.Logf("attempts: %v; unswept or shed: %d", ends.counts, undecidable)
 	if ends.count(endAdmitted) < len(conns) || ends.count(endClosed)+ends.count(endClosedLate) > undecidable {
 		w.t.Fatalf("valid logins are closed or not admitted: %v", ends.counts)
 	}

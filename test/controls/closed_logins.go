@@ -21,7 +21,7 @@ var closedLoginControls = []Control{
 	},
 	{
 		"close-queries-server", "an auth service that has missed a claim and an event closes an admitted connection",
-		[]Edit{{calloutDir + "/undecided_servers.go", `if conn.Account != "" {`, `if conn.Account != "" && false {`}},
+		[]Edit{{calloutDir + "/servers.go", `if conn.Account != "" {`, `if conn.Account != "" && false {`}},
 		[]Test{{
 			Dir: "test/accounts", Name: "TestValidLoginsAreNotClosed/one_has_no_lease", WantMessage: "valid logins are closed",
 			AlsoWithout: "close-heeds-others",

@@ -204,7 +204,7 @@ var core = []Control{
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
-		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkUser(c.owner, reason)`, ""}},
+		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkSome(c.owner, []*connection{c}, reason)`, ""}},
 		// The sweep would close the connection too.
 		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}},
 	},
@@ -216,16 +216,15 @@ var core = []Control{
 	{
 		"sweep", "connections survive a revoke that happened while no auth service ran",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "e.refreshPeers(ctx)\n\tlists :=", "return"),
-			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickTimeout)", "return true"),
+			before("services/authcallout/callout/sweep.go", "var lists sys.ConnectionLists", "return true"),
 		},
 		[]Test{{Dir: "test/access", Name: "TestEnforceAcrossRestarts", WantMessage: "is alive"}},
 	},
 	{
 		"sweep-first", "a server that returns from a network failure admits users before its old connections are checked",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickTimeout)", "return true"),
-			before("services/authcallout/callout/sweep.go", "silent := e.unresponsiveNodes[node]", "return true"),
+			before("services/authcallout/callout/sweep.go", "isSwept := heldBefore &&", "return true"),
+			before("services/authcallout/callout/sweep.go", "_, isUnswept := e.unswept.Load(node)", "return true"),
 		},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestSweepLocalServerFailsWithoutList"},

@@ -31,12 +31,24 @@ var ended = map[string]map[string]string{
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
 var amendments = map[string][]amendment{
-	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM),
-	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM),
+	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM,
+		longerAnswer("currency")),
+	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM,
+		longerAnswer("currency")),
 	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel, knownInvite}, noAuthService, emptyClusterCloses8, moreSubscriptions,
-		commandWithM),
+		commandWithM,
+		longerAnswer("lease_fencing")),
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
-		moreSubscriptions, auditorRoutes, commandWithM),
+		moreSubscriptions, auditorRoutes, commandWithM,
+		longerAnswer("lease_fencing")),
+	cluster.Release10: longerAnswer("lease_fencing"),
+}
+
+func longerAnswer(file string) []amendment {
+	return []amendment{{
+		"test/access/" + file + "_test.go", `"UNIBUS_DELAY_REPLY", "7s"`, `"UNIBUS_DELAY_REPLY", "10s"`,
+		"an admission expired after 2 s, so a server that stalled for a moment refused valid clients",
+	}}
 }
 
 const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"

@@ -18,6 +18,7 @@ import (
 // be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
 	"bus/files.Store.Restore": "only package files writes a room's directory, and a restore adds many files with one write",
+	"bus/sys.ListNode":        "it shares the paging of sys.List, and spares the other servers a list",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

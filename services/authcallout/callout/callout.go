@@ -15,8 +15,8 @@
 // So if the Service cannot admit a client for a reason that will pass, such as a
 // missing lease, it sends no answer, and closes the connection a little later
 // (undecided.go). An instance without a lease claims no request, so that the others
-// answer for its node. They also do if it hangs (dispatch.go). A request that is
-// stale, or shed in an overload, only stays unanswered.
+// answer for its node. They also do if it hangs (dispatch.go). In an overload the
+// newest request goes first, and the logins that are left over are closed (queue.go).
 //
 // The Service sets a hold on the user before it reads the View, and keeps it
 // until its answer can have no further effect. The hold delays the
@@ -66,16 +66,17 @@ const (
 	// Deadline is the longest time from receipt to reply. Some clients wait only
 	// 2 s for a connection.
 	Deadline = 1500 * time.Millisecond
-	// responseTTL is how long a server accepts an authorization response.
+	// responseTTL is how long a server accepts an authorization response, unless responseExpiry gives it longer.
 	responseTTL = 2 * time.Second
-	// expiryMargin is the time added to responseTTL to allow for rounding to seconds and for clock skew. Once both have
+	// expiryMargin is the time added to a response's expiry to allow for rounding to seconds and for clock skew. Once both have
 	// passed, no server accepts the authorization response.
 	expiryMargin = 3 * time.Second
 	// maxRequestAge is the age at which a request is ignored, because most clients have
 	// stopped waiting. It is measured with the server's clock, in whole seconds.
 	// After a pause a process finds many such requests in its queue.
-	maxRequestAge     = 4 * time.Second
-	maxQueuedRequests = 1024
+	maxRequestAge = 4 * time.Second
+	// maxBarrierWaits limits the requests that wait for a barrier.
+	maxBarrierWaits = 1024
 )
 
 // Config configures a Service.
@@ -118,7 +119,7 @@ type Service struct {
 	view         accessView
 	decoder      *requestDecoder
 	minter       *minter
-	jobs         chan authJob
+	jobs         *requestQueue
 	barrierSlots chan struct{}  // semaphore for requests that wait for a barrier
 	placeChecks  sync.WaitGroup // requests that wait for the servers in replyWithinLimits
 	inflight     *inflightResponses
@@ -154,11 +155,11 @@ func New(cfg Config) (*Service, error) {
 	}
 	var limiter *connectLimiter
 	if cfg.RateLimit != (RateLimit{}) {
-		limiter = &connectLimiter{limit: cfg.RateLimit, refilledAt: map[bus.UserKey]time.Time{}}
+		limiter = newConnectLimiter(cfg.RateLimit)
 	}
 	return &Service{
 		limiter: limiter, cfg: cfg, view: cfg.View, decoder: newRequestDecoder(cfg.Keys, cfg.Now), minter: m,
-		jobs: make(chan authJob, maxQueuedRequests), barrierSlots: make(chan struct{}, maxQueuedRequests),
+		jobs: newRequestQueue(), barrierSlots: make(chan struct{}, maxBarrierWaits),
 		inflight: newInflightResponses(), probes: map[bus.UserKey]chan struct{}{}, closer: newLoginCloser(),
 		dispatch: dispatcher{
 			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
@@ -207,20 +208,13 @@ func (s *Service) Joined() bool {
 	return s.joined
 }
 
-// enqueue queues an authorization request for the workers, or drops it if the queue is full. Dropping is safe: a
-// request that waits too long is useless anyway, and a client that gets no response waits for its timeout before
-// retrying. To close its login would only add to the overload.
-func (s *Service) enqueue(j authJob) (queued bool) {
-	select {
-	case s.jobs <- j:
-		s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
-		return true
-	default:
-		if !j.isOnlyObserved {
-			s.cfg.Metrics.shed.Inc()
-		}
-		return false
+// enqueue queues an authorization request for the workers. A request that a full queue drops stays unanswered, which is safe: its
+// client waits for its own timeout, and tries again.
+func (s *Service) enqueue(j authJob) {
+	if dropped, isFull := s.jobs.push(j); isFull && !dropped.isOnlyObserved {
+		s.cfg.Metrics.shed.Inc()
 	}
+	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
 }
 
 // Run handles authorization requests until ctx ends, with one worker per CPU. It then finishes the queued requests and
@@ -240,7 +234,7 @@ func (s *Service) Run(ctx context.Context) {
 		s.barrierSlots <- struct{}{}
 	}
 	s.placeChecks.Wait()
-	s.inflight.waitIdle(responseTTL + expiryMargin)
+	s.inflight.waitIdle(lease.MaxLease + expiryMargin)
 }
 
 // leaveAndDrain drains the subscriptions for authorization requests, and waits up to Deadline until every request
@@ -273,13 +267,13 @@ func (s *Service) leaveAndDrain() {
 func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
-		case j := <-s.jobs:
-			s.handleJob(ctx, j)
+		case <-s.jobs.ready:
+			s.handleJob(ctx, s.jobs.pop(s.cfg.Now()))
 		case <-stop:
 			for { // answer the queued requests
 				select {
-				case j := <-s.jobs:
-					s.handleJob(ctx, j)
+				case <-s.jobs.ready:
+					s.handleJob(ctx, s.jobs.pop(s.cfg.Now()))
 				default:
 					return
 				}
@@ -290,7 +284,7 @@ func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 
 // handleJob handles one request.
 func (s *Service) handleJob(ctx context.Context, j authJob) {
-	s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
+	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
 	now := s.cfg.Now()
 	s.dispatch.markProgress(now)
 	if j.isOnlyObserved {
@@ -304,7 +298,7 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		return
 	}
 	if now.Sub(j.received) > Deadline {
-		s.cfg.Metrics.shed.Inc()
+		s.shed(j)
 		return
 	}
 	c, err := s.decoder.open(j.msg)
@@ -348,6 +342,19 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 		return
 	}
 	s.decideAndReply(ctx, j, c, req)
+}
+
+// shed gives up a request that has waited too long, and closes its login. The server would otherwise keep the socket for 25 s,
+// while its client opens others.
+func (s *Service) shed(j authJob) {
+	s.cfg.Metrics.shed.Inc()
+	s.withdrawClaim(j)
+	if s.cfg.Now().Sub(j.received) > maxRequestAge { // decideClose would leave it alone
+		return
+	}
+	if c, err := s.decoder.open(j.msg); err == nil {
+		s.scheduleClose(j, c, "overloaded")
+	}
 }
 
 // observeJob handles a request that this instance may not decide. It counts and logs nothing, because normally another instance
@@ -442,10 +449,8 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		return
 	}
 	now := s.cfg.Now()
-	expires := now.Add(responseTTL)
-	if v.leaseExpiry.Before(expires) {
-		expires = v.leaseExpiry // an answer must not outlive the lease on which it is based
-	}
+	isAdmitted := s.dispatch.admittedConns.has(c.key())
+	expires := responseExpiry(now, v.leaseExpiry, isAdmitted)
 	mint := s.minter.admit
 	switch granted, isApp := access.Account(); {
 	case isApp && out.suspended:
@@ -470,7 +475,11 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		return
 	}
 	kept = true
-	unsent := s.inflight.add(responseKey{c.serverID, c.clientID}, release, expires.Sub(now)+expiryMargin)
+	unsent := s.inflight.add(responseKey{c.serverID, c.clientID}, release, expires.Sub(now)+expiryMargin, func() {
+		if !isAdmitted {
+			s.reportUnusedResponse(c)
+		}
+	})
 	err = j.respond(reply)
 	if err == nil {
 		s.recordOutcome(j, c, out, access)
@@ -482,6 +491,18 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		return
 	}
 	s.recordOutcome(j, c, noResponseOutcome("reply", err), access)
+}
+
+// responseExpiry returns until when a server may accept an admission. It refuses the client after that, as if the credential were
+// wrong, so the response lasts as long as the lease allows on a server whose clock is behind. Its hold normally ends much sooner, with
+// the connect event. For a connection that is already admitted none may come, so that response is short. It is a pure function.
+func responseExpiry(now, leaseExpiry time.Time, isAdmitted bool) time.Time {
+	leaseLeft := leaseExpiry.Sub(now)
+	short := min(responseTTL, leaseLeft) // an answer must not outlive the lease on which it is based
+	if isAdmitted {
+		return now.Add(short)
+	}
+	return now.Add(max(short, leaseLeft-maxClockSkew))
 }
 
 // withholdResponse records an outcome without a response, and arranges for the login to be closed if the outcome says so.

@@ -67,11 +67,15 @@ func wantValid(t *testing.T, token string, claims jwt.Claims, again any) {
 // wantResponse compares all fields of an answer except its content.
 func (f *keyFixture) wantResponse(t *testing.T, got *jwt.AuthorizationResponseClaims, content jwt.AuthorizationResponse) {
 	t.Helper()
+	lifetime := int64(2)
+	if got.Jwt != "" { // an admission, under a lease of 10 s
+		lifetime = 8
+	}
 	content.GenericFields = jwt.GenericFields{Type: "authorization_response", Version: 2}
 	want := &jwt.AuthorizationResponseClaims{
 		ClaimsData: jwt.ClaimsData{
 			Issuer: f.issuer.pub, Subject: f.session.pub, Audience: f.server.pub,
-			IssuedAt: testTime.Unix(), Expires: testTime.Unix() + 2, ID: wantID(t, got.ID),
+			IssuedAt: testTime.Unix(), Expires: testTime.Unix() + lifetime, ID: wantID(t, got.ID),
 		},
 		AuthorizationResponse: content,
 	}

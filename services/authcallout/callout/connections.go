@@ -2,6 +2,7 @@ package callout
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -21,6 +22,7 @@ type connTable struct {
 	users   map[string]*userConns // by the nkey that the servers report
 	servers map[string]*server    // by id; a server has a new id after each start
 	places  *connlimit.Limiter    // is told of the connections to application accounts; may be nil
+	rates   *connectLimiter       // likewise
 }
 
 // connID identifies a client connection by its server and client ID (cid). It is never reused, because a server never
@@ -34,6 +36,7 @@ type connID struct {
 type server struct {
 	id, node     string
 	unresponsive bool // it did not answer the last request
+	kicks        kickQueue
 }
 
 // connection is an open connection.
@@ -41,6 +44,7 @@ type connection struct {
 	access.Session
 	id               connID
 	owner            *userConns
+	index            int // in owner.conns
 	host, name       string
 	firstSeen        time.Time      // local time of the first event or list that included this connection
 	hintedAccess     *access.Access // the access for which the client last got a reconnect hint
@@ -55,6 +59,7 @@ type userConns struct {
 	nkey             string
 	key              bus.UserKey // zero if nkey is invalid
 	conns            []*connection
+	inApps           int            // how many of them are in application accounts
 	checkedAccess    *access.Access // the access against which all connections were last checked
 	expiryTimer      *time.Timer    // may be nil
 	lastLimitCheck   time.Time      // time of the last check of the limit
@@ -96,6 +101,7 @@ func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection 
 	}
 	t.byID[id] = c
 	t.takePlace(c)
+	c.index = len(u.conns)
 	u.conns = append(u.conns, c)
 	return c
 }
@@ -126,10 +132,10 @@ func (t *connTable) remove(c *connection) {
 		c.lastCloseTimer.Stop()
 	}
 	u := c.owner
-	if i := slices.Index(u.conns, c); i >= 0 {
-		u.conns[i] = u.conns[len(u.conns)-1]
-		u.conns = u.conns[:len(u.conns)-1]
-	}
+	last := len(u.conns) - 1
+	u.conns[last].index = c.index
+	u.conns[c.index] = u.conns[last]
+	u.conns = slices.Delete(u.conns, last, last+1)
 	if len(u.conns) == 0 {
 		delete(t.users, u.nkey)
 		if u.expiryTimer != nil {
@@ -140,8 +146,12 @@ func (t *connTable) remove(c *connection) {
 
 // connsOnServer returns the connections to a server. If only is not empty, it returns just those of that user.
 func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
-	for id, c := range t.byID {
-		if id.server == s && (only == "" || c.owner.nkey == only) {
+	candidates := maps.Values(t.byID)
+	if only != "" {
+		candidates = slices.Values(cmp.Or(t.users[only], &userConns{}).conns)
+	}
+	for c := range candidates {
+		if c.id.server == s {
 			out = append(out, c)
 		}
 	}
@@ -155,7 +165,7 @@ func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
 // Each auth service instance may know only some of the connections. Together the instances still never close too many,
 // because an instance closes a connection only if it knows of at least limit newer ones.
 func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*connection {
-	if len(u.conns) <= limit {
+	if len(u.conns)-u.inApps <= limit {
 		return nil
 	}
 	live := make([]*connection, 0, len(u.conns))

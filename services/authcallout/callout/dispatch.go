@@ -104,6 +104,7 @@ type dispatcher struct {
 	claimedByOwner recentSet[string]      // the subset claimed by the instance on the server's own node
 	withdrawn      recentSet[string]      // the claimed requests whose claim was withdrawn, counted once for each withdrawal
 	admittedConns  recentSet[responseKey] // connections that a server has admitted
+	lastOwnerClaim sync.Map               // by sys.PeerID: when the instance on that server's node last claimed one of its requests
 
 	mu             sync.Mutex
 	order          standbyOrder
@@ -140,6 +141,7 @@ func (s *Service) handleClaim(m *nats.Msg) {
 	s.dispatch.markClaim(now)
 	if serverIDFromReply(reply) == sys.PeerID(node) {
 		s.dispatch.claimedByOwner.add(reply, now)
+		s.dispatch.lastOwnerClaim.Store(serverIDFromReply(reply), now)
 	}
 }
 
@@ -171,7 +173,25 @@ func (s *Service) handleRequest(m *nats.Msg) {
 		return
 	}
 	j.standby = true
-	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.claimRequest(j) })
+	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.takeOver(j, j.received) })
+}
+
+// takeOver claims a request for which another instance has priority. If the instance on the server's node has claimed others since
+// the given time, it is alive and only behind, and a second answer would add to its server's load. So it gets another turn.
+func (s *Service) takeOver(j authJob, since time.Time) {
+	now := s.cfg.Now()
+	switch {
+	case s.dispatch.claimed.has(j.msg.Reply):
+	case !s.dispatch.hasOwnerClaimedSince(serverIDFromReply(j.msg.Reply), since):
+		s.claimRequest(j)
+	case now.Sub(j.received)+standbyDelay < Deadline:
+		s.dispatch.afterFunc(standbyDelay, func() { s.takeOver(j, now) })
+	}
+}
+
+func (d *dispatcher) hasOwnerClaimedSince(server string, t time.Time) bool {
+	at, ok := d.lastOwnerClaim.Load(server)
+	return ok && at.(time.Time).After(t)
 }
 
 // mayDecide reports whether this instance may claim requests. It checks the lease too, because Leave is called only a moment after
@@ -193,8 +213,8 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 }
 
 // claimRequest queues a request and announces to the other instances that this one is handling it. It does nothing if
-// another instance has already announced that. It skips the announcement if the request might not be handled here: the
-// queue is full, or the workers are blocked, for example on a full log pipe. An instance that may not decide only observes the
+// another instance has already announced that. It skips the announcement if the request might not be handled here:
+// the workers are blocked, for example on a full log pipe. An instance that may not decide only observes the
 // request.
 func (s *Service) claimRequest(j authJob) {
 	d := &s.dispatch
@@ -202,12 +222,13 @@ func (s *Service) claimRequest(j authJob) {
 		return
 	}
 	now := s.cfg.Now()
-	if len(s.jobs) == 0 {
+	if s.jobs.depth() == 0 {
 		d.markProgress(now)
 	}
 	j.isOnlyObserved = !s.mayDecide()
 	j.isClaimed = !j.isOnlyObserved && !d.isStalled(now)
-	if s.enqueue(j) && j.isClaimed {
+	s.enqueue(j)
+	if j.isClaimed {
 		_ = d.publish(claimPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the request is answered twice
 	}
 }

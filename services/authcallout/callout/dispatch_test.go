@@ -62,8 +62,8 @@ func newDispatchFixture(t *testing.T) *dispatchFixture {
 
 func (f *dispatchFixture) want(t *testing.T, when string, queued, claims int) {
 	t.Helper()
-	if len(f.service.jobs) != queued || len(f.claims) != claims {
-		t.Errorf("%s: %d requests are queued and %d claimed, want %d and %d", when, len(f.service.jobs), len(f.claims), queued, claims)
+	if f.service.jobs.depth() != queued || len(f.claims) != claims {
+		t.Errorf("%s: %d requests are queued and %d claimed, want %d and %d", when, f.service.jobs.depth(), len(f.claims), queued, claims)
 	}
 }
 
@@ -133,4 +133,16 @@ func TestRecentSetForgetsOldKeys(t *testing.T) {
 	if r.has(0) || !r.has(1) || !r.has(2) {
 		t.Errorf("has %v, %v, %v; want the last two", r.has(0), r.has(1), r.has(2))
 	}
+}
+
+// An instance that is only behind keeps its requests. One that has stopped claiming loses them a turn later.
+func TestAStandbyWaitsForABusyInstance(t *testing.T) {
+	g := newDispatchFixture(t)
+	g.service.handleRequest(&nats.Msg{Reply: replySubject("n3", "new")})
+	g.service.cfg.Now = fixedClock(testTime.Add(standbyDelay))
+	g.service.handleClaim(&nats.Msg{Subject: claimPrefix + "n3", Data: []byte(replySubject("n3", "old"))})
+	g.timers[0]()
+	g.want(t, "while n3 claims older requests", 0, 0)
+	g.timers[1]()
+	g.want(t, "after a turn without a claim", 1, 1)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -25,9 +24,6 @@ const (
 	// connEventsSubject is the subject pattern for the servers' events about an account. A single subscription receives
 	// all of them, so a connection's disconnect event never arrives before its connect event.
 	connEventsSubject = "$SYS.ACCOUNT.%s.*"
-	// kickTimeout is how long to wait for a server to confirm that it has closed a connection. It bounds how long an
-	// unresponsive server can delay the acknowledgement of a change.
-	kickTimeout = time.Second
 	// noticeFlushTimeout limits how long closing a connection is delayed so that a notice to its user can be flushed
 	// first.
 	noticeFlushTimeout = 50 * time.Millisecond
@@ -72,6 +68,8 @@ type Enforcer struct {
 	inbox       string // servers answer kicks on <inbox>.<number>
 	limitChecks chan *userConns
 	wake        chan struct{}
+	lister      connLister
+	unswept     sync.Map // names of the nodes that admit nobody: see IsSwept
 
 	mu                 sync.Mutex
 	table              *connTable
@@ -82,12 +80,10 @@ type Enforcer struct {
 	awaitingEvent      map[connID]bool                               // forbidden connections found in a list before their connect event arrived
 	peers              []string                                      // names of all nodes
 	nextSweep          time.Time                                     // time of the next sweep
-	isSweeping         bool                                          // a sweep waits for the servers
-	sweptAt            time.Time                                     // when the last sweep ended
 	deferredChanges    map[*kickWaiter]func(lease.EnforcementResult) // changes that wait for a complete View
-	unresponsiveNodes  map[string]bool                               // nodes that did not answer the last request for a list
+	sweeps             map[string]*nodeSweep                         // by node
 	afterUnlock        []func()                                      // functions that unlock calls after it has released mu
-	delayedKicks       *[]func()                                     // kicks that wait for flush; nil if kicks need not wait
+	delayedKicks       *[]*kick                                      // kicks that wait for flush; nil if kicks need not wait
 }
 
 // enforcedView has the methods of a View that an Enforcer uses.
@@ -103,12 +99,13 @@ type enforcedView interface {
 // and must call Watch to subscribe to server events.
 func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
-		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, serviceKeys: map[string]bool{},
+		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, lister: controlServers{cfg.Control}, serviceKeys: map[string]bool{},
 		limitChecks: make(chan *userConns, 1024), wake: make(chan struct{}, 1),
 		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
-		unresponsiveNodes: map[string]bool{}, awaitingEvent: map[connID]bool{},
+		sweeps: map[string]*nodeSweep{}, awaitingEvent: map[connID]bool{},
 	}
 	e.table.places = cfg.Service.cfg.Places
+	e.table.rates = cfg.Service.limiter
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
 		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticeFlushTimeout) }
@@ -171,7 +168,7 @@ func (e *Enforcer) handleConnEvent(m *nats.Msg) {
 	defer e.unlock()
 	s, known := e.table.ensureServer(ev.Server, ev.Node)
 	if !known {
-		e.scheduleSweep(e.cfg.Now()) // the new server may have more connections
+		e.sweepSoon(s.node) // the new server may have more connections
 	}
 	if !opened {
 		e.handleDisconnect(connID{s, ev.CID})
@@ -209,7 +206,7 @@ func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) 
 	_, held := e.view.Lease()
 	checked := held || (hold != nil && e.isViewComplete())
 	if checked {
-		e.checkUser(c.owner, reason)
+		e.checkSome(c.owner, []*connection{c}, reason)
 	}
 	release := func(lease.EnforcementResult) { hold() }
 	switch {
@@ -221,7 +218,9 @@ func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) 
 	default:
 		e.deferChange(release)
 	}
-	e.scheduleLimitCheck(c.owner)
+	if !c.isInApp() {
+		e.scheduleLimitCheck(c.owner)
+	}
 	return c
 }
 
@@ -277,7 +276,7 @@ func (e *Enforcer) closeExcess(u *userConns, lists sys.ConnectionLists) {
 }
 
 // HandleChange closes the connections that are no longer allowed after change c, which the View has already applied. It
-// calls done when they are closed, or after kickTimeout.
+// calls done when they are closed, or when their server has confirmed nothing for kickTimeout.
 func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
 	e.mu.Lock()
 	defer e.unlock()
@@ -352,11 +351,27 @@ func (e *Enforcer) isViewComplete() bool {
 	return held || e.view.Complete()
 }
 
-// checkUser checks all connections of a user against the user's current access. It closes connections that have
-// permissions the user has lost, and asks clients whose connections lack new permissions to reconnect.
+// checkSome checks some connections of a user. The others need no check, unless the access has changed since their last one.
+func (e *Enforcer) checkSome(u *userConns, conns []*connection, reason string) {
+	if a, _ := e.view.Access(u.key); a == u.checkedAccess {
+		e.checkConns(u, conns, a, reason)
+		return
+	}
+	e.checkUser(u, reason)
+}
+
+// checkUser checks all connections of a user against the user's current access, and again when a part of that expires.
 func (e *Enforcer) checkUser(u *userConns, reason string) {
 	now := e.cfg.Now()
 	a, _ := e.view.Access(u.key)
+	e.checkConns(u, u.conns, a, reason)
+	e.scheduleExpiry(u, a, now)
+}
+
+// checkConns closes those of a user's conns that have permissions which a lacks, and asks clients whose connections lack
+// new permissions to reconnect.
+func (e *Enforcer) checkConns(u *userConns, conns []*connection, a *access.Access, reason string) {
+	now := e.cfg.Now()
 	state := e.view.State()
 	_, held := e.view.Lease()
 	out := decide(a, nil, now)
@@ -368,7 +383,7 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 	if e.notifyLostAccess(u, before, a) {
 		defer e.delayKicksUntilFlush()()
 	}
-	for _, c := range u.conns {
+	for _, c := range conns {
 		s := c.WithAssumedRights(cmp.Or(before, a))
 		isHintUseless := c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {
@@ -383,26 +398,7 @@ func (e *Enforcer) checkUser(u *userConns, reason string) {
 			e.kick(c, "session")
 		}
 	}
-	e.notifyGainedAccess(u, before, a)
-	e.scheduleExpiry(u, a, now)
-}
-
-// delayKicksUntilFlush holds back requests to close connections (kicks) until the caller calls end and the pending
-// notices to users are flushed. Kicks and notices take the same route through the cluster, so the notices arrive first.
-func (e *Enforcer) delayKicksUntilFlush() (end func()) {
-	var kicks []func()
-	e.delayedKicks = &kicks
-	return func() {
-		e.delayedKicks = nil
-		e.afterUnlock = append(e.afterUnlock, func() {
-			go func() {
-				e.flush()
-				for _, kick := range kicks {
-					kick()
-				}
-			}()
-		})
-	}
+	e.notifyGainedAccess(u, conns, before, a)
 }
 
 // scheduleExpiry sets a timer that rechecks the user when the user or any of their rights expires.
@@ -435,128 +431,6 @@ func (e *Enforcer) handleExpiry(u *userConns) {
 		e.checkUser(u, "narrowed")
 	}
 }
-
-// kick is a running attempt to close one connection.
-type kick struct {
-	id        uint64
-	conn      *connection
-	reason    string
-	startedAt time.Time
-	timer     *time.Timer
-	waiters   []*kickWaiter
-}
-
-// kickWaiter waits for a group of attempts to close connections. When the last attempt ends, done is called without
-// Enforcer.mu held.
-type kickWaiter struct {
-	remaining int
-	done      func(lease.EnforcementResult)
-	lease.EnforcementResult
-}
-
-// kick asks the connection's server to close it. While an earlier kick of the
-// connection is running, it does nothing.
-func (e *Enforcer) kick(c *connection, reason string) {
-	if c.kick != nil {
-		return
-	}
-	now := e.cfg.Now()
-	e.lastKickID++
-	k := &kick{id: e.lastKickID, conn: c, reason: reason, startedAt: now}
-	c.kick = k
-	e.kicks[k.id] = k
-	e.cfg.Metrics.kicks.WithLabelValues(reason).Inc()
-	e.reportClosing(c, reason)
-	k.timer = time.AfterFunc(kickTimeout, func() { e.finishKickByID(k.id, sys.Silent) })
-	todo := &e.afterUnlock
-	if e.delayedKicks != nil {
-		todo = e.delayedKicks
-	}
-	*todo = append(*todo, func() {
-		subject, body := sys.KickRequest(c.id.server.id, c.id.cid)
-		reply := e.inbox + "." + strconv.FormatUint(k.id, 10)
-		if err := e.send(subject, reply, body); err != nil {
-			e.finishKickByID(k.id, sys.Unreachable)
-		}
-	})
-}
-
-// handleKickResponse handles a server's response to a request to close a connection.
-func (e *Enforcer) handleKickResponse(m *nats.Msg) {
-	number, err := strconv.ParseUint(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], 10, 64)
-	if err != nil {
-		return
-	}
-	e.finishKickByID(number, sys.OutcomeOf(m))
-}
-
-func (e *Enforcer) finishKickByID(number uint64, result sys.Outcome) {
-	e.mu.Lock()
-	defer e.unlock()
-	if k := e.kicks[number]; k != nil {
-		e.finishKick(k, result)
-	}
-}
-
-// finishKick records the result of an attempt to close a connection. It completes each waiter that has no other attempt
-// outstanding.
-func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
-	k.timer.Stop()
-	delete(e.kicks, k.id)
-	c := k.conn
-	c.kick = nil
-	e.cfg.Metrics.duration.Observe(e.cfg.Now().Sub(k.startedAt).Seconds())
-	args := []any{
-		"why", k.reason, "result", result, "key", truncateForLog(c.owner.nkey), "server", c.id.server.node,
-		"client", c.id.cid, "host", c.host,
-	}
-	if result.IsConfirmed() {
-		e.handleDisconnect(c.id)
-		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", args...) })
-	} else {
-		c.closeUnconfirmed = true
-		c.id.server.unresponsive = true
-		e.cfg.Metrics.unconfirmed.WithLabelValues(string(result)).Inc()
-		e.scheduleSweep(e.cfg.Now().Add(minSweepInterval))
-		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not confirmed", args...) })
-	}
-	for _, s := range k.waiters {
-		s.Unproven = s.Unproven || !result.IsConfirmed()
-		if result.IsConfirmed() {
-			if s.Closed == nil {
-				s.Closed = map[string]int{}
-			}
-			s.Closed[c.id.server.node]++
-		}
-		if s.remaining--; s.remaining == 0 {
-			e.afterUnlock = append(e.afterUnlock, func() { s.done(s.EnforcementResult) })
-		}
-	}
-}
-
-// afterKicks arranges for done to be called once all the given attempts to close connections have ended.
-func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.EnforcementResult)) {
-	if len(kicks) == 0 {
-		e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })
-		return
-	}
-	s := &kickWaiter{remaining: len(kicks), done: done}
-	for _, k := range kicks {
-		k.waiters = append(k.waiters, s)
-	}
-}
-
-// pendingKicks returns the pending kicks of the connections that match the filter.
-func (e *Enforcer) pendingKicks(match func(*connection) bool) (out []*kick) {
-	for _, k := range e.kicks {
-		if match(k.conn) {
-			out = append(out, k)
-		}
-	}
-	return out
-}
-
-func matchAll(*connection) bool { return true }
 
 // NumClosing returns the number of connections that still have a permission their user has lost, and whose server has
 // not yet confirmed closing them. It excludes connections that are closed only to force a reconnect. After the loss of

@@ -1,7 +1,6 @@
 package callout
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -160,7 +159,7 @@ func (f *enforcerFixture) connectWithAccess(cid int, a *access.Access) {
 
 // addHold sets a hold for a connection that this instance has admitted.
 func (f *enforcerFixture) addHold(cid uint64, h *releaseCounter, life time.Duration) {
-	f.cfg.Service.inflight.add(responseKey{"NA", cid}, h.release, life)
+	f.cfg.Service.inflight.add(responseKey{"NA", cid}, h.release, life, func() {})
 }
 
 // sendList delivers a server's connection list to the Enforcer. It contains these connections of the user, an hour old and
@@ -742,27 +741,6 @@ func TestASessionWithoutTags(t *testing.T) {
 	}
 }
 
-// A server did not confirm that a connection is closed. Nobody is admitted there until
-// all its connections are checked. The list of another user is not enough.
-func TestSingleUserListDoesNotMarkServerSwept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newEnforcerFixture(t)
-		w.connect(1)
-		w.applyChange(w.userChange(""), nil)
-		<-time.After(kickTimeout)
-		synctest.Wait()
-		for _, only := range []string{"UOTHER", ""} {
-			w.beginListing()
-			w.mu.Lock()
-			w.applyLists(sys.ConnectionLists{Began: time.Now(), Whole: map[string]*sys.Listing{"NA": {Server: "NA", Node: "n1"}}}, only)
-			w.unlock()
-			if swept := w.IsSwept("n1"); swept != (only == "") {
-				t.Errorf("after a list of %q the server is checked: %v", only, swept)
-			}
-		}
-	})
-}
-
 // An instance that was cut off, and cannot read the list of its own server yet, goes on
 // admitting nobody.
 func TestSweepLocalServerFailsWithoutList(t *testing.T) {
@@ -772,38 +750,10 @@ func TestSweepLocalServerFailsWithoutList(t *testing.T) {
 	}
 	nc.Close()
 	w := newEnforcerFixture(t)
-	w.cfg.Control = nc
+	w.lister = controlServers{nc}
 	if w.SweepLocalServer(t.Context()) {
 		t.Error("a server without a list counts as checked")
 	}
-}
-
-// The logins at a silent server cause no sweep while one runs, and the next one only after a pause.
-func TestUnsweptLoginsCauseFewSweeps(t *testing.T) {
-	nc, err := nats.Connect(nats.DefaultURL, nats.RetryOnFailedConnect(true), nats.SetCustomDialer(failingDialer{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	nc.Close()
-	synctest.Test(t, func(t *testing.T) {
-		w := newEnforcerFixture(t)
-		w.cfg.Control = nc
-		w.cfg.Peers = func(context.Context) ([]string, error) {
-			w.IsSwept("n1") // a login during the sweep
-			return nil, nil
-		}
-		w.sweep(t.Context()) // finds the server silent
-		w.sweep(t.Context())
-		if wait := time.Until(w.nextSweep); wait <= time.Second {
-			t.Errorf("after a login during a sweep, the next one follows in %s", wait)
-		}
-		if w.IsSwept("n1") {
-			t.Error("a server without a list counts as checked")
-		}
-		if wait := time.Until(w.nextSweep); wait != time.Second {
-			t.Errorf("after a login at the end of a sweep, the next one follows in %s", wait)
-		}
-	})
 }
 
 // failingDialer is a dialer that always fails.

@@ -30,15 +30,21 @@ func newInflightResponses() *inflightResponses {
 	return e
 }
 
-// add registers an authorization response for the duration life; hold is called when the response is removed. Call add
+// add registers an authorization response for the duration life; hold is called when the response is removed, and
+// expired if that is because of its age. Call add
 // before sending, because the connect event may arrive immediately. The returned function removes this response, but
 // not a later one with the same key.
-func (r *inflightResponses) add(k responseKey, hold func(), life time.Duration) (end func()) {
+func (r *inflightResponses) add(k responseKey, hold func(), life time.Duration, expired func()) (end func()) {
 	x := &inflightResponse{releaseHold: hold}
 	end = func() { r.release(k, x) }
 	r.mu.Lock()
 	old := r.byKey[k]
-	x.timer = time.AfterFunc(life, end)
+	x.timer = time.AfterFunc(life, func() {
+		if r.remove(k, x) != nil {
+			hold()
+			expired()
+		}
+	})
 	r.byKey[k] = x
 	r.mu.Unlock()
 	if old != nil { // a second CONNECT on one connection

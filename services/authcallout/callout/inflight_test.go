@@ -20,7 +20,7 @@ func (c *releaseCounter) want(t *testing.T, n int32) {
 
 func TestInflightReleasedOnConnectEvent(t *testing.T) {
 	e, h := newInflightResponses(), &releaseCounter{}
-	e.add(responseKey{"NA", 7}, h.release, time.Hour)
+	e.add(responseKey{"NA", 7}, h.release, time.Hour, func() {})
 	e.release(responseKey{"NA", 8}, nil)
 	e.release(responseKey{"NB", 7}, nil)
 	h.want(t, 0)
@@ -32,7 +32,7 @@ func TestInflightReleasedOnConnectEvent(t *testing.T) {
 func TestInflightReleasedOnExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, h := newInflightResponses(), &releaseCounter{}
-		e.add(responseKey{"NA", 7}, h.release, 5*time.Second)
+		e.add(responseKey{"NA", 7}, h.release, 5*time.Second, func() {})
 		<-time.After(5*time.Second - time.Nanosecond)
 		synctest.Wait()
 		h.want(t, 0)
@@ -45,9 +45,9 @@ func TestInflightReleasedOnExpiry(t *testing.T) {
 func TestInflightReplacedBySecondConnect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, first, second := newInflightResponses(), &releaseCounter{}, &releaseCounter{}
-		endFirst := e.add(responseKey{"NA", 7}, first.release, 2*time.Second)
+		endFirst := e.add(responseKey{"NA", 7}, first.release, 2*time.Second, func() {})
 		<-time.After(time.Second)
-		e.add(responseKey{"NA", 7}, second.release, 5*time.Second)
+		e.add(responseKey{"NA", 7}, second.release, 5*time.Second, func() {})
 		first.want(t, 1)
 		endFirst() // its timer may have fired just before, or it could not be sent
 		second.want(t, 0)
@@ -65,14 +65,14 @@ func TestWaitIdleReturnsWhenEmptyOrOnTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newInflightResponses()
 		e.waitIdle(time.Hour) // nothing to wait for
-		e.add(responseKey{"NA", 1}, new(releaseCounter).release, 2*time.Second)
-		e.add(responseKey{"NA", 2}, new(releaseCounter).release, 4*time.Second)
+		e.add(responseKey{"NA", 1}, new(releaseCounter).release, 2*time.Second, func() {})
+		e.add(responseKey{"NA", 2}, new(releaseCounter).release, 4*time.Second, func() {})
 		began := time.Now()
 		e.waitIdle(time.Hour)
 		if got := time.Since(began); got != 4*time.Second {
 			t.Errorf("waited %s, want 4s", got)
 		}
-		e.add(responseKey{"NA", 3}, new(releaseCounter).release, time.Hour)
+		e.add(responseKey{"NA", 3}, new(releaseCounter).release, time.Hour, func() {})
 		began = time.Now()
 		e.waitIdle(time.Second)
 		if got := time.Since(began); got != time.Second {

@@ -50,17 +50,31 @@ func (s *Service) describePlace(c *authRequest, v decision) (_ connlimit.Login, 
 	}, true
 }
 
-// takePlace counts a connection against the limits of its application account.
+// takePlace counts a connection against the limits of its application account, and as a replica of its program.
 func (t *connTable) takePlace(c *connection) {
-	if t.places != nil && c.isInApp() {
+	if !c.isInApp() {
+		return
+	}
+	c.owner.inApps++
+	if t.places != nil {
 		t.places.NoteOpened(c.id.client(), connlimit.Holder{Account: c.Login.Account, User: c.owner.key})
+	}
+	if t.rates != nil {
+		t.rates.countReplicas(c.rateLimitKey(), +1, time.Now())
 	}
 }
 
 // freePlace undoes takePlace.
 func (t *connTable) freePlace(c *connection) {
-	if t.places != nil && c.isInApp() {
+	if !c.isInApp() {
+		return
+	}
+	c.owner.inApps--
+	if t.places != nil {
 		t.places.NoteClosed(c.id.client())
+	}
+	if t.rates != nil {
+		t.rates.countReplicas(c.rateLimitKey(), -1, time.Now())
 	}
 }
 

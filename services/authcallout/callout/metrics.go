@@ -14,8 +14,9 @@ type Metrics struct {
 	queueDepth prometheus.Gauge
 	shed       prometheus.Counter
 
-	takeovers    prometheus.Counter
-	closedLogins *prometheus.CounterVec
+	takeovers       prometheus.Counter
+	closedLogins    *prometheus.CounterVec
+	unusedResponses prometheus.Counter
 }
 
 // NewMetrics registers the metrics of a Service.
@@ -45,11 +46,15 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Name: "unibus_auth_closed_total",
 			Help: "Logins closed without an answer, so that their clients try again, by reason.",
 		}, []string{"reason"}),
+		unusedResponses: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "unibus_auth_unused_total",
+			Help: "Admissions that expired before their server reported a connection, because it had stalled or died.",
+		}),
 	}
-	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "pace", "no_users", "restoring", "account_full", "grant_full"} {
+	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full"} {
 		m.closedLogins.WithLabelValues(reason)
 	}
-	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "anonymous", reasonMalformedToken, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
+	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "anonymous", reasonMalformedToken, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost", "unswept"}} {
 		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
 			m.requests.WithLabelValues(result, reason)
 		}
@@ -58,7 +63,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		m.closedLogins.WithLabelValues(reason)
 	}
 	m.requests.WithLabelValues("deny", workload.Expired)
-	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins)
+	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins, m.unusedResponses)
 	return m
 }
 

@@ -17,8 +17,8 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	e.unconfirmed.WithLabelValues("silent").Inc()
 	families, err := reg.Gather()
 	must(t, err)
-	if len(families) != 11 {
-		t.Errorf("%d metrics, want 11", len(families))
+	if len(families) != 12 {
+		t.Errorf("%d metrics, want 12", len(families))
 	}
 	problems, err := promlint.NewWithMetricFamilies(families).Lint()
 	must(t, err)

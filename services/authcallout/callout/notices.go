@@ -12,13 +12,13 @@ import (
 
 // notifyGainedAccess asks a user's clients to reconnect if their connections have fewer permissions, or expire earlier,
 // than the user's current access a allows. It also sends the user a notice about the new permissions.
-func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
+func (e *Enforcer) notifyGainedAccess(u *userConns, conns []*connection, before, a *access.Access) {
 	now := e.cfg.Now()
 	if !decide(a, nil, now).allow {
 		return
 	}
 	notified := false
-	for _, c := range u.conns {
+	for _, c := range conns {
 		s := c.WithAssumedRights(cmp.Or(before, a))
 		part, _ := a.ForLogin(s.Login, now)
 		if c.kick != nil || c.hintedAccess == a || part == nil {

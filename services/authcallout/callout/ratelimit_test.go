@@ -12,7 +12,7 @@ import (
 func TestConnectRateLimit(t *testing.T) {
 	pace, err := ParseRateLimit("10:30")
 	must(t, err)
-	c := &connectLimiter{limit: pace, refilledAt: map[bus.UserKey]time.Time{}}
+	c := newConnectLimiter(pace)
 	now := testTime
 	loop := func(who byte) (taken int) {
 		for range 100 {
@@ -38,5 +38,39 @@ func TestConnectRateLimit(t *testing.T) {
 		if _, err := ParseRateLimit(s); err == nil {
 			t.Errorf("%q is a pace", s)
 		}
+	}
+}
+
+func TestReplicasAreNoLoop(t *testing.T) {
+	const replicas = 1000
+	c := newConnectLimiter(RateLimit{PerSecond: 10, Burst: 30})
+	now := testTime
+	service, looping := bus.UserKey{1}, bus.UserKey{2}
+	connect := func(who bus.UserKey, stays bool) (admitted int) {
+		for ; admitted < replicas && c.allow(who, now); admitted++ {
+			c.countReplicas(who, +1, now)
+			if !stays {
+				c.countReplicas(who, -1, now)
+			}
+		}
+		return admitted
+	}
+	if n := connect(looping, false); n != 30 {
+		t.Errorf("a loop got in %d times", n)
+	}
+	for round := range 3 {
+		if n := connect(service, true); n != replicas {
+			t.Fatalf("round %d: %d replicas got in", round, n)
+		}
+		for range replicas { // as after a change of their grant
+			c.countReplicas(service, -1, now)
+		}
+	}
+	if n := connect(service, false) + connect(service, false); n != 1026 {
+		t.Errorf("a loop beside the replicas got in %d times", n)
+	}
+	now = now.Add(replicaMemory + time.Second)
+	if n := connect(service, false); n != 30 || len(c.replicas) != 1 {
+		t.Errorf("long after the replicas, a loop got in %d times, and %d credentials are remembered", n, len(c.replicas))
 	}
 }

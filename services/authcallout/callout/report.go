@@ -13,6 +13,9 @@ import (
 // reasonMalformedToken is the reason for a client that has sent a text that resembles a login token, but does not have its form.
 const reasonMalformedToken = "malformed_token"
 
+// reasonUnusedResponse is the reason for a client that was admitted, but whose server has reported no connection.
+const reasonUnusedResponse = "server_stalled"
+
 // tokenRemainsPattern matches what is left of a login token after a typo, a cut or a pair of quotes. A submatch is its ID.
 var tokenRemainsPattern = regexp.MustCompile(`(?i:ubt_)([0-9a-f]{16})?|([0-9a-f]{16})_[a-z2-7]{8}`)
 
@@ -39,6 +42,16 @@ func (s *Service) reportRefusal(c *authRequest, out outcome) {
 		Login: login, At: s.cfg.Now(), Node: c.serverName, Address: c.host, Client: truncateName([]byte(bus.RedactSecrets(c.clientName))),
 		Detail: c.request.describeWorkload(),
 	})
+}
+
+// reportUnusedResponse reports an admission from which no connection has come. The audit log says allow, but the server has died,
+// or has stalled for so long that it refuses the client.
+func (s *Service) reportUnusedResponse(c *authRequest) {
+	s.cfg.Metrics.unusedResponses.Inc()
+	s.reportRefusal(c, denyOutcome(reasonUnusedResponse))
+	if s.closer.isLogDue(reasonUnusedResponse, s.cfg.Now()) {
+		s.cfg.Log.Warn("a server has not used an admission in time, and may have refused a valid client", "server", c.serverName, "host", c.host)
+	}
 }
 
 // findRefusedUser returns the user that a refused client has claimed to be, if the records have that user. From a client that has

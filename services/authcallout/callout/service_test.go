@@ -189,7 +189,7 @@ func TestLeaseCheckedBeforeAndAfterMinting(t *testing.T) {
 	g.connect(t)
 	answer, user := g.wantAdmitted(t)
 	g.wantViewCalls(t, "hold lease access lease")
-	if user.Name != g.client.pub || answer.Expires != testTime.Add(2*time.Second).Unix() {
+	if user.Name != g.client.pub || answer.Expires != testTime.Add(8*time.Second).Unix() {
 		t.Errorf("admitted %s until %d", user.Name, answer.Expires)
 	}
 	if line := g.log.String(); !strings.Contains(line, "result=allow reason=active") || !strings.Contains(line, "handle=alice rooms=1") {
@@ -205,6 +205,33 @@ func TestResponseExpiresWithLease(t *testing.T) {
 	if answer, _ := g.wantAdmitted(t); answer.Expires != testTime.Add(900*time.Millisecond).Unix() {
 		t.Errorf("the answer lives until %d, longer than the lease", answer.Expires)
 	}
+}
+
+func TestResponseLastsAsLongAsTheLeaseAllows(t *testing.T) {
+	for _, c := range []struct {
+		leaseLeft  time.Duration
+		isAdmitted bool
+		want       time.Duration
+	}{{10, false, 8}, {5, false, 3}, {3, false, 2}, {1, false, 1}, {10, true, 2}, {1, true, 1}} {
+		if got := responseExpiry(testTime, testTime.Add(c.leaseLeft*time.Second), c.isAdmitted).Sub(testTime); got != c.want*time.Second {
+			t.Errorf("%d s of the lease are left, admitted %t: the response lasts %s, want %d s", c.leaseLeft, c.isAdmitted, got, c.want)
+		}
+	}
+}
+
+// The hold lasts until no server can use the response. Only then is a response without a connection reported.
+func TestUnusedResponseIsHeldAndReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newServiceFixture(t)
+		g.connect(t)
+		for ended, wait := range []time.Duration{11*time.Second - 1, 1} {
+			pass(wait)
+			if n := g.counterValue(t, "unibus_auth_unused_total"); int(n) != ended {
+				t.Errorf("%v unused responses, want %d", n, ended)
+			}
+			g.hold.want(t, int32(ended))
+		}
+	})
 }
 
 func TestNoResponseWithoutLease(t *testing.T) {
@@ -434,7 +461,7 @@ func TestRunDrainsQueueOnStop(t *testing.T) {
 		g := newServiceFixture(t)
 		m := g.requestParts(t).message(t)
 		for range 10 {
-			g.service.jobs <- g.newJob(m)
+			g.service.enqueue(g.newJob(m))
 		}
 		stopped, stop := context.WithCancel(t.Context())
 		stop()
@@ -456,7 +483,7 @@ func TestRunWaitsForBarriers(t *testing.T) {
 		g := newServiceFixture(t)
 		g.lookup = func() (*access.Access, error) { return nil, nil }
 		g.barrier = func() error { <-time.After(time.Second); return nil }
-		g.service.jobs <- g.newJob(g.requestParts(t).message(t))
+		g.service.enqueue(g.newJob(g.requestParts(t).message(t)))
 		stopped, stop := context.WithCancel(t.Context())
 		stop()
 		g.service.Run(stopped)

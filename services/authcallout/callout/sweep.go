@@ -12,18 +12,44 @@ import (
 	"unibus.internal/bus/sys"
 )
 
+// This file decides when the connections of a server are listed and checked, which is a sweep, and whether the server may admit
+// clients meanwhile. Each node has its own sweeps, so that a dead or slow one delays no other.
+
 const (
-	// sweepInterval and minSweepInterval are the longest and shortest time between two sweeps. A sweep fetches the
-	// servers' connection lists and checks every connection against its user's current access.
-	sweepInterval     = 30 * time.Second
-	minSweepInterval  = time.Second
-	sweepTimeout      = 2 * time.Second
-	limitCheckTimeout = 250 * time.Millisecond
-	// connEventTimeout is how long to wait for the connect event of a connection found in a server's list before
-	// treating the event as lost. It is measured from the listing, not from the connection's start, because the login
-	// may have been slow.
-	connEventTimeout = 3 * time.Second
+	// sweepInterval and minSweepInterval are the longest and shortest time between two sweeps of a node.
+	sweepInterval    = 30 * time.Second
+	minSweepInterval = time.Second
+	peersTimeout     = 2 * time.Second
+	// silenceTimeout is the time after which a server that has not answered is silent. It is shorter than the wait of a change's
+	// writer, so a server that a revoke names as not confirmed is silent by then.
+	silenceTimeout = 1500 * time.Millisecond
+	// listTimeout is how long a server may take for a ping, and then for its list. In a storm of logins that takes seconds, and to
+	// ask again would only add to its work.
+	listTimeout = lease.MaxLease
 )
+
+// connLister makes the requests of a sweep. Both wait until ctx ends.
+type connLister interface {
+	ping(ctx context.Context, node string) bool
+	list(ctx context.Context, node string) sys.ConnectionLists
+}
+
+// nodeSweep is the state of one node's sweeps.
+type nodeSweep struct {
+	isDue, isRunning bool
+	serverDoubt
+}
+
+// serverDoubt is what has gone wrong with a server since its last list.
+type serverDoubt struct {
+	isSilent         bool // a ping or a list has taken silenceTimeout
+	isCutOff         bool // no ping was answered for listTimeout, so it may have connections of which no event has arrived
+	hasForbiddenConn bool // it has not confirmed the kick of a connection that exceeds its user's rights
+}
+
+// stopsLogins reports whether the server must admit nobody until it is swept. A slow kick or a slow list alone is no reason: the
+// closed clients would come again, and keep the server slow. It is a pure function.
+func (d serverDoubt) stopsLogins() bool { return d.isCutOff || (d.isSilent && d.hasForbiddenConn) }
 
 // Run checks the connections on all servers against current permissions until ctx ends. It does so periodically, and
 // whenever scheduleSweep requests it. It also enforces the per-user connection limit.
@@ -45,253 +71,211 @@ func (e *Enforcer) Run(ctx context.Context) {
 	defer watching.Wait()
 	watching.Go(func() { e.renewAtNewLevel(ctx) })
 	watching.Go(func() { e.watchApps(ctx) })
-	for {
-		e.mu.Lock()
-		wait := e.nextSweep.Sub(e.cfg.Now())
-		silent := slices.Sorted(maps.Keys(e.unresponsiveNodes))
-		e.mu.Unlock()
-		sweep := wait <= minSweepInterval || len(silent) == 0
-		if !sweep {
-			wait = minSweepInterval
+	for ctx.Err() == nil {
+		for _, node := range e.takeDueNodes(ctx) {
+			watching.Go(func() { e.runSweep(ctx, node) })
 		}
-		timer := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
-			return
 		case <-e.wake:
-			timer.Stop()
-		case <-timer.C:
-			if sweep || e.anyNodeResponds(ctx, silent) {
-				e.sweep(ctx)
-			}
+		case <-time.After(e.untilNextSweep()):
 		}
 	}
 }
 
-// anyNodeResponds reports whether one of the unresponsive nodes responds again. Its server may still have connections that
-// must be closed.
-func (e *Enforcer) anyNodeResponds(ctx context.Context, nodes []string) bool {
-	ctx, cancel := context.WithTimeout(ctx, minSweepInterval/2)
-	defer cancel()
-	return sys.AnyResponds(ctx, e.cfg.Control, nodes)
+func (e *Enforcer) untilNextSweep() time.Duration {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.nextSweep.Sub(e.cfg.Now())
 }
 
-// scheduleSweep makes the next sweep start at t or earlier. The caller must hold mu.
-func (e *Enforcer) scheduleSweep(t time.Time) {
-	if !e.nextSweep.IsZero() && !t.Before(e.nextSweep) {
-		return
+// takeDueNodes returns the nodes whose sweeps are to start now.
+func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
+	areAllDue := e.untilNextSweep() <= 0
+	if areAllDue {
+		e.refreshPeers(ctx)
 	}
-	e.nextSweep = t
+	e.mu.Lock()
+	defer e.unlock()
+	if now := e.cfg.Now(); areAllDue {
+		e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
+	}
+	known := e.knownNodes()
+	for node, s := range e.sweeps {
+		if !s.isRunning && !slices.Contains(known, node) { // it was removed from the cluster
+			e.setDoubt(node, func(d *serverDoubt) { *d = serverDoubt{} })
+			e.unswept.Delete(node)
+			delete(e.sweeps, node)
+		}
+	}
+	for _, node := range known {
+		s := e.sweepOf(node)
+		s.isDue = s.isDue || areAllDue
+		if s.isDue && !s.isRunning {
+			s.isDue = false
+			s.isRunning = true
+			due = append(due, node)
+		}
+	}
+	return due
+}
+
+func (e *Enforcer) sweepOf(node string) *nodeSweep {
+	if e.sweeps[node] == nil {
+		e.sweeps[node] = &nodeSweep{}
+	}
+	return e.sweeps[node]
+}
+
+// scheduleSweep makes the next sweep of all nodes start at t or earlier. The caller must hold mu.
+func (e *Enforcer) scheduleSweep(t time.Time) {
+	if e.nextSweep.IsZero() || t.Before(e.nextSweep) {
+		e.nextSweep = t
+		e.wakeUp()
+	}
+}
+
+// sweepSoon requests a sweep of one node. The caller must hold mu.
+func (e *Enforcer) sweepSoon(node string) {
+	e.sweepOf(node).isDue = true
+	e.wakeUp()
+}
+
+func (e *Enforcer) wakeUp() {
 	select {
 	case e.wake <- struct{}{}:
 	default:
 	}
 }
 
-// sweep fetches the connection lists of all servers and closes the connections that current permissions do not allow.
-// It finds such connections only if a connection event was lost.
-func (e *Enforcer) sweep(ctx context.Context) {
-	e.mu.Lock()
-	now := e.cfg.Now()
-	e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
-	e.isSweeping = true
-	e.mu.Unlock()
-	e.refreshPeers(ctx)
-	lists := e.listConnections(ctx, "", sweepTimeout)
+// runSweep sweeps a node once its server answers. If that fails, the node stays due.
+func (e *Enforcer) runSweep(ctx context.Context, node string) {
+	earliestNext := time.After(minSweepInterval)
+	isSwept := e.awaitServer(ctx, node) && e.sweep(ctx, node)
+	select {
+	case <-ctx.Done():
+	case <-earliestNext:
+	}
 	e.mu.Lock()
 	defer e.unlock()
-	e.applyLists(lists, "")
-	e.setUnresponsiveNodes(lists.Missing)
-	e.isSweeping = false
-	e.sweptAt = e.cfg.Now()
+	s := e.sweepOf(node)
+	s.isRunning = false
+	s.isDue = s.isDue || !isSwept
+	e.wakeUp()
 }
 
-// SweepLocalServer fetches the connection list of the local nats-server and closes the connections that current
-// permissions do not allow. It reports whether the server confirmed closing all of them. An instance that was cut off
+// awaitServer reports whether a node's server answers a ping within listTimeout.
+func (e *Enforcer) awaitServer(ctx context.Context, node string) (responds bool) {
+	e.watchForSilence(ctx, node, func(ctx context.Context) { responds = e.lister.ping(ctx, node) })
+	if !responds && ctx.Err() == nil {
+		e.mu.Lock()
+		defer e.unlock()
+		e.setDoubt(node, func(d *serverDoubt) { d.isSilent, d.isCutOff = true, true })
+	}
+	return responds
+}
+
+// watchForSilence gives a request to a node's server listTimeout, and marks the server as silent if it takes silenceTimeout.
+func (e *Enforcer) watchForSilence(ctx context.Context, node string, request func(context.Context)) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		request(ctx)
+	}()
+	select {
+	case <-done:
+	case <-time.After(silenceTimeout):
+		e.mu.Lock()
+		e.setDoubt(node, func(d *serverDoubt) { d.isSilent = true })
+		e.unlock()
+		<-done
+	}
+}
+
+// sweep fetches the connection list of a node's server, and closes the connections that current permissions do not allow.
+// It finds such connections only if an event or a kick was lost. It reports whether the server has confirmed closing all of them.
+func (e *Enforcer) sweep(ctx context.Context, node string) bool {
+	var lists sys.ConnectionLists
+	e.beginListing()
+	e.watchForSilence(ctx, node, func(ctx context.Context) { lists = e.lister.list(ctx, node) })
+	done := make(chan lease.EnforcementResult, 1)
+	e.mu.Lock()
+	e.applyLists(lists, "")
+	if len(lists.Missing) > 0 {
+		e.unlock()
+		return false
+	}
+	e.setDoubt(node, func(d *serverDoubt) { *d = serverDoubt{} })
+	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == node }), func(r lease.EnforcementResult) { done <- r })
+	e.unlock()
+	if result := <-done; result.Unproven {
+		return false
+	}
+	e.mu.Lock()
+	defer e.unlock()
+	if !e.sweepOf(node).stopsLogins() {
+		e.unswept.Delete(node)
+	}
+	return true
+}
+
+// SweepLocalServer sweeps the local nats-server, and reports whether that has succeeded under a lease. An instance that was cut off
 // from the cluster calls it before admitting clients again, because its server kept all connections open in the
 // meantime.
 func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, kickTimeout)
-	defer cancel()
-	e.beginListing()
-	lists := sys.List(ctx, e.cfg.Control, []string{e.cfg.Node}, "", e.cfg.Now)
-	done := make(chan lease.EnforcementResult, 1)
 	e.mu.Lock()
-	if _, held := e.view.Lease(); !held {
-		lists.Missing = append(lists.Missing, e.cfg.Node) // the lease has ended again
-	} else {
+	_, heldBefore := e.view.Lease()
+	if heldBefore {
 		e.checkAllUsers()
 	}
-	e.applyLists(lists, "")
-	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == e.cfg.Node }), func(w lease.EnforcementResult) { done <- w })
 	e.unlock()
-	if len(lists.Missing) > 0 {
-		return false
-	}
-	select {
-	case w := <-done:
-		return !w.Unproven
-	case <-ctx.Done():
-		return false
-	}
+	isSwept := heldBefore && e.sweep(ctx, e.cfg.Node)
+	_, heldAfter := e.view.Lease()
+	return isSwept && heldAfter
 }
 
-// IsSwept reports whether the connections on node's server have been checked since that server was last unresponsive.
-// If not, it schedules a check. The Service admits no client on that server until then, because connections that became
-// forbidden during the outage must be closed first.
+// IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became
+// forbidden meanwhile are closed. Every login asks, so it waits for no lock.
 func (e *Enforcer) IsSwept(node string) bool {
-	e.mu.Lock()
-	defer e.unlock()
-	silent := e.unresponsiveNodes[node]
-	for _, s := range e.table.servers {
-		silent = silent || (s.unresponsive && s.node == node)
-	}
-	isUnconfirmed := func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed } // a kick that the server has not confirmed
-	silent = silent || e.pendingKicks(isUnconfirmed) != nil
-	// An overloaded server is silent too. If each login at that server caused a sweep, the sweeps would follow each other without
-	// a pause, and keep it overloaded. An extra sweep right after a successful one could even find the server silent again.
-	if silent && !e.isSweeping {
-		e.scheduleSweep(e.sweptAt.Add(minSweepInterval))
-	}
-	return !silent
+	_, isUnswept := e.unswept.Load(node)
+	return !isUnswept
 }
 
-// setUnresponsiveNodes records which nodes did not respond. Their connections are unknown, and must not count as closed.
-func (e *Enforcer) setUnresponsiveNodes(missing []string) {
-	current := map[string]bool{}
-	for _, n := range missing {
-		current[n] = true
-		if !e.unresponsiveNodes[n] {
-			e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("a server does not list its connections", "server", n) })
-		}
-	}
-	for n := range e.unresponsiveNodes {
-		if !current[n] {
-			e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("a server lists its connections again", "server", n) })
-		}
-	}
-	for _, s := range e.table.servers {
-		if current[s.node] {
-			s.unresponsive = true
-		}
-	}
-	e.unresponsiveNodes = current
-	e.cfg.Metrics.unresponsiveServers.Set(float64(len(current)))
-}
-
-// applyLists updates the table from the servers' connection lists. Call it once after each beginListing.
-func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
-	for _, list := range l.Whole {
-		e.applyServerList(list, l.Began, only)
-	}
-	e.pendingLists--
-	if e.pendingLists == 0 {
-		e.closedWhileListing = nil
+// noteUnconfirmedKick requests the sweep that repeats a kick. The caller must hold mu.
+func (e *Enforcer) noteUnconfirmedKick(c *connection) {
+	node := c.id.server.node
+	e.sweepSoon(node)
+	if a, _ := e.view.Access(c.owner.key); e.view.State().Exceeds(c.Session, a) {
+		e.setDoubt(node, func(d *serverDoubt) { d.hasForbiddenConn = true })
 	}
 }
 
-// applyServerList updates the connection table from one server's connection list, and closes the connections that are
-// not allowed. If only is not empty, the list covers just the user with that nkey.
-func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string) {
-	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
-	if only == "" { // otherwise another user may have a connection there that must be closed: see IsSwept
-		s.unresponsive = false
+// setDoubt changes what is in doubt about a node's server, and stops its logins if that follows. Only a sweep lets them go on.
+// The caller must hold mu.
+func (e *Enforcer) setDoubt(node string, change func(*serverDoubt)) {
+	d := &e.sweepOf(node).serverDoubt
+	wasSilent := d.isSilent
+	change(d)
+	if d.stopsLogins() {
+		e.unswept.Store(node, true)
 	}
-	for _, old := range e.table.servers {
-		if old.node == s.node && old != s { // an earlier run of the same server
-			e.removeServer(old)
+	switch {
+	case d.isSilent && !wasSilent:
+		for _, s := range e.table.servers { // their connections are unknown, and must not count as closed
+			s.unresponsive = s.unresponsive || s.node == node
 		}
-	}
-	listed := make(map[uint64]bool, len(l.Rows))
-	for _, row := range l.Rows {
-		listed[row.CID] = true
-		id := connID{s, row.CID}
-		if e.closedWhileListing[id] || e.serviceKeys[string(row.User)] {
-			continue
-		}
-		if c := e.table.byID[id]; c != nil && c.owner.nkey == string(row.User) {
-			e.recheckConn(c)
-			e.scheduleLimitCheck(c.owner)
-		} else if c := e.handleConnect(s, row, "sweep"); c.kick != nil && c.Revision != 0 { // without tags it may never have had the lost right
-			e.awaitingEvent[c.id] = true
-			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(c) })
-		}
-	}
-	for _, c := range e.table.connsOnServer(s, only) {
-		if !listed[c.id.cid] && c.firstSeen.Before(began) {
-			e.handleDisconnect(c.id)
-		}
+		e.cfg.Metrics.unresponsiveServers.Inc()
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("a server does not list its connections", "server", node) })
+	case wasSilent && !d.isSilent:
+		e.cfg.Metrics.unresponsiveServers.Dec()
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("a server lists its connections again", "server", node) })
 	}
 }
 
-// recheckConn checks an already known connection that appears in a server's list against the user's current access. If
-// the server was unreachable, the client may have missed a request to reconnect. checkUser repeats such a request if it
-// was about new permissions; the renewal timer repeats any other.
-func (e *Enforcer) recheckConn(c *connection) {
-	if c.kick != nil {
-		return
-	}
-	a, _ := e.view.Access(c.owner.key)
-	exceeds := func() bool { return e.view.State().Exceeds(c.Session, a) }
-	if _, held := e.view.Lease(); !held {
-		// A server that returns from a partition forces an election, which can end all leases. Repeating a kick needs none.
-		if c.closeUnconfirmed && e.view.Complete() && exceeds() {
-			e.kick(c, "narrowed")
-		}
-		return
-	}
-	if c.closeUnconfirmed && !exceeds() {
-		c.closeUnconfirmed = false
-		c.hintedAccess = nil
-		if c.renewTimer != nil {
-			c.renewTimer.Stop()
-			e.scheduleRenewal(c)
-		}
-	}
-	e.checkUser(c.owner, "narrowed")
-}
-
-// reportMissedEvent logs and counts a forbidden connection that was found only in a server's connection list. It does
-// nothing if the connection's connect event has arrived in the meantime.
-func (e *Enforcer) reportMissedEvent(c *connection) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if !e.awaitingEvent[c.id] {
-		return
-	}
-	delete(e.awaitingEvent, c.id)
-	e.cfg.Metrics.sweepFindings.Inc()
-	e.cfg.Log.Error("a sweep found a forbidden connection", "key", truncateForLog(c.owner.nkey), "server",
-		c.id.server.node, "client", c.id.cid, "host", c.host)
-}
-
-// removeServer removes a server that has ended, with its connections.
-func (e *Enforcer) removeServer(s *server) {
-	for _, c := range e.table.connsOnServer(s, "") {
-		e.handleDisconnect(c.id)
-	}
-	delete(e.table.servers, s.id)
-}
-
-// listConnections fetches the connection lists of the servers, for one user or, if user is empty, for all. It waits up
-// to timeout for every cluster node and every server in the connection table.
-func (e *Enforcer) listConnections(ctx context.Context, user string, timeout time.Duration) sys.ConnectionLists {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return sys.List(ctx, e.cfg.Control, e.beginListing(), user, e.cfg.Now)
-}
-
-// beginListing marks the start of a fetch of connection lists, and returns the nodes that must respond. Until
-// applyLists is called, the Enforcer remembers each closed connection, because a list may be older than the disconnect
-// event.
-func (e *Enforcer) beginListing() []string {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.pendingLists++
-	if e.closedWhileListing == nil {
-		e.closedWhileListing = map[connID]bool{}
-	}
+// knownNodes returns the names of the nodes that must list their connections. The caller must hold mu.
+func (e *Enforcer) knownNodes() []string {
 	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum, no other node is known
 	for _, n := range e.peers {
 		nodes[n] = true
@@ -305,7 +289,7 @@ func (e *Enforcer) beginListing() []string {
 // refreshPeers updates the list of cluster nodes, which are the nodes that store the KV buckets. Each is expected to
 // list its connections, even if it has never sent an event.
 func (e *Enforcer) refreshPeers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peersTimeout)
 	defer cancel()
 	peers, err := e.cfg.Peers(ctx)
 	if err != nil {

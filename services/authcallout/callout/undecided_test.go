@@ -104,7 +104,8 @@ func (f *closeFixture) receive(t *testing.T, p *requestParts) {
 	m := p.message(t)
 	m.Reply = replySubject("n1", "login")
 	f.service.handleRequest(m)
-	j := <-f.service.jobs
+	<-f.service.jobs.ready
+	j := f.service.jobs.pop(testTime)
 	j.respond = f.respond
 	f.handleAndWait(t, j)
 }
@@ -276,13 +277,24 @@ func TestWithdrawnClaimLetsTheLoginBeClosed(t *testing.T) {
 	}
 }
 
+func TestShedLoginIsClosed(t *testing.T) {
+	f := newCloseFixture(t)
+	j := f.newJob(f.requestParts(t).message(t))
+	j.received = testTime.Add(-Deadline - 1)
+	f.handleAndWait(t, j)
+	f.timers[0]()
+	if n := f.counterValue(t, "unibus_auth_closed_total", "overloaded"); f.kicks != 1 || n != 1 {
+		t.Errorf("%d kicks, and %v are counted", f.kicks, n)
+	}
+}
+
 func TestStaleAndForgedRequestsCloseNothing(t *testing.T) {
 	f := newCloseFixture(t)
 	forged := f.requestParts(t)
 	forged.signer = f.client
 	for _, isOnlyObserved := range []bool{false, true} {
 		stale := f.newJob(f.requestParts(t).message(t))
-		stale.received = testTime.Add(-Deadline - 1)
+		stale.received = testTime.Add(-maxRequestAge - 1)
 		for _, j := range []authJob{stale, f.newJob(forged.message(t))} {
 			j.isOnlyObserved = isOnlyObserved
 			f.handleAndWait(t, j)

@@ -3,6 +3,7 @@ package callout
 import (
 	"context"
 	"encoding/json"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -12,8 +13,16 @@ import (
 // connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. The configuration of every release allows it, and kicks.
 const connzSubject = "sys.connz"
 
-// controlServers implements loginServers with a connection to account CTRL.
+// controlServers implements loginServers and connLister with a connection to account CTRL.
 type controlServers struct{ control *nats.Conn }
+
+func (cs controlServers) ping(ctx context.Context, node string) bool {
+	return sys.AnyResponds(ctx, cs.control, []string{node})
+}
+
+func (cs controlServers) list(ctx context.Context, node string) sys.ConnectionLists {
+	return sys.ListNode(ctx, cs.control, node, time.Now)
+}
 
 func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outcome {
 	return sys.Kick(ctx, cs.control, c.serverID, c.clientID)
