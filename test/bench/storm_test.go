@@ -104,7 +104,7 @@ func (r reconnectResult) String() string {
 }
 
 // measureReconnects connects all clients to one node, kills it, and waits until all are back.
-// The clients have the default settings, except that they never stop reconnecting.
+// The clients have the default settings, except that they wait for 5 s and never stop reconnecting.
 func (w *world) measureReconnects(t testing.TB, users []*team.Person) (s reconnectResult) {
 	t.Helper()
 	const node, each = stormNode, stormConnsPerUser
