@@ -55,7 +55,7 @@ func TestSeriesOfUserWritesPauses(t *testing.T) {
 			a := &Attempt{storeCore: core}
 			defer a.End()
 			a.lockWrites(t.Context(), allUsersFilter)
-			time.Sleep(time.Millisecond)
+			<-time.After(time.Millisecond)
 		}
 		for range 64 {
 			write()
@@ -63,7 +63,7 @@ func TestSeriesOfUserWritesPauses(t *testing.T) {
 		for range 64 {
 			go write()
 		}
-		time.Sleep(time.Second)
+		<-time.After(time.Second)
 		synctest.Wait()
 		if view.barriers != 4 {
 			t.Errorf("%d pauses, want 4", view.barriers)

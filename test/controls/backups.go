@@ -53,7 +53,7 @@ var backupControls = []Control{
 		[]Test{{Dir: streamIODir, Name: "TestInterimSettings"}},
 	},
 	{
-		"restore-start", "a restored consumer at the start of its stream skips its backlog when another server leads it",
+		"restore-zero-state", "a restored consumer at the start of its stream skips its backlog when another server leads it",
 		[]Edit{{streamIODir + "/consumers.go", "s.markStarted(state)", "state"}},
 		[]Test{{Dir: "test/accounts", Name: "TestRestoredConsumersChooseNoNewStart", WantMessage: "has skipped"}},
 	},

@@ -39,7 +39,7 @@ func TestPagesOfConnectionsShareOneList(t *testing.T) {
 		read(1, connectionQuery{}, 2)
 		read(2, connectionQuery{After: "n1/499"}, 3)
 		read(1, connectionQuery{After: "n1/499", Account: "shop"}, 4)
-		time.Sleep(6 * time.Second)
+		<-time.After(6 * time.Second)
 		read(1, connectionQuery{After: "n1/499"}, 5)
 	})
 }

@@ -19,7 +19,7 @@ func TestLoginsPostponeSurveys(t *testing.T) {
 			go func() {
 				for range logins {
 					tracker.handleEvent(login)
-					time.Sleep(10 * time.Millisecond)
+					<-time.After(10 * time.Millisecond)
 				}
 			}()
 			began := time.Now()
