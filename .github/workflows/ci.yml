@@ -51,15 +51,17 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/cache/restore@v5 # each night goes on where the last has ended
         with:
-          path: bin/verify/results.jsonl
+          path: bin/verify
           key: soak-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: soak-
       - run: make soak FOR=4h
         timeout-minutes: 345
+      - run: find bin/verify -name "*.log" -mtime +30 -delete
+        if: always()
       - uses: actions/cache/save@v5
         if: always()
         with:
-          path: bin/verify/results.jsonl
+          path: bin/verify
           key: soak-${{ github.run_id }}-${{ github.run_attempt }}
       - uses: actions/upload-artifact@v6 # make verify reads it before a release
         if: always()

@@ -80,6 +80,10 @@ func (g *gate) readRow(fields []string, all []job) error {
 	return nil
 }
 
+func (g *gate) isExcused(failure result) bool {
+	return slices.ContainsFunc(g.excuses, func(e excuse) bool { return e.job == failure.Job && strings.HasPrefix(e.commit, failure.Commit) })
+}
+
 func (g *gate) has(name string) bool { return g.times[name] > 0 }
 
 // estimate returns how long jobs of the list take if that many may run at a time.

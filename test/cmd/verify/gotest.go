@@ -40,7 +40,7 @@ func (r *runner) attempt(ctx context.Context, t try) (result, error) {
 	if err != nil {
 		return result{}, err
 	}
-	res := result{Job: t.name, Revision: t.revision, Seed: t.seed, Commit: commit, Started: time.Now().UTC()}
+	res := result{Job: t.name, Revision: t.revision, Seed: t.seed, IsNamed: r.selection.only != nil, Commit: commit, Started: time.Now().UTC()}
 	res.Log = filepath.Join("logs", t.name+res.Started.Format("-20060102-150405.000.log"))
 	path := filepath.Join(r.resultsDir, res.Log)
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {

@@ -38,6 +38,7 @@ type result struct {
 	Job      string    `json:"job"`
 	Revision string    `json:"revision,omitempty"` // of the job
 	Seed     uint64    `json:"seed"`
+	IsNamed  bool      `json:"named,omitempty"` // somebody has asked for this job with ONLY
 	Status   status    `json:"status"`
 	Commit   string    `json:"commit"`
 	Started  time.Time `json:"started"`
@@ -140,13 +141,15 @@ func (h *history) at(j job, commit string) result {
 	return h.findLast(j, func(r result) bool { return r.Commit == commit })
 }
 
-// openFailures returns the failures of a job that no later pass has closed, which takes the same seed and another source.
+// openFailures returns the failures of a job that no later pass has closed. That takes the same seed, another source, and
+// somebody who names the job: a rare loss would otherwise be forgotten after any commit, with its log unread.
 func (h *history) openFailures(j job) (open []result) {
 	for _, r := range h.of(j) {
 		switch {
 		case r.Status == failed:
+			open = slices.DeleteFunc(open, func(same result) bool { return same.Seed == r.Seed && same.Commit == r.Commit })
 			open = append(open, r)
-		case r.Status.isGreen():
+		case r.Status.isGreen() && r.IsNamed:
 			open = slices.DeleteFunc(open, func(failure result) bool {
 				// An uncommitted change may be taken back, so it mends only what was uncommitted too.
 				isLasting := !hasUncommittedChanges(r.Commit) || hasUncommittedChanges(failure.Commit)

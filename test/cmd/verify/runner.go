@@ -101,7 +101,8 @@ func (r *runner) runDue(ctx context.Context) error {
 	var due []job
 	var length string
 	if r.isSoak() {
-		due = r.soakOrder()
+		awaitsPerson := func(j job) bool { return r.selection.only == nil && len(r.history.openFailures(j)) > 0 }
+		due = slices.DeleteFunc(r.soakOrder(), awaitsPerson)
 		length = "for " + r.soakTime.String()
 	} else {
 		due = r.gateOrder(commit)
@@ -156,7 +157,8 @@ func (r *runner) nextTry(j job, commit string) try {
 	if last := r.history.last(j); last.Status == inconclusive && last.Commit == commit {
 		return try{job: j, seed: last.Seed, isSecond: true}
 	}
-	if failures := r.history.openFailures(j); len(failures) > 0 {
+	if failures := r.history.openFailures(j); len(failures) > 0 && failures[0].Seed != r.seed {
+		fmt.Fprintf(r.out, "%s repeats seed %d, with which it has failed\n", j.name, failures[0].Seed)
 		return try{job: j, seed: failures[0].Seed} // only that seed can show that the fault is mended
 	}
 	return try{job: j, seed: r.seed}

@@ -175,10 +175,19 @@ func TestLossInTheFirstTryFailsTheGate(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newSample(t, "func TestA(t *testing.T) { tier.Long(t); if ran(t) == 1 {"+fault+"} }")
 			s.expect(runner{}, errNotPassed, "TestA", ": 1 failed\n")
-			s.expect(runner{soakTime: time.Hour}, errNotPassed, "TestA TestA", `passed +\S+/TestA in`, ": 1 failed\n")
+			s.expect(runner{soakTime: time.Hour, selection: only("A")}, errNotPassed, "TestA TestA", `passed +\S+/TestA in`, ": 1 failed\n")
 			s.expect(runner{}, errNotPassed, "TestA TestA", ": 1 failed\n")
 		})
 	}
+}
+
+func TestNoLaterCommitForgetsARareLoss(t *testing.T) {
+	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); if ran(t) == 1 { t.Error("message 7 is lost") } }`)
+	night := runner{soakTime: time.Hour}
+	s.expect(night, errNotPassed, "TestA")
+	s.commit = "second"
+	s.expect(night, errNotPassed, "TestA", "0 jobs to run", "a failure stands until")
+	s.expect(runner{}, errSoakFailure, "TestA TestA", ": 1 passed")
 }
 
 func TestFailedSetUpGetsASecondTryAlone(t *testing.T) {
@@ -231,7 +240,7 @@ func TestRandom(t *testing.T) { tier.Long(t); if tier.Seed(t) == 7 { t.Error("me
 	s.expect(runner{}, errSoakFailure, "", `blocked by +\S+/TestRandom, which failed at first with seed 7`)
 
 	s.list = list + "excuse test/sample/TestRandom first the test miscounts"
-	s.expect(runner{}, nil, "")
+	s.expect(runner{}, nil, "", `excused +\S+/TestRandom`, "results for 2 of the 2 other jobs")
 	again := runner{soakTime: time.Hour, seed: 8, selection: only("Random")}
 	s.expect(again, errNotPassed, "", `failed +\S+ at second with seed 7`)
 	s.expect(runner{}, errSoakFailure, "")

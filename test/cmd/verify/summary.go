@@ -10,10 +10,12 @@ import (
 	"time"
 )
 
+const mendAdvice = "mend it, commit, and run make soak ONLY=JOB"
+
 var (
 	errNotPassed   = errors.New("not all jobs have passed")
 	errUncommitted = errors.New("a release needs all results at one commit, and there are uncommitted changes")
-	errSoakFailure = errors.New("a failure in the soak blocks the release: mend it and run make soak ONLY=JOB, or excuse it in " + gateFile)
+	errSoakFailure = errors.New("an earlier failure blocks the release: " + mendAdvice + ", or excuse it in " + gateFile)
 )
 
 // summarizeGate prints the results at a commit, and returns an error unless they are green. Of the whole list it says
@@ -21,7 +23,7 @@ var (
 func (r *runner) summarizeGate(commit string) error {
 	counts := r.printResults(r.selected, func(j job) result { return r.history.at(j, commit) })
 	r.printSecondTries(func(first result) bool { return first.Commit == commit })
-	isBlocked := r.selection.isWhole() && r.printBlockingFailures()
+	isBlocked := r.selection.isWhole() && r.printOpenFailures()
 	fmt.Fprintf(r.out, "%d jobs at %s: %s\n", len(r.selected), commit, formatCounts(counts))
 	if r.listOnly {
 		fmt.Fprintf(r.out, "they take about %s without builds, %d at a time\n", formatMinutes(r.gate.estimate(r.selected, r.parallel)), r.parallel)
@@ -48,14 +50,16 @@ func (r *runner) summarizeGate(commit string) error {
 func (r *runner) summarizeSoak() error {
 	jobs := r.soakOrder()
 	counts := r.printResults(jobs, func(j job) result {
-		if failures := r.unexcusedFailures(j); len(failures) > 0 {
-			return failures[0]
+		if failures := r.history.openFailures(j); len(failures) > 0 {
+			return failures[len(failures)-1]
 		}
 		return r.history.last(j)
 	})
 	r.printSecondTries(func(first result) bool { return first.Started.After(r.began) })
 	fmt.Fprintf(r.out, "%d jobs: %s\n", len(jobs), formatCounts(counts))
-	if oldest := r.history.lastPass(jobs[0]); oldest.Status != pending {
+	if counts[failed] > 0 {
+		fmt.Fprintln(r.out, "a failure stands until you", mendAdvice)
+	} else if oldest := r.history.lastPass(jobs[0]); oldest.Status != pending {
 		fmt.Fprintf(r.out, "each has passed since %s UTC\n", oldest.Started.Format(time.DateTime))
 	}
 	if counts[passed]+counts[unavailable]+counts[pending] < len(jobs) {
@@ -64,24 +68,25 @@ func (r *runner) summarizeSoak() error {
 	return nil
 }
 
-func (r *runner) unexcusedFailures(j job) []result {
-	return slices.DeleteFunc(r.history.openFailures(j), func(failure result) bool {
-		return slices.Contains(r.gate.excuses, excuse{j.name, failure.Commit})
-	})
-}
-
-// printBlockingFailures prints the failures of any job that are neither mended nor excused, and reports whether there are any.
-func (r *runner) printBlockingFailures() (found bool) {
+// printOpenFailures prints the failures of any job that are not mended, and reports whether one of them lacks an excuse.
+func (r *runner) printOpenFailures() (isBlocked bool) {
+	soaked := 0
 	for _, j := range r.all {
-		for _, failure := range r.unexcusedFailures(j) {
-			found = true
-			fmt.Fprintf(r.out, "%-12s %s, which failed at %s with seed %d\n", "blocked by", j.name, failure.Commit, failure.Seed)
-			if !r.gate.has(j.name) {
-				r.printDetails(failure)
+		if !r.gate.has(j.name) && r.history.last(j).Status != pending {
+			soaked++
+		}
+		for _, failure := range r.history.openFailures(j) {
+			verdict := "excused"
+			if !r.gate.isExcused(failure) {
+				verdict = "blocked by"
+				isBlocked = true
 			}
+			fmt.Fprintf(r.out, "%-12s %s, which failed at %s with seed %d\n", verdict, j.name, failure.Commit, failure.Seed)
+			fmt.Fprintf(r.out, "%14s %s\n", "", filepath.Join(r.resultsDir, failure.Log))
 		}
 	}
-	return found
+	fmt.Fprintf(r.out, "the soak has results for %d of the %d other jobs in %s\n", soaked, len(r.all)-len(r.gate.jobs), r.resultsDir)
+	return isBlocked
 }
 
 // printResults prints the results that need attention, or all for a list, and counts them.
