@@ -81,12 +81,11 @@ func (s *serverClient) withHolders(nodes []string) []string {
 
 // sweepTimeoutAfter returns how long to wait for the servers after a change with these acknowledgements. An auth service
 // acknowledges through the server of its own node, so that server was running a moment ago.
-func (s *serverClient) sweepTimeoutAfter(ctx context.Context, proven lease.Proven) time.Duration {
-	nodes, err := s.nodeNames(ctx, false)
+func sweepTimeoutAfter(proven lease.Proven, nodes []string) time.Duration {
 	hasNotAcked := func(node string) bool {
 		return !slices.ContainsFunc(proven.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
 	}
-	if err != nil || len(proven.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
+	if len(proven.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
 		return sweepTimeout
 	}
 	return busySweepTimeout

@@ -36,8 +36,12 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	if len(users) == 1 {
 		only = users[0]
 	}
-	timeout := a.servers.sweepTimeoutAfter(ctx, res.Proven)
-	lists, err := a.servers.listConnections(ctx, only, "", timeout)
+	var lists sys.ConnectionLists
+	nodes, err := a.servers.nodeNames(ctx, false)
+	timeout := sweepTimeoutAfter(res.Proven, nodes)
+	if err == nil {
+		lists, err = a.servers.listConnections(ctx, only, "", timeout)
+	}
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
