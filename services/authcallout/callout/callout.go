@@ -475,7 +475,7 @@ func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), 
 		return
 	}
 	kept = true
-	unsent := s.inflight.add(responseKey{c.serverID, c.clientID}, release, expires.Sub(now)+expiryMargin, func() {
+	unsent := s.inflight.add(c.key(), release, expires.Sub(now)+expiryMargin, func() {
 		if !isAdmitted {
 			s.reportUnusedResponse(c)
 		}

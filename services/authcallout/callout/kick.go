@@ -15,7 +15,7 @@ import (
 
 const (
 	// kickTimeout is how long a server that has kicks to handle may confirm none. It bounds how long an unresponsive server
-	// can delay the acknowledgement of a change. A server that is only slow gets all the time that it needs.
+	// can delay the acknowledgement of a change. A server that is only slow gets up to a lease: see expireKick.
 	kickTimeout = time.Second
 	// remoteKickWindow is how many kicks may be on their way to the server of another node. That node's own auth service sends all
 	// at once, before the clients that reconnect can slow the server down. So most of the others need never be sent.
