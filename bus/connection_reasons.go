@@ -96,6 +96,7 @@ func refusalReasons() map[string]Explanation {
 			"unibusctl conn list --account {account}",
 		},
 		"pace": {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
+		"overloaded": {"more clients came at once than the node could admit", "The client tries again. If this lasts, add processors.", nextStatus},
 		"server_stalled": {
 			"the login was allowed, but the node's server stalled or died before it admitted the client",
 			"The client may have seen a refusal. Restart the program if it has stopped.", nextStatus,

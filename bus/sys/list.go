@@ -59,16 +59,20 @@ type ConnectionLists struct {
 // for the servers named in nodes until ctx is done. A node that does not respond is listed in Missing, and must not be assumed
 // to have no connections. The result also includes any other servers that respond.
 func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
-	return list(ctx, nc, nodes, "", user, now)
+	return list(ctx, nc, nodes, "", user, now, func() {})
 }
 
-// ListNode is like List for all users, but asks only the server of one node.
-func ListNode(ctx context.Context, nc *nats.Conn, node string, now func() time.Time) ConnectionLists {
-	return list(ctx, nc, []string{node}, node, "", now)
+// ListNode is like List for all users, but asks only the server of one node. It also gives up if one page takes pageTimeout.
+func ListNode(ctx context.Context, nc *nats.Conn, node string, pageTimeout time.Duration) ConnectionLists {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timeout := time.AfterFunc(pageTimeout, cancel)
+	defer timeout.Stop()
+	return list(ctx, nc, []string{node}, node, "", time.Now, func() { timeout.Reset(pageTimeout) })
 }
 
 // list asks the server of the node asked, or every server if that is empty.
-func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string, now func() time.Time) ConnectionLists {
+func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string, now func() time.Time, onPage func()) ConnectionLists {
 	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
 	open := map[string]*Listing{}
 	waiting := slices.Clone(nodes)
@@ -96,6 +100,7 @@ func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string
 		if !ok || p.errText != "" {
 			continue
 		}
+		onPage()
 		l := open[p.server]
 		if l == nil {
 			l = &Listing{Server: p.server, Node: p.node}

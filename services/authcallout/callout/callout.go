@@ -354,6 +354,7 @@ func (s *Service) shed(j authJob) {
 	}
 	if c, err := s.decoder.open(j.msg); err == nil {
 		s.scheduleClose(j, c, "overloaded")
+		s.reportRefusal(c, closeOutcome("overloaded", nil))
 	}
 }
 

@@ -3,7 +3,6 @@ package callout
 import (
 	"context"
 	"encoding/json"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -21,7 +20,7 @@ func (cs controlServers) ping(ctx context.Context, node string) bool {
 }
 
 func (cs controlServers) list(ctx context.Context, node string) sys.ConnectionLists {
-	return sys.ListNode(ctx, cs.control, node, time.Now)
+	return sys.ListNode(ctx, cs.control, node, answerTimeout)
 }
 
 func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outcome {

@@ -23,9 +23,13 @@ const (
 	// silenceTimeout is the time after which a server that has not answered is silent. It is shorter than the wait of a change's
 	// writer, so a server that a revoke names as not confirmed is silent by then.
 	silenceTimeout = 1500 * time.Millisecond
-	// listTimeout is how long a server may take for a ping, and then for its list. In a storm of logins that takes seconds, and to
-	// ask again would only add to its work.
-	listTimeout = lease.MaxLease
+	// answerTimeout is how long a server may take for a ping, or for one page of its list. In a storm of logins that takes seconds,
+	// and to start again would only add to its work.
+	answerTimeout = lease.MaxLease
+	// listTimeout is the limit for all pages together.
+	listTimeout = 2 * time.Minute
+	// joinListTimeout is how long logins wait for the list of the local server: see SweepLocalServer.
+	joinListTimeout = 3 * time.Second
 )
 
 // connLister makes the requests of a sweep. Both wait until ctx ends.
@@ -37,19 +41,19 @@ type connLister interface {
 // nodeSweep is the state of one node's sweeps.
 type nodeSweep struct {
 	isDue, isRunning bool
-	serverDoubt
+	serverFaults
 }
 
-// serverDoubt is what has gone wrong with a server since its last list.
-type serverDoubt struct {
+// serverFaults is what has gone wrong with a server since its last list.
+type serverFaults struct {
 	isSilent         bool // a ping or a list has taken silenceTimeout
-	isCutOff         bool // no ping was answered for listTimeout, so it may have connections of which no event has arrived
+	isCutOff         bool // no ping was answered for answerTimeout, so it may have connections of which no event has arrived
 	hasForbiddenConn bool // it has not confirmed the kick of a connection that exceeds its user's rights
 }
 
 // stopsLogins reports whether the server must admit nobody until it is swept. A slow kick or a slow list alone is no reason: the
 // closed clients would come again, and keep the server slow. It is a pure function.
-func (d serverDoubt) stopsLogins() bool { return d.isCutOff || (d.isSilent && d.hasForbiddenConn) }
+func (d serverFaults) stopsLogins() bool { return d.isCutOff || (d.isSilent && d.hasForbiddenConn) }
 
 // Run checks the connections on all servers against current permissions until ctx ends. It does so periodically, and
 // whenever scheduleSweep requests it. It also enforces the per-user connection limit.
@@ -103,7 +107,7 @@ func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
 	known := e.knownNodes()
 	for node, s := range e.sweeps {
 		if !s.isRunning && !slices.Contains(known, node) { // it was removed from the cluster
-			e.setDoubt(node, func(d *serverDoubt) { *d = serverDoubt{} })
+			e.setFaults(node, func(d *serverFaults) { *d = serverFaults{} })
 			e.unswept.Delete(node)
 			delete(e.sweeps, node)
 		}
@@ -164,20 +168,20 @@ func (e *Enforcer) runSweep(ctx context.Context, node string) {
 	e.wakeUp()
 }
 
-// awaitServer reports whether a node's server answers a ping within listTimeout.
+// awaitServer reports whether a node's server answers a ping within answerTimeout.
 func (e *Enforcer) awaitServer(ctx context.Context, node string) (responds bool) {
-	e.watchForSilence(ctx, node, func(ctx context.Context) { responds = e.lister.ping(ctx, node) })
+	e.watchForSilence(ctx, node, answerTimeout, func(ctx context.Context) { responds = e.lister.ping(ctx, node) })
 	if !responds && ctx.Err() == nil {
 		e.mu.Lock()
 		defer e.unlock()
-		e.setDoubt(node, func(d *serverDoubt) { d.isSilent, d.isCutOff = true, true })
+		e.setFaults(node, func(d *serverFaults) { d.isSilent, d.isCutOff = true, true })
 	}
 	return responds
 }
 
-// watchForSilence gives a request to a node's server listTimeout, and marks the server as silent if it takes silenceTimeout.
-func (e *Enforcer) watchForSilence(ctx context.Context, node string, request func(context.Context)) {
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+// watchForSilence makes a request to a node's server, and marks the server as silent if it takes silenceTimeout.
+func (e *Enforcer) watchForSilence(ctx context.Context, node string, timeout time.Duration, request func(context.Context)) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
@@ -188,7 +192,7 @@ func (e *Enforcer) watchForSilence(ctx context.Context, node string, request fun
 	case <-done:
 	case <-time.After(silenceTimeout):
 		e.mu.Lock()
-		e.setDoubt(node, func(d *serverDoubt) { d.isSilent = true })
+		e.setFaults(node, func(d *serverFaults) { d.isSilent = true })
 		e.unlock()
 		<-done
 	}
@@ -199,18 +203,17 @@ func (e *Enforcer) watchForSilence(ctx context.Context, node string, request fun
 func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	var lists sys.ConnectionLists
 	e.beginListing()
-	e.watchForSilence(ctx, node, func(ctx context.Context) { lists = e.lister.list(ctx, node) })
-	done := make(chan lease.EnforcementResult, 1)
+	e.watchForSilence(ctx, node, listTimeout, func(ctx context.Context) { lists = e.lister.list(ctx, node) })
 	e.mu.Lock()
 	e.applyLists(lists, "")
 	if len(lists.Missing) > 0 {
 		e.unlock()
 		return false
 	}
-	e.setDoubt(node, func(d *serverDoubt) { *d = serverDoubt{} })
-	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == node }), func(r lease.EnforcementResult) { done <- r })
+	e.setFaults(node, func(d *serverFaults) { *d = serverFaults{} })
+	kicked := e.watchKicks(node)
 	e.unlock()
-	if result := <-done; result.Unproven {
+	if result := <-kicked; result.Unproven {
 		return false
 	}
 	e.mu.Lock()
@@ -221,9 +224,19 @@ func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	return true
 }
 
-// SweepLocalServer sweeps the local nats-server, and reports whether that has succeeded under a lease. An instance that was cut off
-// from the cluster calls it before admitting clients again, because its server kept all connections open in the
-// meantime.
+// watchKicks returns the result of the kicks that are pending on a node, once they have ended. The caller must hold mu.
+func (e *Enforcer) watchKicks(node string) <-chan lease.EnforcementResult {
+	done := make(chan lease.EnforcementResult, 1)
+	kicks := e.pendingKicks(func(c *connection) bool { return c.id.server.node == node })
+	e.afterKicks(kicks, func(r lease.EnforcementResult) { done <- r })
+	return done
+}
+
+// SweepLocalServer sweeps the local nats-server under a lease, and reports whether this instance may admit clients again. One that
+// was cut off from the cluster calls it first, because its server kept all connections open in the meantime.
+//
+// A server that is only too busy for its list need not finish it. The waiting clients are what keeps it busy, so the list, and with
+// it the end of a forbidden connection that no event has shown, comes sooner if they are admitted.
 func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	e.mu.Lock()
 	_, heldBefore := e.view.Lease()
@@ -231,9 +244,22 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 		e.checkAllUsers()
 	}
 	e.unlock()
-	isSwept := heldBefore && e.sweep(ctx, e.cfg.Node)
+	listCtx, cancel := context.WithTimeout(ctx, joinListTimeout)
+	defer cancel()
+	isSwept := heldBefore && (e.sweep(listCtx, e.cfg.Node) || e.isOnlyBusy(ctx, e.cfg.Node))
 	_, heldAfter := e.view.Lease()
 	return isSwept && heldAfter
+}
+
+// isOnlyBusy reports whether a node's server answers, and has closed every connection that is known to be forbidden.
+func (e *Enforcer) isOnlyBusy(ctx context.Context, node string) bool {
+	responds := e.awaitServer(ctx, node)
+	e.mu.Lock()
+	e.sweepSoon(node)
+	kicked := e.watchKicks(node)
+	hasForbiddenConn := e.sweepOf(node).hasForbiddenConn
+	e.unlock()
+	return responds && !hasForbiddenConn && !(<-kicked).Unproven
 }
 
 // IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became
@@ -248,14 +274,14 @@ func (e *Enforcer) noteUnconfirmedKick(c *connection) {
 	node := c.id.server.node
 	e.sweepSoon(node)
 	if a, _ := e.view.Access(c.owner.key); e.view.State().Exceeds(c.Session, a) {
-		e.setDoubt(node, func(d *serverDoubt) { d.hasForbiddenConn = true })
+		e.setFaults(node, func(d *serverFaults) { d.hasForbiddenConn = true })
 	}
 }
 
-// setDoubt changes what is in doubt about a node's server, and stops its logins if that follows. Only a sweep lets them go on.
+// setFaults changes the faults of a node's server, and stops its logins if that follows. Only a sweep lets them go on.
 // The caller must hold mu.
-func (e *Enforcer) setDoubt(node string, change func(*serverDoubt)) {
-	d := &e.sweepOf(node).serverDoubt
+func (e *Enforcer) setFaults(node string, change func(*serverFaults)) {
+	d := &e.sweepOf(node).serverFaults
 	wasSilent := d.isSilent
 	change(d)
 	if d.stopsLogins() {

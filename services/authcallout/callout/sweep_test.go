@@ -19,6 +19,7 @@ type slowServers struct {
 	silentUntil time.Time
 	rows        []sys.Connection // of n1
 	listed      []string
+	listTime    time.Duration // of each list
 }
 
 func (s *slowServers) ping(ctx context.Context, node string) bool {
@@ -36,7 +37,15 @@ func (s *slowServers) ping(ctx context.Context, node string) bool {
 	}
 }
 
-func (s *slowServers) list(_ context.Context, node string) sys.ConnectionLists {
+func (s *slowServers) list(ctx context.Context, node string) sys.ConnectionLists {
+	s.mu.Lock()
+	wait := s.listTime
+	s.mu.Unlock()
+	select {
+	case <-time.After(wait):
+	case <-ctx.Done():
+		return sys.ConnectionLists{Missing: []string{node}}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.listed = append(s.listed, node)
@@ -97,6 +106,38 @@ func TestSlowListStopsNoLogins(t *testing.T) {
 		}
 		servers.wantListed(t, "n2", "n1")
 	})
+}
+
+// After a gap in its lease, an instance admits clients although a storm of logins keeps its server from finishing a list.
+func TestBusyServerIsJoinedWithoutItsList(t *testing.T) {
+	for name, c := range map[string]struct {
+		silence         time.Duration
+		isRevoked, want bool
+	}{
+		"busy":                      {want: true},
+		"silent":                    {silence: time.Minute},
+		"with a revoked connection": {isRevoked: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, servers := runWithSilence(t, c.silence)
+				servers.mu.Lock()
+				servers.listTime = 40 * time.Second
+				servers.mu.Unlock()
+				if c.isRevoked {
+					f.applyChange(f.userChange(""), nil)
+				}
+				began := time.Now()
+				if got := f.SweepLocalServer(t.Context()); got != c.want || time.Since(began) > 15*time.Second {
+					t.Errorf("admits clients: %t, after %s", got, time.Since(began))
+				}
+				if c.want {
+					pass(41 * time.Second)
+					servers.wantListed(t, "n1")
+				}
+			})
+		})
+	}
 }
 
 func TestSlowKickStopsNoLogins(t *testing.T) {

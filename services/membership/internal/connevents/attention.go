@@ -57,7 +57,7 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 // themselves, and the alerts of the cluster tell of it. A suspension is meant to keep clients waiting.
 func isOwnFault(e event) bool {
 	switch e.Reason {
-	case "no_lease", "no_barrier", "lease_lost", "unswept", "server_stalled", "no_users", "restoring", "pace", "suspended":
+	case "no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "server_stalled", "no_users", "restoring", "pace", "suspended":
 		return false
 	case "token", "malformed_token", "workload_unknown_key": // nothing else tells of pasted keys that are stale
 		return true
