@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,33 +22,36 @@ func TestReplicasStopNoLogins(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	const size = 2000
 	s := startCrowdedUnibus(t, size, true)
-	t.Logf("%+v", s.measure(size, 1))
+	var f crowdFigures
+	s.measure(size, &f)
+	t.Logf("%+v", f)
 	t.Log(s.revokeCrowd())
 }
 
 // BenchmarkConnections compares many connections to an application account with as many to bare servers. Only one cluster runs at
-// a time. It runs once, regardless of b.N.
+// a time. Each round has a new one, because a restart spreads the clients unevenly. It runs once, regardless of b.N.
 func BenchmarkConnections(b *testing.B) {
 	rounds := sized(3, 1)
 	out := table{os.Stdout}
-	out.head("%d crashes and restarts of each cluster.", rounds)
+	out.head("%d clusters of each kind, with a crash and a restart.", rounds)
 	for _, size := range sized([]int{1000, 10_000}, []int{200}) {
 		for _, users := range []string{"shared", "each"} {
 			name := fmt.Sprintf("%d/%s", size, users)
+			isShared := users == "shared"
 			var bare, ours crowdFigures
-			b.Run(name+"/bare", func(b *testing.B) {
-				bare = startCrowdedBare(b, size, users == "shared").measure(size, rounds)
-				bare.print(out, "bare servers, "+name)
-			})
-			b.Run(name+"/unibus", func(b *testing.B) {
-				s := startCrowdedUnibus(b, size, users == "shared")
-				ours = s.measure(size, rounds)
-				ours.print(out, "unibus, "+name)
-				if users == "shared" {
-					out.row("  revoke of their user", "15 s", "%s", s.revokeCrowd())
-				}
-			})
-			if bare.crash != nil && ours.crash != nil {
+			for round := 1; round <= rounds; round++ {
+				b.Run(fmt.Sprint(name, "/bare/", round), func(b *testing.B) { startCrowdedBare(b, size, isShared).measure(size, &bare) })
+				b.Run(fmt.Sprint(name, "/unibus/", round), func(b *testing.B) {
+					s := startCrowdedUnibus(b, size, isShared)
+					s.measure(size, &ours)
+					if isShared {
+						out.row("revoke, "+name, "15 s", "%s", s.revokeCrowd())
+					}
+				})
+			}
+			bare.print(out, "bare servers, "+name)
+			ours.print(out, "unibus, "+name)
+			if len(bare.restart) == rounds && len(ours.restart) == rounds {
 				out.ratioRow("all back after a crash / bare, "+name, "at most 2x", ours.crash, bare.crash)
 				out.ratioRow("all back after a restart / bare, "+name, "at most 3x", ours.restart, bare.restart)
 			}
@@ -63,7 +64,7 @@ type crowdedSite struct {
 	*world
 	services []cluster.Service
 	login    func(client int) nats.Option
-	other    nats.Option
+	other    string // the other user's part of a URL
 	crowd    *crowd
 }
 
@@ -80,7 +81,7 @@ func startCrowdedUnibus(t testing.TB, size int, isShared bool) *crowdedSite {
 	return &crowdedSite{
 		world: b.world, services: cluster.Services(),
 		login: func(client int) nats.Option { return nats.Token(tokens[b.users[client%users]]) },
-		other: nats.Token(tokens[b.users[users]]),
+		other: tokens[b.users[users]],
 	}
 }
 
@@ -105,48 +106,55 @@ func startCrowdedBare(t testing.TB, size int, isShared bool) *crowdedSite {
 	user := func(n int) nats.Option { return nats.UserInfo(fmt.Sprint("u", n), fmt.Sprint("p", n)) }
 	return &crowdedSite{
 		world: &world{&team.World{Cluster: c, T: t, TLSConfig: trust}}, services: []cluster.Service{cluster.NATS},
-		login: func(client int) nats.Option { return user(client % users) }, other: user(users),
+		login: func(client int) nats.Option { return user(client % users) }, other: fmt.Sprintf("u%d:p%[1]d", users),
 	}
 }
 
 func (s *crowdedSite) isBare() bool { return len(s.services) == 1 }
 
 type crowdFigures struct {
-	firstLogins           float64   // seconds
+	firstLogins, lag      []float64 // seconds, by round
 	percent, kib          []float64 // at rest, by service: of a processor on each node; of all nodes for each connection
 	crash, lease, restart []float64 // seconds, by round; restart counts from lease
 	refusals              int64
 }
 
 func (f crowdFigures) print(out table, name string) {
+	if f.firstLogins == nil {
+		return
+	}
 	out.row(name+": first logins", "", "%.1f s", f.firstLogins)
 	out.row("  at rest, % of a processor: server, auth, membership", "services: 3", "%.1f", f.percent)
 	out.row("  KiB for each connection, on all nodes together", "", "%.0f", f.kib)
 	out.row("  all back after a crash", "", "%.1f s", f.crash)
 	out.row("  after a restart: first lease; from then, all back", "", "%.1f; %.1f s", f.lease, f.restart)
+	out.row("  longest wait inside the clients' own process", "", "%.1f s", f.lag)
 	out.row("  refusals", "0", "%d", f.refusals)
 }
 
-func (s *crowdedSite) measure(size, rounds int) (f crowdFigures) {
+// measure adds one round to f. Only the first round measures the cluster at rest.
+func (s *crowdedSite) measure(size int, f *crowdFigures) {
 	empty := figures(s.services, s.memory)
 	began := time.Now()
 	s.crowd = connectCrowd(s.T, s.world, size, s.login)
-	f.firstLogins = time.Since(began).Seconds()
-	f.percent = s.measureRest()
-	for i, mib := range figures(s.services, s.memory) {
-		f.kib = append(f.kib, 3*1024*(mib-empty[i])/float64(size))
+	f.firstLogins = append(f.firstLogins, time.Since(began).Seconds())
+	if f.percent == nil {
+		f.percent = s.measureRest()
+		for i, mib := range figures(s.services, s.memory) {
+			f.kib = append(f.kib, 3*1024*(mib-empty[i])/float64(size))
+		}
 	}
-	for range rounds {
-		f.crash = append(f.crash, s.crowd.timeReturn(s.T, s.crowd.countOn(s.Node(stormNode)), func() { s.Kill(stormNode) }))
-		s.wantNobodyPaced()
-		f.restart = append(f.restart, s.crowd.timeReturn(s.T, size, func() { f.lease = append(f.lease, s.restartAll()) }))
-		s.wantNobodyPaced()
-		s.WaitHealthy(time.Minute)
+	f.crash = append(f.crash, s.crowd.timeReturn(s.T, s.crowd.countOn(s.Node(stormNode)), func() { s.Kill(stormNode) }))
+	s.wantNobodyPaced()
+	f.restart = append(f.restart, s.crowd.timeReturn(s.T, size, func() { f.lease = append(f.lease, s.restartAll()) }))
+	s.wantNobodyPaced()
+	s.WaitHealthy(time.Minute)
+	f.lag = append(f.lag, s.crowd.lag.Seconds())
+	refusals := s.crowd.refusals.Load()
+	f.refusals += refusals
+	if refusals > 0 && !s.isBare() {
+		s.T.Errorf("%d valid logins were refused", refusals)
 	}
-	if f.refusals = s.crowd.refusals.Load(); f.refusals > 0 && !s.isBare() {
-		s.T.Errorf("%d valid logins were refused", f.refusals)
-	}
-	return f
 }
 
 func (s *crowdedSite) wantNobodyPaced() {
@@ -167,37 +175,6 @@ func (s *crowdedSite) measureRest() (percent []float64) {
 		percent = append(percent, 100*(ms-before[i])/3/float64(period.Milliseconds()))
 	}
 	return percent
-}
-
-// logInBeside lets the other user log in twice a second while do runs.
-func (s *crowdedSite) logInBeside(do func()) (tries, failures int) {
-	var logins sync.WaitGroup
-	var failed atomic.Int64
-	logIn := func(node int) {
-		nc, err := nats.Connect(s.NATSURL(node), s.other, nats.Secure(s.TLSConfig), nats.IgnoreDiscoveredServers())
-		if err != nil {
-			failed.Add(1)
-			return
-		}
-		nc.Close()
-	}
-	done := make(chan struct{})
-	logins.Go(func() {
-		for {
-			tries++
-			node := 1 + tries%3
-			logins.Go(func() { logIn(node) })
-			select {
-			case <-done:
-				return
-			case <-time.After(500 * time.Millisecond):
-			}
-		}
-	})
-	do()
-	close(done)
-	logins.Wait()
-	return tries, int(failed.Load())
 }
 
 // restartAll kills and starts all nodes. It returns the seconds from their start until an auth service has a lease.
@@ -233,6 +210,9 @@ func (s *crowdedSite) revokeCrowd() string {
 	})
 	if r.Code != 0 {
 		s.T.Errorf("the revoke is not confirmed: %s%s", r.Stdout, r.Stderr)
+	}
+	if failures == tries {
+		s.T.Errorf("all %d logins of another user have failed during the revoke", tries)
 	}
 	cluster.WaitFor(s.T, cluster.Patience, "all clients to have lost their connections", func() error {
 		if left := want - s.crowd.drops.Load(); left > 0 {

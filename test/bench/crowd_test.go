@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,6 +24,9 @@ type crowd struct {
 
 	drops, returns     atomic.Int64
 	failures, refusals atomic.Int64 // of attempts
+
+	// lag is the longest time that a goroutine of this process was seen to wait for a processor. The clients' timeouts run meanwhile.
+	lag time.Duration
 }
 
 // connectCrowd connects size clients, a few at a time, evenly to all nodes.
@@ -112,6 +116,9 @@ func (c *crowd) timeReturn(t testing.TB, dropped int, event func()) float64 {
 	event()
 	began := time.Now()
 	cluster.WaitFor(t, crowdPatience, "all clients to be back", func() error {
+		yielded := time.Now()
+		runtime.Gosched()
+		c.lag = max(c.lag, time.Since(yielded))
 		if out := max(want, c.drops.Load()) - c.returns.Load(); out > 0 {
 			return fmt.Errorf("%d are not", out)
 		}

@@ -49,6 +49,36 @@ func BenchmarkFirstHour(b *testing.B) {
 	}
 }
 
+// BenchmarkGrants measures unibusctl apply for new users with one grant each, and a revoke that another admin makes meanwhile.
+func BenchmarkGrants(b *testing.B) {
+	t := table{os.Stdout}
+	t.head("New users with a grant each.")
+	for _, size := range sized([]int{1000, 10_000}, []int{200}) {
+		b.Run(fmt.Sprint(size), func(b *testing.B) {
+			w := newWorld(b, cluster.Options{Accounts: []string{"shop"}})
+			w.WriteAdminSeed(w.Admin)
+			w.AddUser("leaver")
+			var users, grants strings.Builder
+			for u := range size {
+				fmt.Fprintf(&users, "  user-%d: {key: %s}\n", u, team.NewPerson(b, "x").Key().NKey())
+				fmt.Fprintf(&grants, "      user-%d: full\n", u)
+			}
+			file := w.write("access.yaml", "users:\n"+users.String()+"accounts:\n  shop:\n    users:\n"+grants.String())
+			revoked := make(chan string, 1)
+			revoke := time.AfterFunc(time.Duration(size)*5*time.Millisecond, func() { // about half way
+				began := time.Now()
+				err := w.CLICommand(nil, "user", "revoke", "leaver", "--yes").Run()
+				revoked <- fmt.Sprintf("%.2f s, confirmed: %t", time.Since(began).Seconds(), err == nil)
+			})
+			defer revoke.Stop()
+			t.row(fmt.Sprint("apply of ", size), "", "%s", w.measureCommand("apply", file, "--yes"))
+			if !revoke.Stop() {
+				t.row("  a revoke meanwhile", "15 s", "%s", <-revoked)
+			}
+		})
+	}
+}
+
 // migrationCost is the time that the migration of a team took.
 type migrationCost struct {
 	took time.Duration

@@ -54,6 +54,20 @@ func TestKickClosesAWaitingLogin(t *testing.T) {
 	}
 }
 
+// A server answers a request for a connection that it does not have. Otherwise sys.AnyResponds would take it for cut off.
+func TestListOfAnAbsentConnectionIsAnswered(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	system := startWithCallout(t).connect(t, 0, "sys")
+	m, err := system.Request("$SYS.REQ.SERVER.PING.CONNZ", []byte(`{"cid":1,"auth":true}`), cluster.Patience)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(string(m.Data), `"connections":[]`) {
+		t.Errorf("the server lists %s", m.Data)
+	}
+}
+
 // A server lists an admitted login with its account. Otherwise an auth service could close a login that another
 // auth service has admitted.
 func TestAdmittedLoginIsListedWithItsAccount(t *testing.T) {

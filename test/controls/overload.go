@@ -1,0 +1,40 @@
+package controls
+
+// overloadControls has the controls for thousands of connections, and for servers that are slow.
+var overloadControls = []Control{
+	{
+		"linear-checks", "the replicas of one service stop everybody's logins",
+		[]Edit{{calloutDir + "/enforce.go", "a == u.checkedAccess {", "false {"}},
+		[]Test{{Dir: calloutDir, Name: "TestWorkDoesNotGrowWithAUsersConnections"}},
+	},
+	{
+		"slow-list", "a slow list closes all logins, which keeps the server slow",
+		[]Edit{{calloutDir + "/sweep.go", "(d.isSilent && d.hasForbiddenConn)", "d.isSilent"}},
+		[]Test{{Dir: calloutDir, Name: "TestSlowListStopsNoLogins"}},
+	},
+	{
+		"busy-server", "after a gap in the leases, a storm of logins never ends",
+		[]Edit{{calloutDir + "/sweep.go", " || e.isOnlyBusy(ctx, e.cfg.Node)", ""}},
+		[]Test{{Dir: calloutDir, Name: "TestBusyServerIsJoinedWithoutItsList"}},
+	},
+	{
+		"busy-server-kicks", "a busy server admits users beside a revoked one who is still connected",
+		[]Edit{{calloutDir + "/sweep.go", "return responds && !hasF", "return responds || !hasF"}},
+		[]Test{{Dir: calloutDir, Name: "TestBusyServerIsJoinedWithoutItsList"}},
+	},
+	{
+		"newest-first", "an overloaded auth service admits only clients that have left",
+		[]Edit{{calloutDir + "/queue.go", "age < backlogAge ||", "true ||"}},
+		[]Test{{Dir: calloutDir, Name: "TestOverloadedQueueTakesTheNewestFirst"}},
+	},
+	{
+		"replicas-burst", "the replicas of a service are slowed down like a loop",
+		[]Edit{{calloutDir + "/ratelimit.go", "loginsPerReplica*furtherReplicas", "0*furtherReplicas"}},
+		[]Test{{Dir: calloutDir, Name: "TestReplicasAreNoLoop"}},
+	},
+	{
+		"long-admission", "a server that stalls for some seconds refuses valid programs",
+		[]Edit{{calloutDir + "/callout.go", "max(short, leaseLeft-maxClockSkew)", "short"}},
+		[]Test{{Dir: "test/access", Name: "TestStalledServerRefusesNoValidLogin", WantMessage: "failed after a short stall"}},
+	},
+}
