@@ -57,6 +57,9 @@ type Consequences struct {
 	// that the change sets or brings forward.
 	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the new expiry of the user or of a grant"`
 
+	// StillEnded lists the workload logins that have ended with an earlier grant for an account that the user now gets again.
+	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"workload logins that ended with an earlier grant, and that the new one does not bring back"`
+
 	// LeftIn lists the application accounts in which the user loses rights. What the user has set up there keeps running, whatever
 	// their rights are now: streams with their schedules and republishing, and push consumers.
 	LeftIn []AppAccount `json:"left_in,omitempty" doc:"accounts in which the user loses rights, and what they have set up goes on"`
@@ -99,6 +102,7 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 	c.Ended.Hooks = selectWhere(before.Seen.Hooks, step.endsHook)
 	c.Ended.Invites = selectWhere(before.Seen.Invites, step.endsInvite)
 	c.Expiring = step.expiring()
+	c.StillEnded = selectWhere(before.Workloads, step.leavesEnded)
 	c.LeftIn = step.leftIn()
 	c.Left.Hooks = selectWhere(before.Seen.Hooks, step.leavesHook)
 	if !step.staysAdmin() {
@@ -162,6 +166,10 @@ func (a UserAccess) tokenEnd(t LoginTokenInfo, now time.Time) TokenEnd {
 	return a.record(now).TokenEnd(token, now)
 }
 
+func (a UserAccess) workloadEnd(w WorkloadInfo, now time.Time) TokenEnd {
+	return a.record(now).WorkloadEnd(w.WorkloadLogin, now)
+}
+
 // record returns the part of the user's record on which the end of their login tokens and workload logins depends.
 func (a UserAccess) record(now time.Time) User {
 	var grants []AccountGrant
@@ -174,12 +182,16 @@ func (a UserAccess) record(now time.Time) User {
 
 // tokenExpiry returns the earliest of the expiries of t, of its user, and of their access to its account. nil means never.
 func (a UserAccess) tokenExpiry(t LoginTokenInfo, now time.Time) *time.Time {
-	end := earlier(t.ExpiresAt, a.User.FixedExpiry())
+	return earlier(earlier(t.ExpiresAt, a.User.FixedExpiry()), a.accountExpiry(t.Account, now))
+}
+
+// accountExpiry returns when the last of the user's grants for an account ends. nil means never, or that they have none.
+func (a UserAccess) accountExpiry(account AppAccount, now time.Time) (end *time.Time) {
 	for _, g := range a.validGrants(now) {
 		if next := g.next(); next != nil {
 			g = *next
 		}
-		if g.Account == t.Account && !g.Limited { // when limits expire, the group's grant goes on
+		if g.Account == account && !g.Limited { // when limits expire, the group's grant goes on
 			end = earlier(end, g.ExpiresAt)
 		}
 	}
@@ -227,13 +239,13 @@ func (s userStep) endedTokens() (ended []LoginTokenInfo) {
 
 func (s userStep) endedWorkloads() (ended []WorkloadInfo) {
 	for _, w := range s.before.Workloads {
-		if s.before.record(s.now).WorkloadEnd(w.WorkloadLogin, s.now) != "" {
+		if s.before.workloadEnd(w, s.now) != "" {
 			continue
 		}
 		if i := slices.IndexFunc(s.after.Workloads, func(next WorkloadInfo) bool { return next.ID == w.ID }); i >= 0 {
 			w.Ended = s.after.Workloads[i].Ended
 		}
-		if w.Ended = s.after.record(s.now).WorkloadEnd(w.WorkloadLogin, s.now); w.Ended != "" {
+		if w.Ended = s.after.workloadEnd(w, s.now); w.Ended != "" {
 			ended = append(ended, w)
 		}
 	}
@@ -253,7 +265,10 @@ func (s userStep) expiresSooner() bool {
 }
 
 func (s userStep) expiring() Credentials {
-	c := Credentials{Tokens: selectWhere(s.before.Tokens, s.shortensToken)}
+	c := Credentials{
+		Tokens:    selectWhere(s.before.Tokens, s.shortensToken),
+		Workloads: selectWhere(s.before.Workloads, s.shortensWorkload),
+	}
 	if !s.expiresSooner() {
 		return c
 	}
@@ -269,6 +284,19 @@ func (s userStep) expiring() Credentials {
 func (s userStep) shortensToken(t LoginTokenInfo) bool {
 	goesOn := s.before.tokenEnd(t, s.now) == "" && s.after.tokenEnd(t, s.now) == "" && !s.replacesKey()
 	return goesOn && outlasts(s.before.tokenExpiry(t, s.now), s.after.tokenExpiry(t, s.now))
+}
+
+// shortensWorkload is like shortensToken. Only the grant counts, because a workload login outlasts its machine's expiry.
+func (s userStep) shortensWorkload(w WorkloadInfo) bool {
+	goesOn := s.before.workloadEnd(w, s.now) == "" && s.after.workloadEnd(w, s.now) == ""
+	return goesOn && outlasts(s.before.accountExpiry(w.Account, s.now), s.after.accountExpiry(w.Account, s.now))
+}
+
+// leavesEnded reports whether w has ended with a grant, and the change gives that account again.
+func (s userStep) leavesEnded(w WorkloadInfo) bool {
+	_, hadGrant := s.before.record(s.now).GrantFor(w.Account, s.now)
+	_, hasGrant := s.after.record(s.now).GrantFor(w.Account, s.now)
+	return !hadGrant && hasGrant && s.before.workloadEnd(w, s.now) == TokenGrantEnded
 }
 
 func (s userStep) leftIn() (accounts []AppAccount) {

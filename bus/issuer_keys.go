@@ -58,7 +58,8 @@ func ParseIssuerKeys(keySet []byte) ([]IssuerKey, error) {
 		}
 	}
 	if len(keys) == 0 {
-		return nil, E(Invalid, "the key set has no signing key: RSA of %d to %d bits, ECDSA or Ed25519", minRSABits, maxRSABits)
+		return nil, E(Invalid, "the key set has no signing key: RSA of %d to %d bits, ECDSA or Ed25519, whose use is sig, jwt-svid or absent",
+			minRSABits, maxRSABits)
 	}
 	slices.SortFunc(keys, func(a, b IssuerKey) int { return cmp.Compare(a.ID, b.ID) })
 	for i := 1; i < len(keys); i++ {
@@ -76,7 +77,7 @@ func signingKeyOf(jwk jose.JSONWebKey) (_ IssuerKey, isUsable bool) {
 	case *ecdsa.PublicKey, ed25519.PublicKey:
 		isUsable = true
 	}
-	signs := jwk.Use == "" || jwk.Use == "sig"
+	signs := jwk.Use == "" || jwk.Use == "sig" || jwk.Use == "jwt-svid" // the last is of a SPIFFE bundle
 	hasPlainNames := len(jwk.KeyID) <= maxKeyIDLength && len(jwk.Algorithm) <= maxNameLength && isPrintableLine(jwk.KeyID+jwk.Algorithm)
 	der, err := x509.MarshalPKIXPublicKey(jwk.Key)
 	return IssuerKey{ID: jwk.KeyID, Algorithm: jwk.Algorithm, Public: der}, isUsable && signs && hasPlainNames && err == nil

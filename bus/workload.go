@@ -28,7 +28,7 @@ const (
 type WorkloadRule struct {
 	Issuer  IssuerName `json:"issuer"`
 	Account AppAccount `json:"app_account"`
-	Claims  []Claim    `json:"claims" doc:"a token must have each of them, with exactly this value"`
+	Claims  []Claim    `json:"claims" doc:"a token must have each of them, with exactly this value; sub=unibus:any is a placeholder that demands nothing"`
 
 	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"a connection is closed after this time, and needs a valid token again; if absent, as for any other"`
 }
@@ -37,7 +37,7 @@ type WorkloadRule struct {
 func (r WorkloadRule) Validate() error {
 	_, issuer := ParseIssuerName(string(r.Issuer))
 	_, account := ParseAppAccount(string(r.Account))
-	if err := cmp.Or(issuer, account, validateClaims(r.Claims)); err != nil {
+	if err := cmp.Or(issuer, account, validateClaims(r.StoredClaims())); err != nil {
 		return err
 	}
 	isInRange := int64(minWorkloadSession/time.Second) <= r.MaxSessionSeconds && r.MaxSessionSeconds <= int64(maxWorkloadSession/time.Second)
@@ -50,13 +50,13 @@ func (r WorkloadRule) Validate() error {
 // Equal reports whether two rules say the same. The order of the claims does not count.
 func (r WorkloadRule) Equal(other WorkloadRule) bool {
 	return r.Issuer == other.Issuer && r.Account == other.Account && r.MaxSessionSeconds == other.MaxSessionSeconds &&
-		slices.Equal(SortedClaims(r.Claims), SortedClaims(other.Claims))
+		slices.Equal(r.RequiredClaims(), other.RequiredClaims())
 }
 
 // Terms returns all that the rule says, one thing to an entry, such as "issuer prod" and "claim sub=system:serviceaccount:shop:web".
 func (r WorkloadRule) Terms() []string {
 	terms := []string{"issuer " + string(r.Issuer), "account " + string(r.Account)}
-	for _, c := range SortedClaims(r.Claims) {
+	for _, c := range r.RequiredClaims() {
 		terms = append(terms, "claim "+c.String())
 	}
 	if r.MaxSessionSeconds != 0 {

@@ -2,7 +2,6 @@ package bus
 
 import (
 	"cmp"
-	"net/url"
 	"slices"
 	"strings"
 )
@@ -72,21 +71,14 @@ func validateClaims(claims []Claim) error {
 	}
 	if _, ok := (WorkloadRule{Claims: claims}).OwnerClaim(); !ok {
 		return E(Invalid, "anybody with a token of the issuer could log in: name the claim sub, or for GitHub repository_id, "+
-			"or for GitLab project_id")
+			"or for GitLab project_id").WithHint("for other platforms: unibusctl help workload-logins")
 	}
 	return nil
 }
 
-// The claims that say whose token it is.
-const (
-	gitHubOwnerClaim = "repository_id"
-	gitLabOwnerClaim = "project_id"
-	subjectClaim     = "sub"
-)
-
 // OwnerClaim returns the claim of the rule that a stranger on the same platform cannot have. A valid rule has one.
 func (r WorkloadRule) OwnerClaim() (Claim, bool) {
-	for _, name := range []string{gitHubOwnerClaim, gitLabOwnerClaim, subjectClaim} {
+	for _, name := range ownerClaims {
 		if value := r.claim(name); value != "" {
 			return Claim{name, value}, true
 		}
@@ -94,38 +86,34 @@ func (r WorkloadRule) OwnerClaim() (Claim, bool) {
 	return Claim{}, false
 }
 
+// claim returns the value that a token's claim must have, or "".
 func (r WorkloadRule) claim(name string) string {
 	for _, c := range r.Claims {
-		if c.Name == name {
+		if c.Name == name && c != anySubject {
 			return c.Value
 		}
 	}
 	return ""
 }
 
-// CheckFor is like Validate, and also refuses a rule that a stranger could satisfy at the issuer with this URL. On GitHub and GitLab
-// anybody gets tokens with any audience, and can take the name of a repository that was renamed or deleted. A self-hosted GitHub or
-// GitLab is recognized by the form of the claim sub.
-func (r WorkloadRule) CheckFor(issuerURL string) error {
-	if err := r.Validate(); err != nil {
-		return err
-	}
-	u, err := url.Parse(issuerURL)
-	if err != nil {
-		return checkIssuerURL(issuerURL)
-	}
-	host, subject := strings.ToLower(u.Hostname()), r.claim(subjectClaim)
-	isGitHub := strings.HasPrefix(host, "token.actions.") || u.Path == "/_services/token" || strings.HasPrefix(subject, "repo:")
-	isGitLab := strings.HasPrefix(host, "gitlab.") || strings.HasPrefix(subject, "project_path:")
-	switch {
-	case isGitHub && !isNumber(r.claim(gitHubOwnerClaim)):
-		return E(Invalid, "a stranger could get such a token from GitHub: name the claim repository_id, which is a number").
-			WithHint("gh api repos/OWNER/REPOSITORY --jq .id")
-	case isGitLab && !isNumber(r.claim(gitLabOwnerClaim)):
-		return E(Invalid, "a stranger could get such a token from GitLab: name the claim project_id, which is a number").
-			WithHint("a job has it in CI_PROJECT_ID")
-	}
-	return nil
+// anySubject stands in a stored rule that has none of the claims sub, repository_id and project_id. The first release of level 10
+// could not read the machine's record without it. That release takes it literally, and so admits no token by this rule.
+var anySubject = Claim{Name: subjectClaim, Value: "unibus:any"}
+
+func needsAnySubject(owner Claim) bool {
+	return owner.Name == circleCIClaim || owner.Name == buildkiteClaim
 }
 
-func isNumber(s string) bool { return s != "" && strings.Trim(s, "0123456789") == "" }
+// RequiredClaims returns the claims that a token must have, sorted by name: all but the placeholder of StoredClaims.
+func (r WorkloadRule) RequiredClaims() []Claim {
+	return slices.DeleteFunc(SortedClaims(r.Claims), func(c Claim) bool { return c == anySubject })
+}
+
+// StoredClaims returns the claims as a record has them, sorted by name. A rule whose owner is a project of CircleCI or a pipeline
+// of Buildkite gains the placeholder sub=unibus:any, which demands nothing.
+func (r WorkloadRule) StoredClaims() []Claim {
+	if owner, _ := r.OwnerClaim(); needsAnySubject(owner) {
+		return SortedClaims(append(r.RequiredClaims(), anySubject))
+	}
+	return r.RequiredClaims()
+}

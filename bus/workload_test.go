@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"encoding/base64"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,22 @@ func TestRuleNamesItsOwner(t *testing.T) {
 		{own, "sub=system:serviceaccount:shop:billing", ""},
 		{gitHub, "repository_id=74 ref=refs/heads/main", ""},
 		{gitLab, "project_id=20 ref_protected=true", ""},
+		{own + "/api/actions", "sub=repo:acme/shop:ref:refs/heads/main", ""},
+		{own + "/api/actions", "repository_id=74", ""},
+		{own + "/api/actions", "project_id=20", "repository_id"},
+		{"https://codeberg.org/api/actions", "sub=repo:acme/shop:ref:refs/heads/main", "repository_id"},
+		{gitHub + "/api/actions", "sub=repo:acme/shop:ref:refs/heads/main", "repository_id"},
+		{"https://oidc.circleci.com/org/1", "oidc.circleci.com/project-id=" + testUUID, ""},
+		{"https://oidc.circleci.com/org/1", "sub=org/1/project/2/user/3", ""},
+		{"https://oidc.circleci.com/org/1", "pipeline_id=" + testUUID, "project-id"},
+		{"https://agent.buildkite.com", "pipeline_id=" + testUUID, ""},
+		{"https://agent.buildkite.com", "sub=" + testUUID, ""},
+		{"https://agent.buildkite.com", "pipeline_id=shop", "a UUID"},
+		{"https://agent.buildkite.com", "pipeline_slug=shop", "anybody"},
+		{gitLab, "pipeline_id=" + testUUID, "project_id"},
+		{own, "pipeline_id=574", "a UUID"},
+		{own, "pipeline_id=" + testUUID + " a=1 b=1 c=1 d=1 e=1 f=1 g=1", "at most 8"},
+		{own, "sub=unibus:any ref=main", "anybody"},
 		{own, "", "anybody"},
 		{own, "kubernetes.io/namespace=shop", "anybody"},
 		{gitHub, "ref=refs/heads/main", "anybody"},
@@ -47,6 +64,20 @@ func TestRuleNamesItsOwner(t *testing.T) {
 	}
 }
 
+const testUUID = "0191e2f4-7c1a-4b6e-9d35-5a8c0f3b2e71"
+
+// Every stored rule has one of the owner claims that the first release of level 10 demands, and means what was asked for.
+func TestStoredRuleSuitsLevel10(t *testing.T) {
+	for _, name := range ownerClaims {
+		asked := WorkloadRule{Claims: []Claim{{name, testUUID}}}
+		stored := WorkloadRule{Claims: asked.StoredClaims()}
+		isReadable := slices.ContainsFunc(stored.Claims, func(c Claim) bool { return c.Name == "sub" || c.Name == "repository_id" || c.Name == "project_id" })
+		if owner, _ := stored.OwnerClaim(); !isReadable || owner.Name != name || !stored.Equal(asked) || !slices.Equal(stored.StoredClaims(), stored.Claims) {
+			t.Errorf("%v is stored as %v", asked.Claims, stored.Claims)
+		}
+	}
+}
+
 func testJWK(id, more string) string {
 	public := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey)
 	return fmt.Sprintf(`{"kty":"OKP","crv":"Ed25519","kid":%q,"x":%q%s}`, id, base64.RawURLEncoding.EncodeToString(public), more)
@@ -68,6 +99,7 @@ func TestIssuerKeys(t *testing.T) {
 		{testKeySet(testJWK("a", private)), "private"},
 		{testKeySet(`{"kty":"oct","k":"c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0"}`), "shared"},
 		{testKeySet(testJWK("rsa", ""), modulus(256)), "same kid"},
+		{testKeySet(testJWK("a", `,"use":"jwt-svid"`), testJWK("", `,"use":"x509-svid"`)), "[a]"},
 		{testKeySet(), "no signing key"},
 		{[]byte("SUAsecret"), "no JSON Web Key Set"},
 	} {
@@ -116,6 +148,35 @@ func TestConsequencesForWorkloads(t *testing.T) {
 		got := ConsequencesOf(before, after, now)
 		if len(got.Ended.Workloads) != c.ended || len(got.Left.Workloads)+len(got.Left.Issuers) != c.left {
 			t.Errorf("%s: ends %+v, and leaves %+v", name, got.Ended, got.Left)
+		}
+	}
+}
+
+// A workload login is named when its grant gets an end, and when a new grant fails to bring it back. Its machine's expiry ends none.
+func TestWorkloadsAndExpiries(t *testing.T) {
+	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	soon := new(now.Add(time.Hour))
+	full := AccountRights{Mode: AccountFull}
+	machine := func(userEnd, grantEnd *time.Time, next *NextGrant) UserAccess {
+		return UserAccess{
+			User:      UserInfo{Status: Active, Machine: true, ExpiresAt: userEnd},
+			Grants:    []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: full}, ExpiresAt: grantEnd, Afterwards: next}},
+			Workloads: []WorkloadInfo{{WorkloadLogin: WorkloadLogin{ID: "1", WorkloadRule: WorkloadRule{Account: "shop"}}}},
+		}
+	}
+	lasting := machine(nil, nil, nil)
+	for name, c := range map[string]struct {
+		before, after        UserAccess
+		expiring, stillEnded int
+	}{
+		"the grant expires":   {lasting, machine(nil, soon, nil), 1, 0},
+		"another follows":     {lasting, machine(nil, soon, &NextGrant{AccountRights: full}), 0, 0},
+		"the machine expires": {lasting, machine(soon, nil, nil), 0, 0},
+		"renewed in time":     {machine(nil, soon, nil), lasting, 0, 0},
+		"renewed too late":    {machine(nil, &now, nil), lasting, 0, 1},
+	} {
+		if got := ConsequencesOf(c.before, c.after, now); len(got.Expiring.Workloads) != c.expiring || len(got.StillEnded) != c.stillEnded {
+			t.Errorf("%s: expiring %v, still ended %v", name, got.Expiring.Workloads, got.StillEnded)
 		}
 	}
 }

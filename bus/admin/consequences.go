@@ -59,10 +59,7 @@ func (l *Live) recordChange(
 		if action == AccountGrant {
 			entry.Detail = describeGrant(after, account, *c.Consequences, was.Now)
 		}
-		entry.Detail = withEndedTokens(entry.Detail, c.Consequences.Ended.Tokens)
-		for _, w := range c.Consequences.Ended.Workloads {
-			entry.Detail = strings.TrimPrefix(entry.Detail+"; ended workload login "+w.Name, "; ")
-		}
+		entry.Detail = withEndedLogins(entry.Detail, c.Consequences.Ended)
 		return c, nil
 	})
 }
@@ -145,6 +142,15 @@ func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequen
 	return text
 }
 
+// withEndedLogins returns the detail of an audit entry with the login tokens and workload logins that the change has ended.
+func withEndedLogins(detail string, ended bus.Credentials) string {
+	detail = withEndedTokens(detail, ended.Tokens)
+	for _, w := range ended.Workloads {
+		detail = strings.TrimPrefix(detail+"; ended workload login "+w.Name, "; ")
+	}
+	return detail
+}
+
 // withEndedTokens returns the detail of an audit entry with the IDs of the tokens that the change has ended, unless the
 // detail names them already.
 func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
@@ -161,10 +167,10 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 }
 
 // describeExpiredGrants returns the audit detail for the expiry of u's grants for these accounts: what u still has there at now, and
-// which tokens the expiry has ended.
+// which logins the expiry has ended.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
 	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
-	var ended []bus.LoginTokenInfo
+	var ended bus.Credentials
 	for _, account := range accounts {
 		if g, ok := u.GrantFor(account, now); ok {
 			text += fmt.Sprintf("; now in %s: %s", account, g.AccountRights)
@@ -172,9 +178,14 @@ func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time)
 		}
 		for _, t := range u.LoginTokens() {
 			if wasValid := t.Ended == "" && (t.ExpiresAt == nil || t.ExpiresAt.After(now)); wasValid && t.Account == account {
-				ended = append(ended, bus.LoginTokenInfo{ID: t.ID})
+				ended.Tokens = append(ended.Tokens, bus.LoginTokenInfo{ID: t.ID})
+			}
+		}
+		for _, w := range u.WorkloadLogins() {
+			if w.Ended == "" && w.Account == account {
+				ended.Workloads = append(ended.Workloads, u.WorkloadInfo(w, now))
 			}
 		}
 	}
-	return withEndedTokens(text, ended)
+	return withEndedLogins(text, ended)
 }

@@ -20,7 +20,7 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, k bus.UserKey, name string
 	if err = cmp.Or(err, r.Validate()); err != nil {
 		return Result{}, err
 	}
-	r.Claims = bus.SortedClaims(r.Claims)
+	r.Claims = r.StoredClaims()
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		old, exists := workloadNamed(u, name)
 		isLive := exists && u.WorkloadEnd(old, state.Now) == ""

@@ -74,6 +74,9 @@ func Decide(state access.State, text string) (v Verdict) {
 	if !isRegistered {
 		return v.fail(Issuer, "issuer %s is removed, or its record cannot be read", v.Workload.Issuer)
 	}
+	if t.issuer == "" {
+		return v.fail(Issuer, "the token has no claim iss: set its platform's issuer to %s, in SPIRE with jwt_issuer", issuer.URL)
+	}
 	if t.issuer != issuer.URL {
 		return v.fail(Issuer, "the token is from %.200q, and issuer %s is %s", t.issuer, issuer.Name, issuer.URL)
 	}
@@ -106,10 +109,22 @@ func (v Verdict) fail(reason, format string, args ...any) Verdict {
 func (v Verdict) checkSignature(t token, issuer bus.Issuer) Verdict {
 	header := t.signed.Signatures[0].Header
 	i := slices.IndexFunc(issuer.Keys, func(k bus.IssuerKey) bool { return k.ID == header.KeyID })
-	if i < 0 {
+	switch {
+	case i >= 0:
+		return v.checkSignedBy(t, issuer, issuer.Keys[i])
+	case header.KeyID != "":
 		return v.fail(UnknownKey, "issuer %s has no key %.200q", issuer.Name, header.KeyID)
+	case len(issuer.Keys) != 1: // trying each would let anybody make a node verify many signatures
+		return v.fail(UnknownKey, "the token names no key, and issuer %s has %d", issuer.Name, len(issuer.Keys))
 	}
-	key := issuer.Keys[i]
+	if v = v.checkSignedBy(t, issuer, issuer.Keys[0]); v.Reason != "" {
+		v.Reason = UnknownKey // the issuer may have replaced its only key
+	}
+	return v
+}
+
+func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Verdict {
+	header := t.signed.Signatures[0].Header
 	if key.Algorithm != "" && key.Algorithm != header.Algorithm {
 		return v.fail(Signature, "the token is signed with %s, and key %q is for %s", header.Algorithm, key.ID, key.Algorithm)
 	}
@@ -132,19 +147,28 @@ func (v Verdict) checkClaims(t token) Verdict {
 		}}
 	}
 	var differences []string
-	for _, want := range v.Workload.Claims {
-		switch got := t.claim(want.Name); got {
-		case want.Value:
-		case "":
-			differences = append(differences, fmt.Sprintf("the token has no claim %s, which must be %q", want.Name, want.Value))
-		default:
-			differences = append(differences, fmt.Sprintf("the claim %s is %.300q, and must be %q", want.Name, got, want.Value))
+	for _, want := range v.Workload.RequiredClaims() {
+		if got := findClaim(t.claims, want.Name); !slices.Contains(matchableValues(want.Name, got), want.Value) {
+			differences = append(differences, describeDifference(want, got))
 		}
 	}
 	if len(differences) > 0 || !v.IsOwn {
 		return v.fail(Claim, "%s", strings.Join(differences, "; "))
 	}
 	return v
+}
+
+func describeDifference(want bus.Claim, got any) string {
+	_, isList := got.([]any)
+	switch {
+	case isList && want.Name == contextsClaim:
+		return fmt.Sprintf("the list %s lacks %q", want.Name, want.Value)
+	case isList:
+		return fmt.Sprintf("the claim %s is a list, which no rule matches", want.Name)
+	case scalarText(got) == "":
+		return fmt.Sprintf("the token has no claim %s, which must be %q", want.Name, want.Value)
+	}
+	return fmt.Sprintf("the claim %s is %.300q, and must be %q", want.Name, scalarText(got), want.Value)
 }
 
 func (v Verdict) checkTimes(t token, now time.Time) Verdict {

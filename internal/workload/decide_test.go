@@ -156,24 +156,32 @@ func TestDecide(t *testing.T) {
 
 // Explain names the check that fails, also if the reason lies with the login or its machine.
 func TestExplain(t *testing.T) {
+	onlyKey := func(s *site) { s.issuer.Keys = s.issuer.Keys[:1] }
 	unknown := signWith(jose.ES256, foreignKey, "new", false, claimsOf(nil))
 	for name, c := range map[string]struct {
 		edit                func(*site)
 		token, failed, want string
 		isTemporary         bool
 	}{
-		"admitted":     {func(*site) {}, sign(nil) + "\n", "", "", false},
-		"a claim":      {func(*site) {}, sign(object{"ref": "x"}), "claims", `the claim ref is "x", and must be "refs/heads/main"`, false},
-		"unknown key":  {func(*site) {}, unknown, "signature", `no key "new"`, true},
-		"revoked":      {func(s *site) { s.login.Ended = bus.TokenRevoked }, sign(nil), "login", "has ended: revoked", false},
-		"and new key":  {func(s *site) { s.login.Ended = bus.TokenRevoked }, unknown, "signature", "has ended", false},
-		"restored":     {func(s *site) { s.login.Ended = bus.TokenRestored }, sign(nil), "login", "restore", true},
-		"no grant":     {func(s *site) { s.machine.Grants = nil }, sign(nil), "login", "grant ended", false},
-		"removed":      {func(s *site) { s.issuer.Removed = true }, sign(nil), "issuer", "is removed", false},
-		"a newer rule": {func(s *site) { s.login.NotBefore = now }, sign(nil), "times", "issued before 2027-01-01T12:00:00Z", true},
-		"resumed":      {func(s *site) { s.machine.InterruptedAt = &now }, sign(nil), "times", "issued before 2027-01-01T12:00:05Z", true},
-		"suspended":    {func(s *site) { s.machine.Status = bus.Suspended }, sign(nil), "machine", "billing is suspended", false},
-		"expired":      {func(s *site) { s.machine.ExpiresAt = &now }, sign(nil), "machine", "billing is expired", false},
+		"admitted":       {func(*site) {}, sign(nil) + "\n", "", "", false},
+		"a claim":        {func(*site) {}, sign(object{"ref": "x"}), "claims", `the claim ref is "x", and must be "refs/heads/main"`, false},
+		"unknown key":    {func(*site) {}, unknown, "signature", `no key "new"`, true},
+		"revoked":        {func(s *site) { s.login.Ended = bus.TokenRevoked }, sign(nil), "login", "has ended: revoked", false},
+		"and new key":    {func(s *site) { s.login.Ended = bus.TokenRevoked }, unknown, "signature", "has ended", false},
+		"restored":       {func(s *site) { s.login.Ended = bus.TokenRestored }, sign(nil), "login", "restore", true},
+		"no grant":       {func(s *site) { s.machine.Grants = nil }, sign(nil), "login", "grant ended", false},
+		"removed":        {func(s *site) { s.issuer.Removed = true }, sign(nil), "issuer", "is removed", false},
+		"no kid":         {onlyKey, signWith(jose.ES256, ecKey, "", false, claimsOf(nil)), "", "", false},
+		"no kid, forged": {onlyKey, signWith(jose.ES256, foreignKey, "", false, claimsOf(nil)), "signature", "has not signed", true},
+		"no kid, 3 keys": {func(*site) {}, signWith(jose.ES256, ecKey, "", false, claimsOf(nil)), "signature", "names no key", true},
+		"no iss":         {func(*site) {}, sign(object{"iss": nil}), "issuer", "jwt_issuer", false},
+		"a list":         {func(*site) {}, sign(object{"ref": []string{"refs/heads/main"}}), "claims", "is a list", false},
+		"Entra's aud":    {func(*site) {}, sign(object{"aud": "api://unibus"}), "audience", "api://unibus", false},
+		"Entra's times":  {func(*site) {}, sign(object{"iat": now.Unix() - 300, "exp": now.Unix() + 86400}), "times", "at most 24h", false},
+		"a newer rule":   {func(s *site) { s.login.NotBefore = now }, sign(nil), "times", "issued before 2027-01-01T12:00:00Z", true},
+		"resumed":        {func(s *site) { s.machine.InterruptedAt = &now }, sign(nil), "times", "issued before 2027-01-01T12:00:05Z", true},
+		"suspended":      {func(s *site) { s.machine.Status = bus.Suspended }, sign(nil), "machine", "billing is suspended", false},
+		"expired":        {func(s *site) { s.machine.ExpiresAt = &now }, sign(nil), "machine", "billing is expired", false},
 	} {
 		s := gitHubSite()
 		c.edit(&s)

@@ -105,8 +105,12 @@ func listClaims(prefix string, object map[string]any) (claims []bus.Claim) {
 	for name, value := range object {
 		if inner, isObject := value.(map[string]any); isObject {
 			claims = append(claims, listClaims(prefix+name+"/", inner)...)
-		} else if c := (bus.Claim{Name: prefix + name, Value: scalarText(value)}); c.Validate() == nil {
-			claims = append(claims, c)
+			continue
+		}
+		for _, text := range matchableValues(prefix+name, value) {
+			if c := (bus.Claim{Name: prefix + name, Value: text}); c.Validate() == nil {
+				claims = append(claims, c)
+			}
 		}
 	}
 	return claims

@@ -75,20 +75,36 @@ func (t token) time(name string) time.Time {
 }
 
 // claim returns the text, number or truth value of a claim as text, or "".
-func (t token) claim(name string) string { return findClaim(t.claims, name) }
+func (t token) claim(name string) string { return scalarText(findClaim(t.claims, name)) }
 
 // findClaim returns the value of a claim, which may be nested. Some names contain a slash themselves, so it tries
 // each slash in name as the step into a nested object.
-func findClaim(object map[string]any, name string) string {
+func findClaim(object map[string]any, name string) any {
 	if value, exists := object[name]; exists {
-		return scalarText(value)
+		return value
 	}
 	for i := range len(name) {
 		if inner, isObject := object[name[:i]].(map[string]any); name[i] == '/' && isObject {
 			return findClaim(inner, name[i+1:])
 		}
 	}
-	return ""
+	return nil
+}
+
+// contextsClaim lists the contexts of a job of CircleCI, each of which the job was allowed to use. Other lists match nothing,
+// because one of their entries need not prove anything.
+const contextsClaim = "oidc.circleci.com/context-ids"
+
+// matchableValues returns the values with which a rule matches a token's claim.
+func matchableValues(name string, value any) (texts []string) {
+	list, isList := value.([]any)
+	if !isList || name != contextsClaim {
+		return []string{scalarText(value)}
+	}
+	for _, entry := range list {
+		texts = append(texts, scalarText(entry))
+	}
+	return texts
 }
 
 func scalarText(value any) string {
@@ -116,7 +132,9 @@ func (t token) instance() string {
 	case run != "":
 		name = "run " + run + " of " + t.claim("repository")
 	case t.claim("job_id") != "":
-		name = "job " + t.claim("job_id") + " of " + t.claim("project_path")
+		name = "job " + t.claim("job_id") + " of " + cmp.Or(t.claim("project_path"), t.claim("pipeline_slug"))
+	case t.claim("oidc.circleci.com/job-id") != "":
+		name = "job " + t.claim("oidc.circleci.com/job-id") + " of " + t.claim("oidc.circleci.com/vcs-origin")
 	}
 	name = strings.Map(func(r rune) rune {
 		isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')

@@ -50,6 +50,21 @@ var workloadControls = []Control{
 		decidesTokens,
 	},
 	{
+		"workload-only-key", "a token that names no key logs in without a valid signature",
+		[]Edit{{workloadDecide, "v.Reason = UnknownKey //", `v.Reason = "" //`}},
+		explainsTokens,
+	},
+	{
+		"workload-lists", "one entry of any list satisfies a rule",
+		[]Edit{{workloadDir + "/token.go", "!isList || name != contextsClaim", "!isList"}},
+		explainsTokens,
+	},
+	{
+		"workload-platform-subject", "a rule for GitHub rests on a name, as one for Forgejo may",
+		[]Edit{{"bus/workload_platforms.go", "p.subject != subjectRefused && ", ""}},
+		[]Test{{Dir: "bus", Name: "TestRuleNamesItsOwner"}},
+	},
+	{
 		"workload-expiry", "an expired token logs in",
 		[]Edit{{workloadDecide, "case !now.Before(t.expiresAt):", "case false:"}},
 		decidesTokens,
