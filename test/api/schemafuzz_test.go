@@ -568,6 +568,10 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"rooms": true}
 		}
+	case "checkMachineSetup":
+		if c.i < len(f.ops) {
+			out = map[string]any{"handle": "checked"}
+		}
 	case "setIssuer":
 		if c.i < len(f.ops) {
 			out = map[string]any{"url": unreachableIssuer}

@@ -392,6 +392,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"GET", "/v1/workloads?user=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"PUT", "/v1/users/m-guest/workloads/k8s", func(*team.Person) any { return workloadRule("prod") }, [8]int{401, 401, 403, 403, 403, 403, 403, 409}},
 		{"DELETE", "/v1/users/m-guest/workloads/k8s", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
+		{"POST", "/v1/machines/check", func(*team.Person) any { return jsonObject{"handle": "x"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/workloads/test", func(*team.Person) any { return jsonObject{"token": "x"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/issuers/prod", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/users/m-guest/grants/shop", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},

@@ -41,6 +41,9 @@ func (a *apiWorld) testWorkloadLogins(t *testing.T) {
 	}
 	a.AdminClient.Want(t, http.StatusOK, "GET", "/v1/issuers", nil)
 	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/workloads/test", jsonObject{"token": "x"})
+	setup := jsonObject{"handle": "pods", "replace": true, "app_accounts": []string{"shop"}}
+	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/machines/check", setup)
+	a.As(a.Bob).Want(t, http.StatusForbidden, "POST", "/v1/machines/check", setup)
 	a.AdminClient.Want(t, http.StatusConflict, "DELETE", "/v1/issuers/prod", nil)
 	a.AdminClient.MustChange(t, "DELETE", "/v1/users/pods/workloads/k8s", nil)
 	a.AdminClient.MustChange(t, "DELETE", "/v1/issuers/prod", nil)

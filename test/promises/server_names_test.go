@@ -17,8 +17,9 @@ import (
 // newServerNames has each name that a server package of the module bus exports since level 10, and why it cannot
 // be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
-	"bus/files.Store.Restore": "only package files writes a room's directory, and a restore adds many files with one write",
-	"bus/sys.ListNode":        "it shares the paging of sys.List, and spares the other servers a list",
+	"bus/files.Store.Restore":      "only package files writes a room's directory, and a restore adds many files with one write",
+	"bus/change.CheckMachineSetup": "it makes the Store's unexported decisions, for the API and for --direct",
+	"bus/sys.ListNode":             "it shares the paging of sys.List, and spares the other servers a list",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

@@ -19,6 +19,7 @@ const (
 	loginList         action = "login.list"   // grants, login tokens and workload logins
 	issuerList        action = "issuer.list"
 	workloadTest      action = "workload.test"
+	machineCheck      action = "machine.check"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
 	inviteRedeem      action = admin.InviteRedeem
@@ -124,7 +125,7 @@ func may(s subject, act action, t target) error {
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
 		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
-		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest,
+		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke:

@@ -41,6 +41,7 @@ var mayTable = map[action]string{
 	admin.IssuerRemove:   "y     f     f      f      f      f        f",
 	admin.WorkloadSet:    "y     f     f      f      f      f        f",
 	admin.WorkloadRevoke: "y     f     f      f      f      f        f",
+	machineCheck:         "y     f     f      f      f      f        f",
 	workloadTest:         "y     f     f      f      f      f        f",
 	admin.InviteRenew:    "y     f     f      f      f      f        f",
 	admin.InviteWithdraw: "y     f     f      f      f      f        f",

@@ -83,7 +83,7 @@ func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRe
 	return workload.Explain(c.state, in.Token), nil
 }
 
-// workloadOperations returns the routes for issuers and workload logins.
+// workloadOperations returns the routes for issuers, workload logins and their machines.
 func workloadOperations() []operation {
 	issuer := bus.Issuer{
 		V: bus.IssuerVersion, Name: "prod", URL: "https://kubernetes.example.org", Cluster: "5e884898da280471",
@@ -118,7 +118,8 @@ func workloadOperations() []operation {
 		writeOperation(operationSpec{
 			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
 			summary: "Let pods or jobs log in as a machine",
-			detail: "Admins only. The claims must include sub, or for GitHub repository_id, or for GitLab project_id. " +
+			detail: "Admins only. The claims must include sub, or the platform's ID of the owner: repository_id, project_id, " +
+				"oidc.circleci.com/project-id or pipeline_id. " +
 				"A changed rule closes the connections that the former has admitted.",
 			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
 		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
@@ -136,5 +137,6 @@ func workloadOperations() []operation {
 				Passed: []string{"form"}, Failed: "audience", Reason: workload.NoLogin, Detail: "the token has 2 audiences, and must have one",
 			},
 		}, workloadTest, (*api).testWorkloadToken),
+		machineCheckOperation(),
 	}
 }
