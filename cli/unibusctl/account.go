@@ -147,6 +147,11 @@ func accountGrantCommand(a *app) *cli.Command {
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
 				return term.Usagef("--follow-groups excludes the other flags: run it first, and then set limits")
 			}
+			if o.change.FollowGroups {
+				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), "no group gives the account: go on?"); err != nil {
+					return err
+				}
+			}
 			if err = runAccountGrant(c.Context, a, o); err == nil {
 				warnOfGrantedLeaks(c.Context, a, o.user, o.change.Rights, o.account)
 			}

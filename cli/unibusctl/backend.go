@@ -25,6 +25,8 @@ type backend interface {
 	Me(ctx context.Context) (bus.UserDetail, error)
 	// UserAccess returns what a user has and has seen, for the preview of a change.
 	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
+	// CheckMachineSetup returns the error with which a step of credential create would be refused.
+	CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error
 	// FormerNames returns the previous handles of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"slices"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/consequence"
@@ -66,6 +67,40 @@ func previewBeforePrompt(ctx context.Context, a *app, user string, edit conseque
 		previewChange(ctx, a, b, user, edit, adjust)
 		return nil
 	})
+}
+
+// isAttended reports whether a person can be asked. A command that scripts run without --yes asks nobody else.
+func isAttended(a *app) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
+
+// warnAndConfirm prints a warning about a change that is yet to be made, and lets a person decide.
+func warnAndConfirm(a *app, warning, question string) error {
+	a.Infof("WARNING: %s.", warning)
+	if !isAttended(a) {
+		return nil
+	}
+	return a.Confirm(question)
+}
+
+// previewTimeout keeps a slow node from holding up a suspension.
+const previewTimeout = 2 * time.Second
+
+// confirmEndedLogins asks a person before a change that can be undone ends logins, which cannot. A script learns of them from the
+// result.
+func confirmEndedLogins(ctx context.Context, a *app, user string, edit consequence.Edit, question string) error {
+	if !isAttended(a) {
+		return nil
+	}
+	var ended bus.Credentials
+	_ = a.withBackend(ctx, previewTimeout, func(ctx context.Context, b backend) error { // the change reports its own errors
+		before, err := b.UserAccess(ctx, user)
+		ended = consequence.Predict(before, edit, clusterNow(a)).Ended
+		return err
+	})
+	if len(ended.Tokens)+len(ended.Workloads) == 0 {
+		return nil
+	}
+	printNotes(a, bus.Consequences{Ended: ended})
+	return a.Confirm(question)
 }
 
 // withoutLeft removes from a preview the credentials that stay valid. It is for changes that do not off-board a user, and for

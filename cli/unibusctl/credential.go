@@ -86,7 +86,11 @@ func runCredentialCreate(ctx context.Context, a *app, o credentialOptions) error
 		return err
 	}
 	former, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (*bus.UserDetail, error) {
-		return o.check(ctx, a, b, o.replace)
+		former, err := o.check(ctx, a, b, o.replace)
+		if err != nil {
+			return nil, err
+		}
+		return former, o.checkSteps(ctx, a, b, o.replace)
 	})
 	if err != nil {
 		return err
@@ -112,6 +116,7 @@ func runCredentialCreate(ctx context.Context, a *app, o credentialOptions) error
 			return setup.unfinishedError(err)
 		}
 		reportCredential(a, o, former, setup.rotation)
+		printNotes(a, bus.Consequences{StillEnded: setup.stillEnded})
 		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
 			reportMachineAccess(a, o, machine, former == nil)
 		}

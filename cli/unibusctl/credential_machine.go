@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -104,6 +106,37 @@ func (m *machineAccess) check(ctx context.Context, a *app, b backend, replace bo
 		return nil, err
 	}
 	return &former, m.keepRoles(ctx, b, former.NKey)
+}
+
+// checkSteps has the cluster decide each step without making it, because only the cluster knows all that the machine has and had.
+func (m *machineAccess) checkSteps(ctx context.Context, a *app, b backend, replace bool) error {
+	patch, err := m.patch(ctx, a, b)
+	if err != nil {
+		return err
+	}
+	err = b.CheckMachineSetup(ctx, bus.MachineSetup{
+		Handle: m.handle, Replace: replace, Role: m.role, Expires: patch.Expires, ExpiresAt: patch.ExpiresAt,
+		Rooms: m.memberships(), Accounts: m.accounts, Rights: m.change.Rights, Amend: m.change.Amend,
+	})
+	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode { // check has found the machine and its rooms
+		return err
+	}
+	if replace && len(m.rooms)+len(m.accounts) > 0 {
+		a.WarnAlways("this node is too old to check rooms and grants beforehand. If it refuses one, the old credential has ended all the same")
+	}
+	return nil
+}
+
+// CheckMachineSetup does what a node does, with the clock of this machine.
+func (d *directBackend) CheckMachineSetup(_ context.Context, setup bus.MachineSetup) error {
+	return change.CheckMachineSetup(d.View.State(), change.Caller{Name: admin.Direct}, setup)
+}
+
+func (m *machineAccess) memberships() (rooms []bus.MachineRoom) {
+	for _, r := range m.rooms {
+		rooms = append(rooms, bus.MachineRoom{InvitedRoom: r, ExpiresAt: m.roomExpiry[r.Room]})
+	}
+	return rooms
 }
 
 // checkDelegation refuses a machine whose access would outlast that of the calling admin, me, who is zero with --direct. was is
@@ -216,7 +249,8 @@ type machineSetup struct {
 	backend backend
 	key     bus.UserKey
 
-	rotation bus.Change // the result of replacing the key
+	rotation   bus.Change         // the result of replacing the key
+	stillEnded []bus.WorkloadInfo // see bus.Consequences
 
 	isMarked    bool  // the user is a machine, so that --replace accepts it
 	unconfirmed error // the first change that not all nodes have confirmed
@@ -238,10 +272,10 @@ func (s *machineSetup) run(ctx context.Context, a *app, former *bus.UserDetail) 
 func (s *machineSetup) register(ctx context.Context, a *app, former *bus.UserDetail) error {
 	if former != nil {
 		s.isMarked = true
-		change, err := rotateKey(ctx, a, s.backend, former.NKey, s.key)
+		done, err := rotateKey(ctx, a, s.backend, former.NKey, s.key)
 		if err == nil {
-			s.rotation = change
-			s.unconfirmed = checkConfirmed(change, bus.Command("keep the credential; unibusctl user revoke %s --only-this-key proves it", former.NKey))
+			s.rotation = done
+			s.unconfirmed = checkConfirmed(done, bus.Command("keep the credential; unibusctl user revoke %s --only-this-key proves it", former.NKey))
 		}
 		return err
 	}
@@ -272,9 +306,8 @@ func (s *machineSetup) grant(ctx context.Context, a *app) error {
 		return err
 	}
 	s.isMarked = true
-	for _, r := range s.rooms {
-		grant := bus.MemberGrant{Role: r.Role, Topics: r.Topics, ExpiresAt: s.roomExpiry[r.Room]}
-		if err := s.record(b.AdmitMember(ctx, r.Room, user, grant)); err != nil {
+	for _, r := range s.memberships() {
+		if err := s.record(b.AdmitMember(ctx, r.Room, user, r.Grant())); err != nil {
 			return err
 		}
 	}
@@ -291,9 +324,12 @@ func (s *machineSetup) grant(ctx context.Context, a *app) error {
 
 // record remembers a change that is committed but not confirmed. The command goes on, because otherwise no credential could be
 // replaced while a node is down.
-func (s *machineSetup) record(change bus.Change, err error) error {
+func (s *machineSetup) record(done bus.Change, err error) error {
+	if done.Consequences != nil {
+		s.stillEnded = append(s.stillEnded, done.Consequences.StillEnded...)
+	}
 	if err == nil && s.unconfirmed == nil {
-		s.unconfirmed = checkConfirmed(change, bus.Command("keep the credential; unibusctl user show %s shows its access", s.handle))
+		s.unconfirmed = checkConfirmed(done, bus.Command("keep the credential; unibusctl user show %s shows its access", s.handle))
 	}
 	return err
 }
@@ -301,6 +337,9 @@ func (s *machineSetup) record(change bus.Change, err error) error {
 // unfinishedError says how to go on after a failure that has left the machine with a key that nobody has.
 func (s *machineSetup) unfinishedError(cause error) error {
 	next := "repeat the command with --replace"
+	if code := bus.CodeOf(cause); code == bus.Conflict || code == bus.Forbidden {
+		next += ", and without what was refused"
+	}
 	if !s.isMarked {
 		next = bus.Command("unibusctl user set %s --machine; then %s", s.handle, bus.ShellLiteral(next))
 	}

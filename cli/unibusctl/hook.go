@@ -360,7 +360,7 @@ func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Chang
 		h := c.Hooks[0]
 		ended, err := b.RevokeHook(ctx, h.Room, h.Name)
 		if err != nil {
-			return c, err
+			return c, fmt.Errorf("the user is revoked, but hook %s of room %s may still work: %w", h.Name, h.Room, err)
 		}
 		c.What += fmt.Sprintf(", and hook %s of room %s", h.Name, h.Room)
 		c.Verified = c.Verified && ended.Verified

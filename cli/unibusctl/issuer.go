@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/consequence"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -125,9 +126,20 @@ func issuerSetCommand(a *app) *cli.Command {
 			if err != nil {
 				return err
 			}
+			if err := confirmWithdrawnKeys(a, have, settings); err != nil {
+				return err
+			}
 			return setIssuer(c.Context, a, o.name, settings, true)
 		},
 	}
+}
+
+func confirmWithdrawnKeys(a *app, have bus.IssuerInfo, next bus.IssuerSettings) error {
+	warning := consequence.DescribeWithdrawnKeys(have, next)
+	if warning == "" {
+		return nil
+	}
+	return warnAndConfirm(a, warning, fmt.Sprintf("replace the keys of issuer %s?", have.Name))
 }
 
 func setIssuer(ctx context.Context, a *app, name bus.IssuerName, s bus.IssuerSettings, replace bool) error {

@@ -303,6 +303,9 @@ func checkUsersExist(ctx context.Context, a *app, b backend, id bus.RoomID, user
 				WithHint("unibusctl room members %s", id)
 		case u.Status != bus.Active:
 			return bus.E(bus.Conflict, "%s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
+		case u.DefaultAccount != "":
+			return bus.E(bus.Conflict, "%s has a default account and so cannot be in a room, and nothing was changed", user).
+				WithHint("unibusctl user set %s --no-default-account", user)
 		}
 	}
 	return nil

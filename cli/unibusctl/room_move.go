@@ -75,6 +75,9 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	}); err != nil {
 		return err
 	}
+	if err := move.check(a.settings.direct); err != nil {
+		return err
+	}
 	for _, m := range move.from.Members {
 		grant, warning := move.memberGrant(m, a.settings.direct)
 		if warning != "" {
@@ -94,6 +97,17 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	}
 	a.Infof("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
 	return move.announce(ctx, a)
+}
+
+// check refuses a move whose last step, the old room's description, would be refused after its members have been told to leave.
+func (r roomMove) check(direct bool) error {
+	own := findMember(r.from.Members, r.caller.NKey)
+	isOwner := own.Status == bus.Present && own.Role == bus.Owner
+	if direct || r.caller.Role == bus.Admin || isOwner {
+		return nil
+	}
+	return bus.E(bus.Forbidden, "only an owner of room %s or an admin may move it, and nothing was changed", r.from.Room).
+		WithHint("unibusctl room members %s", r.from.Room)
 }
 
 func roomWithAllMembers(ctx context.Context, b backend, id bus.RoomID) (bus.RoomDetail, error) {
@@ -208,6 +222,9 @@ func (r roomMove) announce(ctx context.Context, a *app) error {
 		if err := describe(to, description); err != nil {
 			return err
 		}
+	}
+	if r.from.Status != bus.RoomActive { // it takes neither a message nor a description
+		return nil
 	}
 	text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
 	var err error

@@ -34,13 +34,13 @@ func userCommand(a *app) *cli.Command {
 			userListCommand(a),
 			userShowCommand(a),
 			userSetCommand(a),
-			userChangeCommand(a, backend.SuspendUser, cli.Command{
+			userChangeCommand(a, backend.SuspendUser, consequence.Suspend, cli.Command{
 				Name: "suspend", Usage: "block a user until they are resumed",
 				Description: "After two refusals many client libraries stop reconnecting, so the user may have to restart their\n" +
-					"program after resume. Their login tokens end permanently.\n\n" +
+					"program after resume. Their login tokens end permanently, so a terminal asks first if they have any.\n\n" +
 					"   unibusctl user suspend alice",
 			}),
-			userChangeCommand(a, resume, cli.Command{
+			userChangeCommand(a, resume, func(*bus.UserAccess) {}, cli.Command{
 				Name: "resume", Usage: "give a suspended user their access back",
 				Description: "   unibusctl user resume alice",
 			}),
@@ -320,13 +320,17 @@ func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
 }
 
 // userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for that user.
+// edit predicts that change.
 func userChangeCommand(
-	a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), command cli.Command,
+	a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), edit consequence.Edit, command cli.Command,
 ) *cli.Command {
 	var user string
 	command.ArgsUsage = "USER"
 	command.Before = parseArgs(parseInto(&user, parseUserName))
 	command.Action = func(c *cli.Context) error {
+		if err := confirmEndedLogins(c.Context, a, user, edit, fmt.Sprintf("%s %s?", command.Name, user)); err != nil {
+			return err
+		}
 		return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) { return change(b, ctx, user) })
 	}
 	return &command
@@ -606,6 +610,9 @@ func runUserSet(ctx context.Context, a *app, o userSetOptions) error {
 			})
 			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
 		})
+	}
+	if err := confirmEndedLogins(ctx, a, o.user, consequence.Patch(o.patch), fmt.Sprintf("change %s?", o.user)); err != nil {
+		return err
 	}
 	return a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) {
 		u, err := read(ctx, b)

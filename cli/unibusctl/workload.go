@@ -57,16 +57,18 @@ func workloadCreateCommand(a *app) *cli.Command {
 	var rule bus.WorkloadRule
 	var session time.Duration
 	var replace bool
+	var claims wholeValues
 	return &cli.Command{
 		Name: "create", ArgsUsage: "USER NAME", Usage: "give a machine a workload login, and print its audience",
 		Description: "A token must be from the issuer, for that audience alone, and have each claim with exactly that value. Name\n" +
-			"sub, or for GitHub repository_id, or for GitLab project_id. Tokens from before the login do not work.\n\n" +
+			"sub, or in CI the ID of the repository, project or pipeline: see unibusctl help workload-logins. Tokens\n" +
+			"from before the login do not work. Write a comma within a value as \\, in quotes.\n\n" +
 			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
-			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main",
+			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main --claim event_name=push",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "issuer", Usage: "the `ISSUER` of its tokens", Action: parseInto(&rule.Issuer, bus.ParseIssuerName)},
 			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT` to which it leads", Action: parseInto(&rule.Account, bus.ParseAppAccount)},
-			&cli.StringSliceFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Action: parseIntoList(&rule.Claims, bus.ParseClaim)},
+			&repeatableFlag{cli.GenericFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims}},
 			&cli.StringFlag{
 				Name: "max-session", Usage: "close each connection within this `DURATION`, so that it needs a valid token again",
 				Action: parseInto(&session, bus.ParseSeconds),
@@ -74,7 +76,10 @@ func workloadCreateCommand(a *app) *cli.Command {
 			&cli.BoolFlag{Name: "replace", Usage: "replace the whole rule of an existing login, and close its connections", Destination: &replace},
 		},
 		Before: ref.parseArgs(),
-		Action: func(c *cli.Context) error {
+		Action: func(c *cli.Context) (err error) {
+			if rule.Claims, err = parseClaimFlags(a, claims); err != nil {
+				return err
+			}
 			if rule.Issuer == "" || rule.Account == "" {
 				return term.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
 			}
@@ -88,12 +93,20 @@ func runWorkloadCreate(ctx context.Context, a *app, ref workloadRef, rule bus.Wo
 	if err := rule.Validate(); err != nil {
 		return err
 	}
+	if replace {
+		if err := confirmNarrowerRule(ctx, a, ref, rule); err != nil {
+			return err
+		}
+	}
 	var created *bus.WorkloadInfo
 	err := a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) {
 		done, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
 		created = done.Workload
 		return done, err
 	})
+	if created != nil {
+		warnOfRule(ctx, a, rule)
+	}
 	if created == nil || a.JSON {
 		return err
 	}
@@ -103,11 +116,34 @@ func runWorkloadCreate(ctx context.Context, a *app, ref workloadRef, rule bus.Wo
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
 
+// confirmNarrowerRule says beforehand that a new rule may keep out programs that log in now.
+func confirmNarrowerRule(ctx context.Context, a *app, ref workloadRef, rule bus.WorkloadRule) error {
+	logins, _ := listWorkloads(ctx, a, workloadFilter{user: ref.user}) // the change reports its own errors
+	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name && w.Ended == "" })
+	if i < 0 {
+		return nil
+	}
+	rule.MaxSessionSeconds = 0 // it keeps nobody out
+	added := slices.DeleteFunc(rule.Terms(), func(t string) bool { return slices.Contains(logins[i].Terms(), t) })
+	if len(added) == 0 {
+		return nil
+	}
+	warning := fmt.Sprintf("this closes the connections of the %s, and they come back only with %s", logins[i], strings.Join(added, ", "))
+	return warnAndConfirm(a, warning, "replace its rule?")
+}
+
+func warnOfRule(ctx context.Context, a *app, rule bus.WorkloadRule) {
+	issuer, _ := findIssuer(ctx, a, rule.Issuer) // only for a warning
+	for _, warning := range rule.WarningsFor(issuer.URL) {
+		a.Infof("WARNING: %s.", warning)
+	}
+}
+
 // createWorkloadCommand returns the command that creates w again.
 func createWorkloadCommand(w bus.WorkloadInfo) string {
 	command := bus.Command("unibusctl workload create %s %s --issuer %s --account %s", w.Handle, w.Name, w.Issuer, w.Account)
-	for _, c := range w.Claims {
-		command += bus.Command(" --claim %s", c)
+	for _, c := range w.RequiredClaims() {
+		command += bus.Command(" --claim %s", formatClaimFlag(c))
 	}
 	if w.MaxSessionSeconds != 0 {
 		command += bus.Command(" --max-session %ds", w.MaxSessionSeconds)
@@ -166,7 +202,7 @@ func printWorkloads(a *app, logins []bus.WorkloadInfo) error {
 		header = header[:5]
 	}
 	return term.PrintRows(&a.Console, map[string]any{"workload_logins": logins}, logins, header, func(w bus.WorkloadInfo) table.Row {
-		return table.Row{w.Handle, w.Name, w.Account, w.Issuer, workloadStatus(w), w.Audience, joinClaims(w.Claims)}[:len(header)]
+		return table.Row{w.Handle, w.Name, w.Account, w.Issuer, workloadStatus(w), w.Audience, joinClaims(w.RequiredClaims())}[:len(header)]
 	})
 }
 
@@ -208,7 +244,7 @@ func runWorkloadShow(ctx context.Context, a *app, ref workloadRef) error {
 	fields.add("account", w.Account)
 	fields.add("issuer", w.Issuer)
 	fields.add("audience", w.Audience)
-	for _, c := range w.Claims {
+	for _, c := range w.RequiredClaims() {
 		fields.add("claim", c)
 	}
 	if w.MaxSessionSeconds != 0 {

@@ -59,6 +59,7 @@ type State struct {
 
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
 	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
+	unplanned       unplannedUse
 }
 
 // hasAccess reports whether a user has access now.
@@ -385,6 +386,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.checkLimits()
 	p.orderSteps(adminsBefore)
 	p.forecast()
+	p.checkUserLimits()
 	p.findLosses()
 	p.runFileTests()
 	p.warnOfLeaks()

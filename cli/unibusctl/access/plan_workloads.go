@@ -11,6 +11,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/consequence"
 )
 
 // planWorkloads plans the issuers and workload logins. It must follow the users and their grants, on which a login depends.
@@ -27,12 +28,13 @@ func (p *planner) planWorkloads() {
 		p.planIssuer(name, p.file.Issuers[name].settings())
 		urls[name] = p.file.Issuers[name].URL
 	}
+	if len(urls) > max(bus.MaxIssuers, len(p.Issuers)) { // those that the plan removes go last
+		p.enter("issuers")
+		p.addProblem("the cluster would have %d issuers, with the %d that it has now, but the limit is %d", len(urls), len(p.Issuers), bus.MaxIssuers)
+	}
 	for _, h := range slices.Sorted(maps.Keys(p.file.Users)) {
 		logins := p.file.Users[h].WorkloadLogins
-		if len(logins) > bus.MaxWorkloadLogins {
-			p.enter("users", h, "workload_logins")
-			p.addProblem("%s has %d workload logins, and may have at most %d", h, len(logins), bus.MaxWorkloadLogins)
-		}
+		p.checkWorkloadCount(h)
 		for _, name := range slices.Sorted(maps.Keys(logins)) {
 			p.enter("users", h, "workload_logins", name)
 			p.planWorkloadLogin(h, name, logins[name], urls)
@@ -41,6 +43,27 @@ func (p *planner) planWorkloads() {
 	if p.opts.Prune {
 		p.pruneWorkloadLogins()
 		p.pruneIssuers()
+	}
+}
+
+// checkWorkloadCount records a problem if the workload logins of h would not fit into its record. One that has ended keeps its
+// place until no token from before its end can seem new, so those that the plan revokes count too.
+func (p *planner) checkWorkloadCount(h bus.Handle) {
+	listed := p.file.Users[h].WorkloadLogins
+	others := 0
+	for _, w := range p.holdingsOf(h).Workloads {
+		hasJustEnded := w.EndedAt != nil && p.Now.Sub(*w.EndedAt) < 2*bus.IssuerClockTolerance
+		if _, isListed := listed[w.Name]; !isListed && (w.Ended == "" || hasJustEnded) {
+			others++
+		}
+	}
+	p.enter("users", h, "workload_logins")
+	switch {
+	case len(listed) > bus.MaxWorkloadLogins:
+		p.addProblem("%s has %d workload logins, and may have at most %d", h, len(listed), bus.MaxWorkloadLogins)
+	case len(listed)+others > bus.MaxWorkloadLogins:
+		p.addProblem("%s would have %d workload logins, and may have at most %d: revoke those that the file lacks, and wait %s",
+			h, len(listed)+others, bus.MaxWorkloadLogins, 2*bus.IssuerClockTolerance)
 	}
 }
 
@@ -84,6 +107,9 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 		return
 	}
 	p.describeChangedTerms(issuerTerms(have.Settings()), issuerTerms(want))
+	if remark := consequence.DescribeWithdrawnKeys(have, want); remark != "" {
+		p.addRemarks(remark)
+	}
 }
 
 func issuerTerms(s bus.IssuerSettings) []string {
@@ -141,6 +167,9 @@ func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLog
 	if (isLive && have.Equal(want)) || !p.checkLevel(stream.Level10, subject) || !p.checkHandleOwner(h) {
 		return
 	}
+	for _, warning := range want.WarningsFor(url) {
+		p.warnings = append(p.warnings, subject+": "+warning)
+	}
 	what := "create " + subject
 	if isLive {
 		what = "change " + subject
@@ -166,7 +195,7 @@ func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLog
 
 // admitsMore reports whether rule admits a token, or for a time, that other does not.
 func admitsMore(rule, other bus.WorkloadRule) bool {
-	dropsClaim := slices.ContainsFunc(other.Claims, func(c bus.Claim) bool { return !slices.Contains(rule.Claims, c) })
+	dropsClaim := slices.ContainsFunc(other.RequiredClaims(), func(c bus.Claim) bool { return !slices.Contains(rule.Claims, c) })
 	lastsLonger := other.MaxSessionSeconds != 0 && (rule.MaxSessionSeconds == 0 || rule.MaxSessionSeconds > other.MaxSessionSeconds)
 	return rule.Issuer != other.Issuer || rule.Account != other.Account || dropsClaim || lastsLonger
 }

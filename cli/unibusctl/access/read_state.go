@@ -107,6 +107,12 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
 		return err
 	}
+	if err := s.readOtherPatterns(ctx, cluster, f); err != nil {
+		return err
+	}
+	if err := s.readEndedGrants(ctx, cluster, f); err != nil {
+		return err
+	}
 	reporter, ok := cluster.(interface {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})

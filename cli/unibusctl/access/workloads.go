@@ -102,7 +102,7 @@ func exportWorkloads(f *File, s State) {
 			continue
 		}
 		entry := WorkloadLogin{Issuer: w.Issuer, Account: w.Account, Claims: map[string]string{}}
-		for _, c := range w.Claims {
+		for _, c := range w.RequiredClaims() {
 			entry.Claims[c.Name] = c.Value
 		}
 		if w.MaxSessionSeconds != 0 {

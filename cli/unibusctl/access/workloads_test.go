@@ -46,6 +46,11 @@ func TestPlanOfWorkloads(t *testing.T) {
 		"issuer in use": {nil, account + login("sub: a"), pruneAll, "issuer prod is not in the file, and stays for the workload logins of m"},
 		"pasted keys":   {nil, "issuers: {prod: {url: 'https://k.example', keys: '" + testKeySet + "'}}", Options{}, "...+ pasted key one"},
 		"a person":      {nil, "users: {m: {key: @m}}", Options{}, "...ends for good: workload login k8s of m for account shop"},
+		"withdrawn key": {
+			func(s *shop) { s.Issuers[0].Keys = []bus.IssuerKey{{ID: "old"}} },
+			"issuers: {prod: {url: 'https://k.example', keys: '" + testKeySet + "'}}", Options{}, "...key old stop working for 1 workload login",
+		},
+		"pull requests": {nil, login("sub: 'repo:a/b:ref:main', repository_id: 7"), Options{}, "...pull requests may log in too: name event_name"},
 		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...keeps its URL"},
 		"no grant":      {nil, "accounts: {shop: {}}\n" + login("sub: a"), pruneAll, "...needs a grant"},
 		"no issuer":     {fresh, account + login("sub: a"), Options{}, "...which neither the file nor the cluster has"},

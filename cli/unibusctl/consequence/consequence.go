@@ -35,6 +35,7 @@ func Describe(c bus.Consequences) []Note {
 		describeGrants(c.Grants),
 		describeEnded("Ends permanently", c.Ended),
 		describeEnded("Ends when their access expires", c.Expiring),
+		describeStillEnded(c.StillEnded),
 		describeLeftIn(c.LeftIn),
 		describeLeft(c.Left),
 	)
@@ -79,6 +80,17 @@ func describeEnded(when string, ended bus.Credentials) (notes []Note) {
 			note.Command = renewInviteCommand(i)
 		}
 		notes = append(notes, note)
+	}
+	return notes
+}
+
+func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
+	for _, w := range logins {
+		notes = append(notes, Note{
+			Text:      fmt.Sprintf("the %s ended with the earlier grant, and its tokens stay refused. To create it again, see", w),
+			Command:   bus.Command("unibusctl workload show %s %s", w.Handle, w.Name),
+			IsWarning: true,
+		})
 	}
 	return notes
 }

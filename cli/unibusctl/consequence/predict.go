@@ -20,6 +20,9 @@ func Predict(before bus.UserAccess, edit Edit, now time.Time) bus.Consequences {
 // Revoke is the Edit of user revoke.
 func Revoke(a *bus.UserAccess) { a.User.Status = bus.Revoked }
 
+// Suspend is the Edit of user suspend.
+func Suspend(a *bus.UserAccess) { a.User.Status = bus.Suspended }
+
 // Rotate returns the Edit that gives the user a new key, which also undoes a revoke.
 func Rotate(to bus.UserKey) Edit {
 	return func(a *bus.UserAccess) {
@@ -54,5 +57,15 @@ func Patch(p bus.UserPatch) Edit {
 func RevokeAccount(account bus.AppAccount) Edit {
 	return func(a *bus.UserAccess) {
 		a.Grants = slices.DeleteFunc(slices.Clone(a.Grants), func(g bus.GrantInfo) bool { return g.Account == account })
+	}
+}
+
+// FollowGroups returns the Edit of account grant --follow-groups, as far as it can end something.
+func FollowGroups(account bus.AppAccount) Edit {
+	return func(a *bus.UserAccess) {
+		a.Grants = slices.DeleteFunc(slices.Clone(a.Grants), func(g bus.GrantInfo) bool {
+			isGivenByGroup := g.GrantedBy == bus.SSOActor || g.OverrulesGroup
+			return g.Account == account && a.User.Kind().UsesSSO() && !isGivenByGroup
+		})
 	}
 }

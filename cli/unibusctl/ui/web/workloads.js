@@ -16,7 +16,7 @@ import { labelled, remark } from "./rights.js";
 const ruleOf = login => labelled([
   { label: "issuer", values: [login.issuer] },
   { label: "audience", values: [login.audience] },
-  { label: "claims", values: (login.claims ?? []).map(c => `${c.name}=${c.value}`) },
+  { label: "claims", values: (login.claims ?? []).map(c => `${c.name}=${c.value}`).filter(text => text !== "sub=unibus:any") }, // see bus.WorkloadRule.StoredClaims
 ]);
 
 /** @param {Workload[]} logins @param {string} account the one whose page is shown, if any @param {Top} top */
