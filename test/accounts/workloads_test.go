@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,11 +67,17 @@ func TestWorkloadLogins(t *testing.T) {
 	}{
 		{"github recipe", ciWorld.testGitHubRecipe},
 		{"gitlab", ciWorld.testGitLab},
+		{"other platforms", ciWorld.testPlatforms},
+		{"previous release", ciWorld.testPreviousRelease},
+		{"recipes recover", ciWorld.testRecipesRecover},
 		{"only the account", ciWorld.testOnlyTheAccount},
 		{"wrong tokens", ciWorld.testWrongTokens},
 		{"revoke", ciWorld.testRevoke},
 		{"suspension", ciWorld.testSuspension},
 		{"key and grant", ciWorld.testKeyAndGrant},
+		{"grant expiry", ciWorld.testGrantExpiry},
+		{"asks first", ciWorld.testAsksFirst},
+		{"refusals change nothing", ciWorld.testRefusalsChangeNothing},
 		{"max session", ciWorld.testMaxSession},
 		{"export and prune", ciWorld.testExportAndPrune},
 		{"no token in a log", func(w ciWorld) { w.wantNoTokenInLogs() }},
@@ -92,8 +99,14 @@ func (w ciWorld) testGitHubRecipe() {
 	_, audience, _ := strings.Cut(r.Stdout, "audience ")
 	audience = strings.TrimSpace(audience)
 	w.run(0, "apply --check "+file)
+	w.wantRefused("a pull request", tokenOf(w.issuer.Token(audience, external.GitHubClaims(), external.Claims{"event_name": "pull_request_target"})))
 
+	var failures atomic.Int64 // of the next requests
 	runner := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
+		if failures.Add(-1) >= 0 {
+			out.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
 		if r.Header.Get("Authorization") == "Bearer runner" {
 			_ = json.NewEncoder(out).Encode(map[string]string{"value": w.issuer.Token(r.FormValue("audience"), external.GitHubClaims())})
 		}
@@ -103,13 +116,22 @@ func (w ciWorld) testGitHubRecipe() {
 	t.Setenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "runner")
 	t.Setenv("AUDIENCE", audience)
 	w.recipe("func gitHubToken")
-	program := w.startStockProgram(nats.TokenHandler(gitHubToken))
+	program := w.startStockProgram(nats.TokenHandler(gitHubToken), nats.IgnoreAuthErrorAbort())
 	sub, err := program.SubscribeSync("deploys.done")
 	noError(t, err)
 	w.run(0, "conn kick deploy --yes")
 	program.wantBack(t)
+	failures.Store(7) // more than two for each node
+	w.run(0, "conn kick deploy --yes")
+	cluster.WaitFor(t, patience, "the program to outlast the failures", func() error {
+		if failures.Load() >= 0 || !program.IsConnected() {
+			return fmt.Errorf("it is %s", program.Status())
+		}
+		return nil
+	})
 	noError(t, program.Flush())
 
+	failures.Store(1)
 	_, script, _ := strings.Cut(w.recipe("permissions:"), "- run: |\n")
 	step := exec.CommandContext(t.Context(), "bash", "-e", "-c", script)
 	step.Env = append(os.Environ(), "NATS_URL="+program.ConnectedUrl(), "NATS_CA="+w.CA(), "GITHUB_SHA=abc123", "XDG_CONFIG_HOME="+t.TempDir(),

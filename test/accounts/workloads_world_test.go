@@ -26,7 +26,7 @@ func connect(urls, caFile, tokenFile string) (*nats.Conn, error) {
 		return string(token)
 	}
 	return nats.Connect(urls, nats.RootCAs(caFile), nats.TokenHandler(readToken),
-		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true))
+		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true), nats.IgnoreAuthErrorAbort())
 }
 
 func gitHubToken() string {
