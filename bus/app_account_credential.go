@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file turns the rights of a grant into the permissions of a credential. It only ever adds denies for subscribing.
+// This file turns the rights of a grant into the permissions of a credential.
 
 // The inbox prefixes that unibus itself uses in application accounts. Only a full grant may subscribe below them.
 const (
@@ -23,7 +23,7 @@ const (
 const maxAddedDenyBytes = 32 << 10
 
 // CredentialPermissions returns the permissions that the auth service gives a connection with these rights. They are those of
-// [AccountRights.Permissions], with two kinds of further denies:
+// [AccountRights.Permissions], with [StreamLookupSubject] if a preset reads a stream, and with two kinds of further denies:
 //
 //   - the subjects below a pattern for subscribing that ends in *, as far as no other pattern allows any of them. For the rest, see
 //     [SubjectPermissions.Leaks];
@@ -34,7 +34,7 @@ func (r AccountRights) CredentialPermissions() SubjectPermissions {
 		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().lengthDenies())
 		subscribe.Deny = slices.Concat(subscribe.Deny, subscribe.inAnyQueue().ownTrafficDenies())
 	}
-	p := SubjectPermissions{Publish: publish, Subscribe: subscribe}
+	p := SubjectPermissions{Publish: r.withStreamLookup(publish), Subscribe: subscribe}
 	if r.Mode == AccountPatterns {
 		p.Responses = r.Responses
 	}

@@ -125,7 +125,7 @@ func FuzzParseRights(f *testing.F) {
 	})
 }
 
-// The digest of a session covers the words for its rights, so different rights must have different words.
+// Different rights have different words.
 func TestExtendedRightsInWords(t *testing.T) {
 	for text, want := range map[string]string{
 		"preset read-bucket:a, preset call:b": "preset read-bucket:a call:b, default inbox (can read everybody's replies)",

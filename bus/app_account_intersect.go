@@ -10,6 +10,11 @@ import (
 // Intersect returns rights that allow only what both r and other allow. Two allow patterns that overlap without one covering the
 // other are both left out. A preset keeps its name if both allow all of its subjects.
 func (r AccountRights) Intersect(other AccountRights) AccountRights {
+	return r.intersect(other).limitStreamLookup(r, other)
+}
+
+// intersect must give the same result in every release, because the digest of a limited member's session is made from it.
+func (r AccountRights) intersect(other AccountRights) AccountRights {
 	switch {
 	case other.Includes(r):
 		return r

@@ -33,18 +33,20 @@ type presetKind struct {
 	target string // its form, for errors
 	// subjects returns what the job needs, apart from an inbox. ok is false if target does not have the form.
 	subjects func(target string) (publish, subscribe []string, ok bool)
+
+	readsStream bool
 }
 
 func presetKinds() []presetKind {
 	return []presetKind{
-		{"publish", "SUBJECT", publisherSubjects},
-		{"consume", "STREAM/CONSUMER", consumerSubjects},
-		{"read-bucket", "BUCKET", bucketReaderSubjects},
-		{"write-bucket", "BUCKET", bucketWriterSubjects},
-		{"read-objects", "STORE", objectReaderSubjects},
-		{"write-objects", "STORE", objectWriterSubjects},
-		{"serve", "NAME or NAME/SUBJECT", responderSubjects},
-		{"call", "NAME or NAME/SUBJECT", callerSubjects},
+		{name: "publish", target: "SUBJECT", subjects: publisherSubjects},
+		{name: "consume", target: "STREAM/CONSUMER", subjects: consumerSubjects, readsStream: true},
+		{name: "read-bucket", target: "BUCKET", subjects: bucketReaderSubjects, readsStream: true},
+		{name: "write-bucket", target: "BUCKET", subjects: bucketWriterSubjects, readsStream: true},
+		{name: "read-objects", target: "STORE", subjects: objectReaderSubjects, readsStream: true},
+		{name: "write-objects", target: "STORE", subjects: objectWriterSubjects, readsStream: true},
+		{name: "serve", target: "NAME or NAME/SUBJECT", subjects: responderSubjects},
+		{name: "call", target: "NAME or NAME/SUBJECT", subjects: callerSubjects},
 	}
 }
 
@@ -74,15 +76,24 @@ func ParsePreset(s string) (Preset, error) {
 	return "", E(Invalid, "preset %s is refused: it must be KIND:TARGET, and the kinds are %s", quoteInput(s), strings.Join(names, ", "))
 }
 
-// Subjects returns the patterns that p allows a user whose inboxes match the pattern inboxes. An invalid preset allows none.
-func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
+func (p Preset) split() (kind presetKind, target string, isKnown bool) {
 	name, target, _ := strings.Cut(string(p), ":")
-	kinds := presetKinds()
-	i := slices.IndexFunc(kinds, func(kind presetKind) bool { return kind.name == name })
-	if i < 0 {
+	for _, kind := range presetKinds() {
+		if kind.name == name {
+			return kind, target, true
+		}
+	}
+	return presetKind{}, "", false
+}
+
+// Subjects returns the patterns that p allows a user whose inboxes match the pattern inboxes. An invalid preset allows none.
+// They are the same in every release. A credential may have one more: see [Preset.ReadsStream].
+func (p Preset) Subjects(inboxes string) (publish, subscribe []string) {
+	kind, target, isKnown := p.split()
+	if !isKnown {
 		return nil, nil
 	}
-	publish, subscribe, ok := kinds[i].subjects(target)
+	publish, subscribe, ok := kind.subjects(target)
 	if !ok {
 		return nil, nil
 	}

@@ -189,7 +189,7 @@ func isLiteralToken(token string) bool {
 }
 
 // Permissions returns the patterns that these rights stand for, with those of the presets and the inbox. An unknown mode allows
-// nothing. A credential has further denies, and the responses: see [AccountRights.CredentialPermissions].
+// nothing. A credential has further denies, the lookup of streams and the responses: see [AccountRights.CredentialPermissions].
 func (r AccountRights) Permissions() (publish, subscribe SubjectPatterns) {
 	switch r.Mode {
 	case AccountFull:
@@ -244,6 +244,9 @@ func (r AccountRights) Equal(other AccountRights) bool {
 
 // Includes reports whether a credential with r can send and receive everything that a credential with other can, on any
 // nats-server. If in doubt, it returns false.
+//
+// It ignores that presets allow [StreamLookupSubject], because its result chooses among a user's groups, and all releases must
+// make the same choice.
 func (r AccountRights) Includes(other AccountRights) bool {
 	if r.Mode == AccountFull || other.Mode == AccountFull { // no pattern lets a user read the traffic of backups
 		return r.Mode == AccountFull

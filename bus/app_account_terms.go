@@ -13,8 +13,7 @@ import (
 // DefaultInboxTerm is how a grant says that its presets use the default inbox.
 const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 
-// String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>". Do not
-// change the wording: a session's tags have a digest of it, so the services of two releases would close each other's sessions.
+// String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>".
 func (r AccountRights) String() string {
 	if r.Mode != AccountPatterns {
 		return string(r.Mode)

@@ -1,8 +1,6 @@
 package access
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"slices"
 	"time"
 
@@ -41,6 +39,7 @@ func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason stri
 		part.Gateway = false
 		part.ShiftEnd = time.Time{}
 		part.rights = &grant.AccountRights
+		part.digested = digestedRights(a.User, &grant, now)
 		part.endBy(grant.ExpiresAt)
 	}
 	if login.Token != "" {
@@ -83,17 +82,6 @@ func (a *Access) endBy(t *time.Time) {
 	if t != nil && (a.ShiftEnd.IsZero() || t.Before(a.ShiftEnd)) {
 		a.ShiftEnd = *t
 	}
-}
-
-// rightsDigest returns the digest of the rights in the application account, which a session's tags carry. It is empty for a
-// login to the rooms. Auth services of different releases close each other's sessions unless they compute the same digest, so it
-// leaves out the denies that bus.AccountRights.CredentialPermissions adds.
-func (a *Access) rightsDigest() string {
-	if a.rights == nil {
-		return ""
-	}
-	sum := sha256.Sum256([]byte(a.rights.String()))
-	return hex.EncodeToString(sum[:16])
 }
 
 // NextExpiry returns the first time after now at which the user, one of their memberships, grants or login tokens expires. It is

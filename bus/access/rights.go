@@ -25,6 +25,8 @@ type Access struct {
 	// ForLogin sets these. ShiftEnd then also covers the grant and the login token.
 	login  Login
 	rights *bus.AccountRights // nil for the rooms
+
+	digested *bus.AccountRights // the rights as rightsDigest sees them
 }
 
 // Grant describes a user's rights in one room.

@@ -32,8 +32,18 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"queue-in-digest", "a connection keeps the subjects a and q after its grant has become a in the queue group q",
-		[]Edit{{"bus/app_account_terms.go", "list(words, quoteQueued(values))", "list(words, values)"}},
-		[]Test{{Dir: "bus", Name: "TestExtendedRightsInWords"}},
+		[]Edit{{"bus/access/rights_digest.go", `strings.Contains(word, " ")`, "false"}},
+		[]Test{{Dir: "bus/access", Name: "TestRightsDigestIsFrozen"}},
+	},
+	{
+		"lookup-within-limits", "a preset lets a limited member list the streams, although the group or the limits do not",
+		[]Edit{{"bus/app_account_stream_lookup.go", "!a.mayLookUpStreams() || !b.mayLookUpStreams()", "false"}},
+		[]Test{{Dir: "bus", Name: "TestStreamLookupWithinLimits"}},
+	},
+	{
+		"lookup-not-in-digest", "the services of two releases close each other's sessions of a limited member",
+		[]Edit{{"bus/access/logins.go", "digestedRights(a.User, &grant, now)", "part.rights"}},
+		[]Test{{Dir: "bus/access", Name: "TestRightsDigestIsFrozen"}},
 	},
 	{
 		"intersection-leaks", "a limited member of a group receives subjects that the group does not",
