@@ -29,6 +29,8 @@ type AppAccountInfo struct {
 	Reservations *AppReservations `json:"reservations,omitempty"`
 	// Shares are those from and to this account that any server has.
 	Shares []AppShareInfo `json:"shares,omitempty"`
+	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].
+	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"every running server refuses a subscription to a.> under the pattern a.*"`
 }
 
 // AppStream is a stream of an application account. Key-value buckets and object stores are streams too.

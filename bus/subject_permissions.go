@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file says what nats-server 2.15.3 does with the permissions of a credential. Tests compare it with the real server.
+// This file says what nats-server does with the permissions of a credential. Tests compare it with the real server.
 //
-// That server checks a subscription as if its wildcards were text, so the * of the pattern orders.* matches the > of the
+// Version 2.15.3 checks a subscription as if its wildcards were text, so the * of the pattern orders.* matches the > of the
 // subscription orders.>. Afterwards it checks each message only against the denies. From 2.15.4 on, a pattern must cover the
 // whole subscription.
 
@@ -28,7 +28,7 @@ type SubjectUse struct {
 	Queue   string // the queue group of a subscription, if it has one
 }
 
-// SubjectDecision is what nats-server 2.15.3 does with a [SubjectUse]. All fields but Allowed and AsResponse are about subscriptions.
+// SubjectDecision is what nats-server does with a [SubjectUse]. All fields but Allowed and AsResponse are about subscriptions.
 type SubjectDecision struct {
 	Allowed bool `json:"allowed"` // the server accepts the message or the subscription
 
@@ -45,23 +45,37 @@ type SubjectDecision struct {
 	// ThroughQueue is the queue group that ReceivedThrough needs, if the use names none. ReceivedThrough may then be the same
 	// subject as that of the use.
 	ThroughQueue string `json:"through_queue,omitempty"`
-	// NewerServersDiffer is set if nats-server 2.15.4 and later decide the opposite of Allowed.
+	// NewerServersDiffer is set for nats-server 2.15.3 if later ones decide the opposite of Allowed.
 	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
 }
 
-// Decide returns what the server does if a connection with these permissions tries use. It is about messages that clients publish.
-// JetStream delivers a stored message under its stored subject, and no permission applies to a reply subject.
+// Decide returns what nats-server 2.15.3, the oldest that a node may run, does if a connection with these permissions tries use. It is
+// about messages that clients publish. JetStream delivers a stored message under its stored subject, and no permission applies to a
+// reply subject.
 func (p SubjectPermissions) Decide(use SubjectUse) SubjectDecision {
+	return p.decide(use, wildcard.Matches)
+}
+
+// DecideIn is like Decide, for the servers that account describes. The zero value stands for the oldest.
+func (p SubjectPermissions) DecideIn(account AppAccountInfo, use SubjectUse) SubjectDecision {
+	if account.StrictWildcards {
+		return p.decide(use, wildcard.Covers)
+	}
+	return p.Decide(use)
+}
+
+// decide is Decide for a server that compares patterns and subscriptions with match.
+func (p SubjectPermissions) decide(use SubjectUse, match func(pattern, subject string) bool) SubjectDecision {
 	if use.Publish {
 		return p.decideMessage(use.Subject)
 	}
-	d := SubjectDecision{Allowed: p.Subscribe.acceptInQueue(use.Subject, use.Queue, wildcard.Matches)}
+	d := SubjectDecision{Allowed: p.Subscribe.acceptInQueue(use.Subject, use.Queue, match)}
 	isCovered := p.Subscribe.acceptInQueue(use.Subject, use.Queue, wildcard.Covers)
 	d.NewerServersDiffer = d.Allowed != isCovered
 	if !d.Allowed {
-		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject, use.Queue)
+		d.ReceivedThrough = p.Subscribe.widerSubscription(use.Subject, use.Queue, match)
 		if d.ReceivedThrough == "" && use.Queue == "" {
-			d.ReceivedThrough, d.ThroughQueue = p.Subscribe.queueSubscription(use.Subject)
+			d.ReceivedThrough, d.ThroughQueue = p.Subscribe.queueSubscription(use.Subject, match)
 		}
 		return d
 	}
@@ -167,7 +181,7 @@ func (p SubjectPatterns) acceptInQueue(filter, queue string, match func(pattern,
 }
 
 // widerSubscription returns an accepted subscription in the queue group that includes filter and receives some of its messages, or "".
-func (p SubjectPatterns) widerSubscription(filter, queue string) string {
+func (p SubjectPatterns) widerSubscription(filter, queue string, match func(pattern, subject string) bool) string {
 	applying := p.inQueue(queue)
 	if coverTogether(applying.Deny, filter) {
 		return ""
@@ -177,7 +191,11 @@ func (p SubjectPatterns) widerSubscription(filter, queue string) string {
 		candidates = slices.Concat(candidates, withOneMoreWildcard(filter))
 	}
 	for _, pattern := range candidates {
-		if wider := widestSubscription(pattern); wildcard.Covers(wider, filter) && p.acceptInQueue(wider, queue, wildcard.Matches) {
+		wider := widestSubscription(pattern)
+		if !match(pattern, wider) { // this server does not take > for a final *
+			wider = pattern
+		}
+		if wildcard.Covers(wider, filter) && p.acceptInQueue(wider, queue, match) {
 			return wider
 		}
 	}
@@ -195,11 +213,11 @@ func withOneMoreWildcard(filter string) (wider []string) {
 }
 
 // queueSubscription is like widerSubscription for the queue groups that p names, and prefers filter itself.
-func (p SubjectPatterns) queueSubscription(filter string) (subscription, queue string) {
+func (p SubjectPatterns) queueSubscription(filter string, match func(pattern, subject string) bool) (subscription, queue string) {
 	for _, queue := range p.queueGroups()[1:] {
-		wider := p.widerSubscription(filter, queue)
+		wider := p.widerSubscription(filter, queue, match)
 		switch {
-		case wider != "" && p.acceptInQueue(filter, queue, wildcard.Matches):
+		case wider != "" && p.acceptInQueue(filter, queue, match):
 			return filter, queue
 		case wider != "":
 			return wider, queue
@@ -251,7 +269,7 @@ func selectLonger(pattern string, others []string, keep func(subjects string) bo
 	return parts
 }
 
-// widestSubscription returns the widest subscription that the server accepts because of an allowed pattern.
+// widestSubscription returns the widest subscription that nats-server 2.15.3 accepts because of an allowed pattern.
 func widestSubscription(pattern string) string {
 	if pattern == "*" || strings.HasSuffix(pattern, ".*") {
 		return replaceLastToken(pattern, ">")

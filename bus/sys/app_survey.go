@@ -138,6 +138,7 @@ func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []s
 	account := a.Name.NATSAccount()
 	stores := map[string]appJsz{}
 	connections := map[string]int{}
+	versions := map[string]string{}
 	err = requestAll(ctx, s.Conn, map[string]string{
 		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":%t,"raft":true}`, account, !s.SkipsConsumers),
 		s.subjects().connz: fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account),
@@ -146,6 +147,7 @@ func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []s
 		case r.Data == nil || !slices.Contains(nodes, r.Server.Name):
 		case r.Data.IsConnz != nil:
 			connections[r.Server.Name] = r.Data.Total
+			versions[r.Server.Name] = r.Server.Version
 		default:
 			stores[r.Server.Name] = r.Data.appJsz
 		}
@@ -157,6 +159,7 @@ func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []s
 			answered = append(answered, node)
 		}
 	}
+	a.StrictWildcards = hasStrictWildcards(nodes, versions)
 	mergeStores(a, stores)
 	return answered, err
 }

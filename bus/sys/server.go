@@ -26,6 +26,7 @@ type serverResponse[T any] struct {
 	Server struct {
 		Name     string            `json:"name"`
 		ID       string            `json:"id"`
+		Version  string            `json:"ver"`
 		Metadata map[string]string `json:"metadata"`
 	} `json:"server"`
 	Data  *T `json:"data"`

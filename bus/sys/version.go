@@ -13,10 +13,18 @@ const OldestVersion = "2.15.3"
 // VersionAllowed reports whether version, in the form that nats-server reports in INFO and VARZ, is OldestVersion or newer. It
 // returns false for any other form. A pre-release is treated like its release, except that a pre-release of OldestVersion is
 // rejected because it may lack a fix.
-func VersionAllowed(version string) bool {
+func VersionAllowed(version string) bool { return isAtLeast(version, OldestVersion) }
+
+// hasStrictWildcards reports whether the server of each node demands that a pattern covers a whole subscription. A node without a
+// version counts as the oldest.
+func hasStrictWildcards(nodes []string, versions map[string]string) bool {
+	return !slices.ContainsFunc(nodes, func(node string) bool { return !isAtLeast(versions[node], "2.15.4") })
+}
+
+func isAtLeast(version, release string) bool {
 	core, _, pre := strings.Cut(version, "-")
 	got, ok := parseVersion(core)
-	oldest, _ := parseVersion(OldestVersion)
+	oldest, _ := parseVersion(release)
 	order := slices.Compare(got, oldest)
 	return ok && (order > 0 || (order == 0 && !pre))
 }

@@ -18,3 +18,12 @@ func TestVersionAllowed(t *testing.T) {
 		}
 	}
 }
+
+// One older or unknown server is enough for a pattern to deliver more than it names.
+func TestStrictWildcardsNeedEveryServer(t *testing.T) {
+	for version, want := range map[string]bool{"2.15.4": true, "2.16.0": true, "2.15.3": false, "2.15.4-RC.1": false, "": false} {
+		if got := hasStrictWildcards([]string{"n1", "n2"}, map[string]string{"n1": "2.15.4", "n2": version}); got != want {
+			t.Errorf("with %q: %t", version, got)
+		}
+	}
+}

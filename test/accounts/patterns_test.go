@@ -106,12 +106,10 @@ func (w loginWorld) testFinalStar() {
 func (w loginWorld) testLeakWarnings() {
 	const warning = "the pattern orders.* also lets a subscription to orders.> receive orders.*.*"
 	leaking := []string{"--allow-subscribe", "orders.*", "--allow-subscribe", "orders.*.created"}
-	w.AddUser("leaky")
+	leaky := w.AddUser("leaky")
 	for _, command := range []string{"account grant shop leaky", "credential create m --account shop", "invite create --uses 2 --handles h-* --account shop"} {
 		wantOutput(w.t, w.as(w.Admin, append(strings.Fields(command), leaking...)...), 0, warning)
 	}
-	wantOutput(w.t, w.as(w.Admin, "acl", "can-i", "leaky", "subscribe", "orders.eu.card", "--account", "shop"), 1,
-		"but a subscription to orders.> receives such messages")
 
 	file := filepath.Join(w.t.TempDir(), "access.yaml")
 	apply := func(tests string) cluster.Result {
@@ -120,7 +118,18 @@ func (w loginWorld) testLeakWarnings() {
 		return w.as(w.Admin, "apply", file, "--check")
 	}
 	wantOutput(w.t, apply("[can subscribe orders.new in shop, cannot subscribe orders.eu.card.number in shop]"), 0, warning)
-	wantOutput(w.t, apply("cannot subscribe orders.eu.card in shop"), 1, "fails", "a subscription to orders.> receives")
+	canSubscribe := func(subject string) cluster.Result {
+		return w.as(w.Admin, "acl", "can-i", "leaky", "subscribe", subject, "--account", "shop")
+	}
+	if patterns.HasStrictWildcards(w.enterShop(leaky, nats.NoReconnect())) {
+		wantOutput(w.t, canSubscribe("orders.>"), 1, "no: ")
+		wantOutput(w.t, apply("can subscribe orders.> in shop"), 1, "the server refuses it")
+		wantOutput(w.t, apply("cannot subscribe orders.eu.card in shop"), 0)
+	} else {
+		wantOutput(w.t, canSubscribe("orders.>"), 0, "2.15.4 and later refuse")
+		wantOutput(w.t, canSubscribe("orders.eu.card"), 1, "but a subscription to orders.> receives such messages")
+		wantOutput(w.t, apply("cannot subscribe orders.eu.card in shop"), 1, "fails", "a subscription to orders.> receives")
+	}
 	wantOutput(w.t, apply("cannot subscribe orders.new in shpo"), 1, "does not exist")
 
 	if r := w.as(w.Admin, "account", "grant", "shop", "leaky", "--deny-subscribe", "orders.*.*"); r.Code != 0 || strings.Contains(r.Stderr, "WARNING") {
@@ -138,11 +147,12 @@ func (w loginWorld) testCanIInAccount(full *team.Person) {
 	// The first rights and uses have the rare kinds of answers, whatever the seed.
 	rights := bus.AccountRights{
 		Mode:    bus.AccountPatterns,
-		Publish: bus.SubjectPatterns{Allow: []string{"a.*"}}, Subscribe: bus.SubjectPatterns{Allow: []string{"a.*", "a.*.b", "b q"}},
+		Publish: bus.SubjectPatterns{Allow: []string{"a.*"}}, Subscribe: bus.SubjectPatterns{Allow: []string{"a.*", "a.*.b", "b q"}, Deny: []string{"a.b"}},
 		Responses: bus.NewResponses(0, 0),
 	}
 	uses := []bus.SubjectUse{
 		{Subject: "a.a.a"},
+		{Subject: "a.*"},
 		{Subject: "b"},
 		{Subject: "b", Queue: "v.1"},
 		{Publish: true, Subject: "a.a"},

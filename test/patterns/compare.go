@@ -57,8 +57,9 @@ func (c *Comparison) WantEveryKind(t testing.TB) {
 		"published", "not published", "accepted", "refused", "left out", "unnamed", "through", "newer differ",
 		"response", "no response", "in a queue", "not in a queue", "through a queue",
 	} {
-		if c.Counts[kind] == 0 {
-			t.Errorf("no answer was of the kind %q", kind)
+		isImpossible := HasStrictWildcards(c.Full) && (kind == "unnamed" || kind == "newer differ")
+		if (c.Counts[kind] == 0) != isImpossible {
+			t.Errorf("%d answers were of the kind %q", c.Counts[kind], kind)
 		}
 	}
 }
@@ -162,11 +163,12 @@ func (c *Comparison) compareSubscriptions(t testing.TB, u User, uses []bus.Subje
 		c.count("in a queue", use.Queue != "" && d.Allowed)
 		c.count("not in a queue", use.Queue != "" && !d.Allowed)
 		c.count("through a queue", d.ThroughQueue != "")
-		problem := checkPinned(u.Rights, use, d, outcomes)
-		if semver.Compare("v"+c.Full.ConnectedServerVersion(), "v2.15.4") >= 0 {
-			problem = checkNewer(u.Rights, use, d, outcomes[use])
+		if HasStrictWildcards(c.Full) {
+			if oldest := u.Rights.CredentialPermissions().Decide(use); oldest.NewerServersDiffer != (oldest.Allowed != outcomes[use].isAccepted) {
+				t.Errorf("%s: subscribe %s %s: before an upgrade, unibus says %+v", u.Rights, use.Subject, use.Queue, oldest)
+			}
 		}
-		if problem != "" {
+		if problem := checkSubscription(u.Rights, use, d, outcomes); problem != "" {
 			t.Errorf("%s: subscribe %s %s: unibus says %+v, but %s", u.Rights, use.Subject, use.Queue, d, problem)
 		}
 	}
@@ -201,8 +203,8 @@ func (c *Comparison) subscribe(t testing.TB, u User, outcomes map[bus.SubjectUse
 	}
 }
 
-// checkPinned returns how nats-server 2.15.3 contradicts d, or "".
-func checkPinned(rights bus.AccountRights, use bus.SubjectUse, d bus.SubjectDecision, outcomes map[bus.SubjectUse]outcome) string {
+// checkSubscription returns how the server contradicts d, or "".
+func checkSubscription(rights bus.AccountRights, use bus.SubjectUse, d bus.SubjectDecision, outcomes map[bus.SubjectUse]outcome) string {
 	got := outcomes[use]
 	switch {
 	case got.isAccepted != d.Allowed:
@@ -251,18 +253,9 @@ func checkRefused(use bus.SubjectUse, d bus.SubjectDecision, outcomes map[bus.Su
 	return ""
 }
 
-// checkNewer returns how a later server contradicts d, or "". Such a server delivers exactly what the grant names.
-func checkNewer(rights bus.AccountRights, use bus.SubjectUse, d bus.SubjectDecision, got outcome) string {
-	if want := d.Allowed != d.NewerServersDiffer; got.isAccepted != want {
-		return fmt.Sprintf("the server says %t", got.isAccepted)
-	}
-	isNamed := namedBy(rights, use.Queue)
-	for _, subject := range matching(use.Subject) {
-		if got.isAccepted && got.received[subject] != isNamed(subject) {
-			return fmt.Sprintf("the delivery of %s is %t", subject, got.received[subject])
-		}
-	}
-	return ""
+// HasStrictWildcards reports whether the server of nc delivers exactly what a grant names.
+func HasStrictWildcards(nc *nats.Conn) bool {
+	return semver.Compare("v"+nc.ConnectedServerVersion(), "v2.15.4") >= 0
 }
 
 // namedBy returns whether the manual lets a user with these rights receive a subject in a queue group, or in none.

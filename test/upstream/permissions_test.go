@@ -42,7 +42,7 @@ func startWithUsers(t *testing.T, users ...bus.SubjectPermissions) *servers {
 	return s
 }
 
-// With the permissions of a credential, the server publishes and delivers exactly what bus.SubjectPermissions.Decide says, and all
+// With the permissions of a credential, the server publishes and delivers exactly what bus.SubjectPermissions.DecideIn says, and all
 // that the grant names. Otherwise acl can-i and the tests of access files are wrong.
 func TestServerDoesWhatDecideSays(t *testing.T) {
 	t.Parallel()
@@ -59,9 +59,11 @@ func TestServerDoesWhatDecideSays(t *testing.T) {
 	}
 	s := startWithUsers(t, permissions...)
 	c := patterns.Comparison{Full: s.connect(t, 0, "bus", nats.SyncQueueLen(1024))}
+	account := bus.AppAccountInfo{StrictWildcards: patterns.HasStrictWildcards(c.Full)}
 	for i := 0; i < count && !t.Failed(); i++ {
 		connect := func(options ...nats.Option) *nats.Conn { return s.connect(t, 0, fmt.Sprint("u", i), options...) }
-		c.Compare(t, patterns.User{Rights: rights[i], Connect: connect, Decide: permissions[i].Decide}, random.Uses(rights[i], 12, 24))
+		decide := func(use bus.SubjectUse) bus.SubjectDecision { return permissions[i].DecideIn(account, use) }
+		c.Compare(t, patterns.User{Rights: rights[i], Connect: connect, Decide: decide}, random.Uses(rights[i], 12, 24))
 	}
 	c.WantEveryKind(t)
 }

@@ -182,7 +182,7 @@ func (p *planner) runAccountTest(t Test) {
 		}
 		return
 	}
-	d := rights.CredentialPermissions().Decide(bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
+	d := rights.CredentialPermissions().DecideIn(p.DeclaredAccounts[t.Account], bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
 	isExposed := !t.Allowed && d.ReceivedThrough != ""
 	if d.Allowed != t.Allowed || isExposed {
 		verdict := map[bool]string{true: "accepts", false: "refuses"}[d.Allowed]

@@ -65,6 +65,29 @@ func TestFileTestsOfAccounts(t *testing.T) {
 	}
 }
 
+// Where versions of nats-server differ, a test is about those that the cluster runs.
+func TestFileTestsFollowTheServers(t *testing.T) {
+	s, _ := stateWithGrants(t)
+	for _, c := range []struct {
+		patterns, test string
+		needsStrict    bool
+	}{
+		{"allow: [a.*]", "can subscribe a.>", false},
+		{"allow: [a.*]", "cannot subscribe a.>", true},
+		{"allow: [a.*, a.*.b]", "cannot subscribe a.b.c", true},
+		{"allow: [a.>], deny: [a.*]", "can subscribe a.>", true},
+		{"allow: [a.>], deny: [a.*]", "cannot subscribe a.>", false},
+	} {
+		file := "version: 3\naccounts: {shop: {users: {bob: {subscribe: {" + c.patterns + "}}}}}\ntests: {bob: " + c.test + " in shop}"
+		for _, isStrict := range []bool{false, true} {
+			s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{"shop": {StrictWildcards: isStrict}}
+			if _, err := planSteps(file, s, Options{MaxLosingAccess: 100}); (err == nil) != (isStrict == c.needsStrict) {
+				t.Errorf("%s, %s, strict servers %t: %v", c.patterns, c.test, isStrict, err)
+			}
+		}
+	}
+}
+
 // The plan warns of each pattern that leaks, wherever the file has it, and of no other.
 func TestPlanWarnsOfLeaks(t *testing.T) {
 	s, sso := stateWithGroup(t, bus.AccountRights{Mode: bus.AccountFull})
