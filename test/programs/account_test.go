@@ -41,7 +41,7 @@ func startAccount(t *testing.T, limits ...string) *account {
 
 func startAccountWith(t *testing.T, o cluster.Options, limits ...string) *account {
 	t.Helper()
-	o.Accounts = []string{strings.Join(append([]string{string(accountName)}, limits...), " ")}
+	o.Accounts = append(o.Accounts, strings.Join(append([]string{string(accountName)}, limits...), " "))
 	w := team.Start(t, o)
 	w.WriteAdminSeed(w.Admin)
 	a := &account{World: w, t: t, machine: team.NewPerson(t, "app")}

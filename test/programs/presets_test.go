@@ -52,9 +52,11 @@ func TestPresets(t *testing.T) {
 func createPresetTargets(a *account) {
 	ctx, js := a.t.Context(), a.jetStream()
 	cluster.WaitFor(a.t, waitTimeout, "the streams and buckets", func() error {
-		_, streamErr := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}, Replicas: 3})
+		_, streamErr := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
+			Name: "ORDERS", Subjects: []string{"orders.>"}, Replicas: 3, AllowAtomicPublish: true,
+		})
 		_, consumerErr := js.CreateOrUpdateConsumer(ctx, "ORDERS", jetstream.ConsumerConfig{Durable: "worker"})
-		_, bucketErr := js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "carts"})
+		_, bucketErr := js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "carts", History: 5})
 		_, largeErr := js.CreateOrUpdateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "large"})
 		_, storeErr := js.CreateOrUpdateObjectStore(ctx, jetstream.ObjectStoreConfig{Bucket: "files"})
 		return errors.Join(streamErr, consumerErr, bucketErr, largeErr, storeErr)
@@ -79,22 +81,34 @@ type presetUser struct {
 func addPresetUsers(a *account, inbox string) map[string]presetUser {
 	users := map[string]presetUser{}
 	for job, preset := range presetOfJob {
-		name := inbox + "-" + job
-		u := presetUser{node: presetNode}
-		grant := []string{"account", "grant", string(accountName), name, "--preset", preset}
-		if inbox == "private" {
-			u.inbox = "_INBOX." + name
-			grant = append(grant, "--private-inbox")
-		}
-		if job == "serve" {
-			u.node = serviceNode
-		}
-		a.administer("user", "add", "--machine", name, team.NewPerson(a.t, name).Key().NKey())
-		a.administer(grant...)
-		u.token = strings.TrimSpace(a.administer("token", "create", "--account", string(accountName), "--user", name))
-		users[job] = u
+		users[job] = addPresetUser(a, inbox, job, "--preset", preset)
 	}
 	return users
+}
+
+func addPresetUser(a *account, inbox, job string, rights ...string) presetUser {
+	name := inbox + "-" + job
+	u := presetUser{node: presetNode}
+	grant := append([]string{"account", "grant", string(accountName), name}, rights...)
+	if inbox == "private" {
+		u.inbox = "_INBOX." + name
+		grant = append(grant, "--private-inbox")
+	}
+	if job == "serve" {
+		u.node = serviceNode
+	}
+	a.administer("user", "add", "--machine", name, team.NewPerson(a.t, name).Key().NKey())
+	a.administer(grant...)
+	u.token = strings.TrimSpace(a.administer("token", "create", "--account", string(accountName), "--user", name))
+	return u
+}
+
+func (u presetUser) cli(a *account) program {
+	cli := natsCLI(a.t, u.login(a))
+	if u.inbox != "" {
+		cli.args = []string{"--inbox-prefix", u.inbox}
+	}
+	return cli
 }
 
 func (u presetUser) login(a *account) []string {
@@ -187,10 +201,7 @@ func checkPresetsWithGo(a *account, users map[string]presetUser) {
 	note, err := store.GetString(ctx, "note")
 	want("read-objects", note, errors.Join(err, listErr))
 
-	echo := micro.HandlerFunc(func(request micro.Request) { _ = request.Respond(request.Data()) })
-	_, err = micro.AddService(as("serve").Conn(), micro.Config{
-		Name: "prices", Version: "1.0.0", Endpoint: &micro.EndpointConfig{Subject: "prices.echo", Handler: echo},
-	})
+	_, err = micro.AddService(as("serve").Conn(), echoService("prices.echo"))
 	a.must(err)
 	a.waitForPrices()
 	caller := as("call").Conn()
@@ -247,13 +258,7 @@ func checkPresetsWithJS(a *account, users map[string]presetUser, script program)
 
 func checkPresetsWithCLI(a *account, users map[string]presetUser) {
 	text := a.t.Name()
-	as := func(job string) program {
-		cli := natsCLI(a.t, users[job].login(a))
-		if inbox := users[job].inbox; inbox != "" {
-			cli.args = []string{"--inbox-prefix", inbox}
-		}
-		return cli
-	}
+	as := func(job string) program { return users[job].cli(a) }
 	wantLine := func(job, line string, args ...string) {
 		if got := as(job).run(args...); !strings.Contains(got, line) {
 			a.t.Errorf("%s prints %q", args, got)
@@ -296,7 +301,7 @@ func checkPresetsWithCLI(a *account, users map[string]presetUser) {
 func checkPresetRefusals(a *account, users map[string]presetUser) {
 	foreign := []string{
 		foreignCall, "$JS.API.DIRECT.GET.KV_other.$KV.other.key", "$JS.API.STREAM.MSG.GET.KV_other", "$JS.API.CONSUMER.CREATE.KV_other.c",
-		"$KV.other.key", "$O.other.C.chunk", "$JS.API.CONSUMER.CREATE.OBJ_other.c", "payments.new", "$JS.API.STREAM.NAMES",
+		"$KV.other.key", "$O.other.C.chunk", "$JS.API.CONSUMER.CREATE.OBJ_other.c", "payments.new", "$JS.API.STREAM.LIST",
 		"$JS.API.CONSUMER.MSG.NEXT.ORDERS.other", "$JS.ACK.ORDERS.other.1.1.1.1.0", "$JS.API.CONSUMER.CREATE.ORDERS.c",
 		"$JS.API.CONSUMER.DELETE.ORDERS.worker", "$JS.API.STREAM.MSG.GET.ORDERS", "$JS.API.STREAM.CREATE.mine", "$SYS.REQ.ACCOUNT.PING.CONNZ",
 		"$JS.API.STREAM.DELETE.ORDERS", "$JS.API.STREAM.DELETE.KV_carts", "$JS.API.STREAM.DELETE.OBJ_files",
@@ -314,6 +319,9 @@ func checkPresetRefusals(a *account, users map[string]presetUser) {
 			}
 		}
 		subjects := slices.Clone(foreign)
+		if slices.Contains([]string{"publish", "serve", "call"}, job) {
+			subjects = append(subjects, "$JS.API.STREAM.NAMES")
+		}
 		for subject, owner := range onlyFor {
 			if owner != job {
 				subjects = append(subjects, subject)

@@ -16,7 +16,7 @@ elif has gcc; then
 	gcc -fsyntax-only -Wall -Wextra -Werror echo.c
 fi
 if has mypy; then
-	mypy --strict --ignore-missing-imports --no-error-summary --cache-dir /dev/null echo.py
+	mypy --strict --ignore-missing-imports --no-error-summary --cache-dir /dev/null echo.py ../presets/calls.py
 fi
 if has ruby; then # its warnings do not change its exit code
 	found=$(ruby -wc echo.rb 2>&1) || true
