@@ -21,7 +21,8 @@ class Client {
   /** @param {any} nc */
   constructor(nc) {
     this.nc = nc;
-    this.js = isVersion2 ? nc.jetstream(patient) : jetstream(nc, patient);
+    const options = { ...patient }; // version 3 writes the inbox into them
+    this.js = isVersion2 ? nc.jetstream(options) : jetstream(nc, options);
     this.services = isVersion2 ? nc.services : new Svcm(nc);
     this.name = randomUUID(); // of a key or an object that does not exist
   }

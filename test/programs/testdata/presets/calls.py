@@ -13,7 +13,7 @@ import nats.micro
 
 TIMEOUT = 30
 
-Call = Callable[[Any], Awaitable[Any]]
+Call = Callable[[Any], Any]  # its result is awaited
 
 
 async def log_in(job: str, **options: Any) -> Any:
