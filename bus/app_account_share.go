@@ -51,7 +51,7 @@ type AppShareInfo struct {
 	AppShare
 	// MissingOn names the nodes whose server lacks the share, although another has it: it is being added or removed.
 	MissingOn []string `json:"missing_on"`
-	// Warnings are sentences about a shared consumer, such as that the importer's acks delete messages.
+	// Warnings are sentences about what the row does not say: an [IndirectShare], or that the importer's acks delete messages.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -126,3 +126,30 @@ func FuzzParseShare(f *testing.F) {
 		}
 	})
 }
+
+// Beside a shared service, only overlapping subjects of its exporter for a third account are an indirect share. All stay valid.
+func TestIndirectShares(t *testing.T) {
+	service := AppShare{From: "shop", To: "stats", Kind: ShareService, Subject: "quotes.*.get", As: "shop.*"}
+	for row, want := range map[string]string{
+		"from=shop to=partner subjects=quotes.eu.> as=q.>": "[account partner can read the requests that account stats sends to shop " +
+			"on quotes.eu.get, because shop shares the subjects quotes.eu.> with partner]",
+		"from=shop to=partner subjects=quotes.*.new":       "[]",
+		"from=shop to=partner subjects=shop.> as=quotes.>": "[]",
+		"from=shop to=partner service=quotes.>":            "[]",
+		"from=shop to=stats subjects=quotes.>":             "[]",
+		"from=stats to=partner subjects=quotes.>":          "[]",
+		"from=partner to=shop subjects=quotes.>":           "[]",
+		"from=shop to=partner consumer=QUOTES/a":           "[]",
+	} {
+		other, err := ParseShare(row)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, shares := range [][]AppShare{{service, other}, {other, service}} {
+			err := ValidateShares(shares, []AppAccount{"shop", "stats", "partner"})
+			if got := fmt.Sprint(IndirectShares(shares)); got != want || err != nil {
+				t.Errorf("%s: %s, %v", row, got, err)
+			}
+		}
+	}
+}

@@ -54,9 +54,17 @@ func sharesOf(servers map[string]map[string]string) (all []bus.AppShareInfo) {
 			holders[s] = append(holders[s], node)
 		}
 	}
-	for _, s := range slices.SortedFunc(maps.Keys(holders), bus.AppShare.Compare) {
+	shares := slices.SortedFunc(maps.Keys(holders), bus.AppShare.Compare)
+	indirect := bus.IndirectShares(shares)
+	for _, s := range shares {
 		lacking := slices.DeleteFunc(slices.Sorted(maps.Keys(servers)), func(node string) bool { return slices.Contains(holders[s], node) })
-		all = append(all, bus.AppShareInfo{AppShare: s, MissingOn: lacking})
+		info := bus.AppShareInfo{AppShare: s, MissingOn: lacking}
+		for _, pair := range indirect {
+			if pair.Includes(s) {
+				info.Warnings = append(info.Warnings, pair.String())
+			}
+		}
+		all = append(all, info)
 	}
 	return all
 }

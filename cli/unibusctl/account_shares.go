@@ -27,13 +27,17 @@ func showShares(a *app, shares []bus.AppShareInfo, grants []bus.GrantInfo) error
 }
 
 func warnAboutShares(a *app, shares []bus.AppShareInfo, grants []bus.GrantInfo) {
+	isShown := map[string]bool{} // two shares can have the same warning
 	for _, s := range shares {
 		if len(s.MissingOn) > 0 {
 			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes: unibusctl cluster rollout reload --yes",
 				s.AppShare, strings.Join(s.MissingOn, " and "))
 		}
 		for _, warning := range s.Warnings {
-			a.Infof("WARNING: %s", warning)
+			if !isShown[warning] {
+				isShown[warning] = true
+				a.Infof("WARNING: %s", warning)
+			}
 		}
 		for _, g := range grants {
 			if isMuteResponder(g.AccountAccess, s.AppShare) {

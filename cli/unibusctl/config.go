@@ -170,6 +170,7 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 	} else if !dryRun {
 		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
+	nodes.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
 	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
 		a.Infof("%s", note)
 	}

@@ -12,7 +12,8 @@ func localAccountImportCommand(a *app) *cli.Command {
 	return withLocalCluster(a, cli.Command{
 		Name: "import", ArgsUsage: "FILE", Usage: "add the accounts and shares of a file",
 		Description: "The file has ACCOUNT and SHARE rows of an inventory, as migrate plan writes them. Nothing is removed,\n" +
-			"and nobody is disconnected. It asks before it changes the limits of an account that exists.\n\n" +
+			"and nobody is disconnected. It asks before it changes the limits or shares of an account that exists,\n" +
+			"or lets a third account read the requests to a shared service.\n\n" +
 			"   unibusctl local account import move/accounts.env",
 		Before: parseArgs(stringArg(&file)),
 	}, func(c *cli.Context, cluster *local.Cluster) error {

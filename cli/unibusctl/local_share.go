@@ -68,7 +68,8 @@ func localShareAddCommand(a *app) *cli.Command {
 	var o shareOptions
 	return withLocalCluster(a, cli.Command{
 		Name: "add", ArgsUsage: "FROM TO", Usage: "let account TO use a part of account FROM",
-		Description: "The programs of TO need no grant for FROM. Nobody is disconnected.\n\n" +
+		Description: "The programs of TO need no grant for FROM. Nobody is disconnected. It asks first if a third account\n" +
+			"could then read the requests to a shared service.\n\n" +
 			"   unibusctl local share add shop stats --subjects 'orders.>' --as 'shop.orders.>'\n" +
 			"   unibusctl local share add shop stats --service 'prices.*'\n" +
 			"   unibusctl local share add shop stats --consumer ORDERS/to-stats",

@@ -37,4 +37,9 @@ var shareControls = []Control{
 		[]Edit{{"services/membership/internal/shareaudit/auditor.go", "if isComplete && !slices", "if (isComplete || true) && !slices"}},
 		[]Test{{Dir: "services/membership/internal/shareaudit", Name: "TestEachChangeIsAuditedOnce"}},
 	},
+	{
+		"share-indirect", "a third account reads the requests to a shared service, and nothing warns",
+		[]Edit{{"bus/app_account_share_indirect.go", "if hasBothForms &&", "if false && hasBothForms &&"}},
+		[]Test{{Dir: "bus", Name: "TestIndirectShares"}},
+	},
 }

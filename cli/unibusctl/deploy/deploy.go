@@ -87,6 +87,7 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	if err != nil {
 		return err
 	}
+	nodes.WarnOfIndirectShares(c, nil, d.inventory.Shares)
 	if d.workDir, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
 		return fmt.Errorf("make a working directory: %w", err)
 	}

@@ -93,6 +93,7 @@ func (c *Cluster) changeDeclarations(ctx context.Context, change func(*declarati
 			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
 				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
 		}
+		c.warnOfEditedShares()
 		d := declarations{slices.Clone(c.inventory.Accounts), slices.Clone(c.inventory.Shares)}
 		if err := change(&d); err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/nodes"
@@ -13,22 +14,20 @@ import (
 // messages. It removes nothing, and a second run changes nothing.
 func (c *Cluster) ImportAccounts(ctx context.Context, rows nodes.AccountRows) error {
 	err := c.changeDeclarations(ctx, func(d *declarations) error {
-		var questions []string
 		for _, a := range rows.Accounts {
-			if present, exists := c.inventory.Account(a.Name); exists && present.Limits != a.Limits {
-				questions = append(questions, fmt.Sprintf("account %s exists already: change it from %q to %q?", a.Name, present.Row(), a.Row()))
-			}
 			d.accounts = append(withoutAccount(d.accounts, a.Name), a)
 		}
-		if _, err := d.sharesWith(rows.Shares); err != nil { // before anything has changed
+		shares, err := d.sharesWith(rows.Shares) // before anything has changed
+		if err != nil {
 			return err
 		}
-		for _, question := range questions {
-			if err := c.Confirm(question); err != nil {
+		added := nodes.SharesNotIn(d.shares, shares)
+		for _, a := range rows.Accounts {
+			if err := c.confirmExistingAccount(a, added); err != nil {
 				return err
 			}
 		}
-		return nil
+		return c.confirmIndirectShares(d.shares, added)
 	})
 	if err != nil || len(rows.Shares) == 0 {
 		return err
@@ -37,6 +36,29 @@ func (c *Cluster) ImportAccounts(ctx context.Context, rows nodes.AccountRows) er
 		d.shares, err = d.sharesWith(rows.Shares)
 		return err
 	})
+}
+
+// confirmExistingAccount asks before an import changes the limits or the shares of an account that the cluster has. It may be
+// a namesake from another installation.
+func (c *Cluster) confirmExistingAccount(a nodes.Account, added []bus.AppShare) error {
+	present, exists := c.inventory.Account(a.Name)
+	if !exists {
+		return nil
+	}
+	c.Infof("The cluster has an account %s. If the file means another one, repeat migrate plan with --rename.", a.Name)
+	var changes []string
+	if present.Limits != a.Limits {
+		changes = append(changes, fmt.Sprintf("change it from %q to %q", present.Row(), a.Row()))
+	}
+	for _, s := range added {
+		if s.Involves(a.Name) {
+			changes = append(changes, fmt.Sprintf("add the share %q", s))
+		}
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	return c.Confirm(fmt.Sprintf("account %s exists already: %s?", a.Name, strings.Join(changes, ", and ")))
 }
 
 // sharesWith returns the shares of d together with more, or an error if its accounts cannot have them all.

@@ -35,6 +35,9 @@ func (c *Cluster) AddShare(ctx context.Context, s bus.AppShare) (isNew bool, err
 		if err := s.ValidateAmong(d.shares, c.inventory.AccountNames()); err != nil {
 			return err
 		}
+		if err := c.confirmIndirectShares(d.shares, []bus.AppShare{s}); err != nil {
+			return err
+		}
 		d.shares = append(d.shares, s)
 		return nil
 	})
@@ -49,6 +52,20 @@ func (c *Cluster) AddShare(ctx context.Context, s bus.AppShare) (isNew bool, err
 	}
 	rollout.WarnOfDeletions(ctx, c.Console, reach, running, []bus.AppShare{s})
 	return isNew, nil
+}
+
+// confirmIndirectShares asks before shares are added that connect two accounts which none of them names together.
+func (c *Cluster) confirmIndirectShares(present, added []bus.AppShare) error {
+	if !nodes.WarnOfIndirectShares(c.Console, present, added) {
+		return nil
+	}
+	return c.Confirm("let a third account read these requests?")
+}
+
+// warnOfEditedShares names the indirect shares that arise from rows which were written into the inventory by hand.
+func (c *Cluster) warnOfEditedShares() {
+	added := c.addedShares()
+	nodes.WarnOfIndirectShares(c.Console, nodes.SharesNotIn(added, c.inventory.Shares), added)
 }
 
 // RemoveShare removes a share, and returns when no server has it. If s.As is empty, s matches the share under

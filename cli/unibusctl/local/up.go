@@ -145,6 +145,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		if err := c.checkShareLevel(ctx); err != nil {
 			return err
 		}
+		c.warnOfEditedShares()
 	}
 	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err

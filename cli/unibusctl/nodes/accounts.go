@@ -54,7 +54,7 @@ func NewAccountLimits() bus.AppAccountLimits {
 }
 
 var (
-	accountKeyPattern  = regexp.MustCompile(`^ACCOUNT_([1-9][0-9]{0,2})$`)
+	accountKeyPattern  = regexp.MustCompile(`^ACCOUNT_([1-9][0-9]{0,8})$`)
 	accountSizePattern = regexp.MustCompile(`^([0-9]{1,7})([MG])i?B$`)
 )
 

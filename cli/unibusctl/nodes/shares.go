@@ -6,9 +6,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
-var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,2})$`)
+var shareKeyPattern = regexp.MustCompile(`^SHARE_([1-9][0-9]{0,8})$`)
 
 // finishShares parses the rows of the shares, once the accounts are known.
 func (p *inventoryParser) finishShares() error {
@@ -31,6 +32,18 @@ func (p *inventoryParser) finishShares() error {
 // SharesNotIn returns the elements of shares that are not in others.
 func SharesNotIn(others, shares []bus.AppShare) []bus.AppShare {
 	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return slices.Contains(others, s) })
+}
+
+// WarnOfIndirectShares names each [bus.IndirectShare] that arises when added joins the present shares, and reports whether there is one.
+func WarnOfIndirectShares(c *term.Console, present, added []bus.AppShare) (hasWarned bool) {
+	added = SharesNotIn(present, added)
+	for _, pair := range bus.IndirectShares(slices.Concat(present, added)) {
+		if slices.ContainsFunc(added, pair.Includes) {
+			c.WarnAlways("%s", pair)
+			hasWarned = true
+		}
+	}
+	return hasWarned
 }
 
 // CheckShareOrder returns a bus.Conflict error if a reload would bring a share together with one of its accounts. isEverywhere

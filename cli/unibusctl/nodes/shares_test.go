@@ -26,3 +26,19 @@ func TestInventoryDeclaresShares(t *testing.T) {
 		}
 	}
 }
+
+// An inventory with far too many rows is refused for its limit, and not for the number in a key.
+func TestTooManyRowsNameTheLimit(t *testing.T) {
+	for row, want := range map[string]string{
+		"SHARE_%d='from=shop to=stats subjects=s%[1]d'\n": "a cluster can have at most 100 shares",
+		"ACCOUNT_%d=a%[1]d\n":                             "there are 1002 accounts, but the limit is 100",
+	} {
+		rows := []byte("ACCOUNT_1=shop ACCOUNT_2=stats ACCOUNTS_DISK_GB=2\n")
+		for n := range 1000 {
+			rows = fmt.Appendf(rows, row, n+3)
+		}
+		if _, err := readWithAccounts(t, string(rows)); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}

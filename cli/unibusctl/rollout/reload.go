@@ -112,6 +112,7 @@ func reloadWithAccounts(
 	changes.note(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
+	nodes.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
 	WarnOfDeletions(ctx, c, reach, all, nodes.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
 	return r, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
 }

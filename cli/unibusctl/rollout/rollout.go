@@ -161,6 +161,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 	for _, s := range addedShares {
 		g.Infof("The rollout adds the share %q.", s)
 	}
+	nodes.WarnOfIndirectShares(g.Console, nodes.SharesNotIn(addedShares, sharesAnywhere(running)), addedShares)
 	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
 	return running, nil
 }
