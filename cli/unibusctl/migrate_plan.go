@@ -69,7 +69,7 @@ func runMigratePlan(ctx context.Context, a *app, o migratePlanOptions) error {
 }
 
 func makeMigrationPlan(ctx context.Context, a *app, o migratePlanOptions) (*plan.Plan, error) {
-	options := plan.Options{Names: map[string]string{}}
+	options := plan.Options{Names: map[string]string{}, Dir: o.out}
 	for _, rename := range o.renames {
 		at := strings.LastIndex(rename, "=") // the name of a certificate's user contains = too
 		if at < 1 || at == len(rename)-1 {

@@ -27,4 +27,24 @@ var migratePlanControls = []Control{
 		[]Edit{{"cli/unibusctl/access/plan_users.go", "known && want.GenerateKey && !IsGeneratedKey(have.SignPub)", "false"}},
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestGenerateKey"}},
 	},
+	{
+		"moved-account-namesake", "a second installation moves into the account of the first",
+		[]Edit{{ctlDir + "/access/installations.go", "case len(newcomers) > 0:", "case false:"}},
+		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
+	},
+	{
+		"moved-machine-namesake", "the tokens of one installation get the rights of a namesake in another",
+		[]Edit{{ctlDir + "/access/installations.go", "if len(namesakes) == 0 {", "if true {"}},
+		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
+	},
+	{
+		"moved-user-departed", "a user who is revoked between two plans keeps access",
+		[]Edit{{ctlDir + "/access/installations.go", "!isNamed && !p.noAccess[h]", "!isNamed && false"}},
+		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
+	},
+	{
+		"moved-revoked-key", "a revoked creds file works again after the move",
+		[]Edit{{planDirectory + "/programs.go", "case p.old.RevokedKeys[u.NKey]:", "case false:"}},
+		[]Test{{Dir: planDirectory, Name: "TestRevokedKeysAreNotKept", WantMessage: "by its key"}},
+	},
 }

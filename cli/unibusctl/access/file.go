@@ -35,6 +35,9 @@ type File struct {
 
 	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fullVersion on
 
+	// Installations are those from which migrate plan has made the file, by their IDs.
+	Installations map[string]Installation `yaml:"installations,omitempty" json:"installations,omitempty"`
+
 	Tests Tests `yaml:"tests,omitempty" json:"-"`
 
 	source *source // nil unless ParseNamed has read the file

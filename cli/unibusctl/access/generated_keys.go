@@ -15,10 +15,11 @@ import (
 
 // generateKey returns a public key whose second half is a digest of the first. Nobody can find the private
 // key of such a point, and IsGeneratedKey recognizes it. A later run can thus tell the user that the entry
-// has created from another user with the same handle.
-func generateKey() (key bus.UserKey) {
+// has created from another user with the same handle. The key begins with prefix.
+func generateKey(prefix ...byte) (key bus.UserKey) {
 	for {
 		_, _ = rand.Read(key[:keyHalf]) // never fails
+		copy(key[:], prefix)
 		copy(key[keyHalf:], keyMark(key))
 		if bus.CheckUserKey(key) == nil {
 			return key
@@ -68,7 +69,7 @@ func (f File) withGeneratedKeys(s State) File {
 		}
 		key, exists := present[h]
 		if !exists {
-			key = generateKey()
+			key = generateKey(f.keyPrefixFor(h)...)
 		}
 		u.Key = key.NKey()
 		f.Users[h] = u

@@ -49,6 +49,9 @@ func findClashes(first, second File) (clashes []string) {
 	for _, name := range commonKeys(first.Issuers, second.Issuers) {
 		report(fmt.Sprintf("issuer %.40s", name), "issuers", name)
 	}
+	for _, id := range commonKeys(first.Installations, second.Installations) {
+		report(fmt.Sprintf("installation %.40s", id), "installations", id)
+	}
 	for _, id := range commonKeys(first.Rooms, second.Rooms) {
 		report(fmt.Sprintf("room %.40s", id), "rooms", id)
 	}
@@ -84,6 +87,7 @@ func (f *File) add(part File) {
 	f.SSO = cmp.Or(f.SSO, part.SSO)
 	f.Users = union(f.Users, part.Users)
 	f.Issuers = union(f.Issuers, part.Issuers)
+	f.Installations = union(f.Installations, part.Installations)
 	f.Rooms = union(f.Rooms, part.Rooms)
 	for name, account := range part.Accounts {
 		have := f.Accounts[name]

@@ -62,7 +62,7 @@ func suggestField(field, goType string) string {
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
 		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
 		"a member": memberFields{}, "a later grant": LaterGrant{}, "a queue": Queue{}, "an invite": Invite{},
-		"an issuer": Issuer{}, "a workload login": WorkloadLogin{},
+		"an issuer": Issuer{}, "a workload login": WorkloadLogin{}, "an installation": Installation{},
 	}
 	for noun, entry := range entries {
 		t := reflect.TypeOf(entry)

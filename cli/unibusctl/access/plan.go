@@ -361,6 +361,7 @@ func runPlanner(f File, s State, o Options) *planner {
 		}
 	}
 	adminsBefore := p.countAdmins()
+	p.planInstallations()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
 		p.enter("users", h)
 		p.planUser(h, f.Users[h])

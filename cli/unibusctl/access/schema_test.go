@@ -26,6 +26,13 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"accounts": "Who may use each application account.",
 		"invites":  "Reusable invites, with which hosts enrol themselves.",
 		"issuers":  "The platforms whose tokens workload logins accept, by name.",
+
+		"installations": "Written by migrate plan: the NATS installations from which accounts have moved, by ID.",
+	},
+	reflect.TypeFor[Installation](): {
+		"sources":  "By these, a later plan in this directory recognizes the installation.",
+		"accounts": "Its accounts. They are not joined with accounts of the same names that others use.",
+		"left_out": "Public keys that must not log in. A machine with one is suspended, unless the file names it.",
 	},
 	reflect.TypeFor[User](): {
 		"key":             "The public key, U... Without it, apply creates an invite.",
@@ -228,6 +235,7 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	allowEmpty(addEntry[User](g, defaultAccount))
 	allowEmpty(addEntry[Account](g, nil))
 	addEntry[Invite](g, defaultAccount)
+	addEntry[Installation](g, nil)
 	addEntry[PreviousProvider](g, nil)
 	sso := addEntry[SSO](g, fields{"client": {Types: []string{"string", "integer"}}})
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)

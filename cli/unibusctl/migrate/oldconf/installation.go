@@ -19,6 +19,11 @@ type Installation struct {
 	Accounts []*Account // sorted by name
 	Server   Server
 	Settings []Setting // the settings that have no field of their own
+
+	// ConfPath is the main file of the configuration that has the users. It is empty in operator mode.
+	ConfPath string
+	// RevokedKeys has the public keys of the users who are known to have a revoked JWT. They may have a newer one too.
+	RevokedKeys map[string]bool
 }
 
 // Server has the limits of the servers. Zero means that the configuration does not set one.
@@ -50,6 +55,9 @@ type Account struct {
 	Exports      []Export
 	Imports      []Import
 	Mappings     []Mapping
+
+	// HasRevokedAll is set if it has revoked the JWTs of all users up to some time, which does not tell whose these were.
+	HasRevokedAll bool
 }
 
 // Login is how a user has logged in.

@@ -75,7 +75,7 @@ func (r *reader) readJWTFile(path string) {
 	r.addJWT(value{file: path}, string(text))
 }
 
-// addJWT keeps the newest JWT of each operator, account and user.
+// addJWT keeps the newest JWT of each operator, account and user apart from the older ones.
 func (r *reader) addJWT(v value, text string) {
 	c, err := decodeJWT(v, text)
 	if err != nil {
@@ -84,12 +84,14 @@ func (r *reader) addJWT(v value, text string) {
 	}
 	for i, other := range r.jwts {
 		isSame := other.subject == c.subject && other.kind == c.kind && (c.kind != "user" || r.accountOf(other) == r.accountOf(c))
-		if isSame && c.issuedAt > other.issuedAt {
-			r.jwts[i] = c
+		if !isSame {
+			continue
 		}
-		if isSame {
-			return
+		if c.issuedAt > other.issuedAt {
+			r.jwts[i], c = c, other
 		}
+		r.olderJWTs = append(r.olderJWTs, c)
+		return
 	}
 	r.jwts = append(r.jwts, c)
 }

@@ -56,6 +56,31 @@ func (r *reader) readOperatorMode() {
 	for _, c := range r.jwtsOf("user") {
 		r.readUserJWT(c, operators)
 	}
+	r.readRevokedKeys(accounts)
+}
+
+// readRevokedKeys finds the keys that a revocation names, and those of the older JWTs that are withdrawn in another way: by a
+// revocation of all users, or by the removal of their signing key.
+func (r *reader) readRevokedKeys(accounts []claims) {
+	r.RevokedKeys = map[string]bool{}
+	for _, account := range accounts {
+		for _, entry := range r.fields(account.nats.get("revocations")) {
+			if entry.key == "*" {
+				r.Account(account.subject).HasRevokedAll = true
+			} else {
+				r.RevokedKeys[entry.key] = true
+			}
+		}
+	}
+	for _, c := range r.olderJWTs {
+		account, isKnown := r.jwtOf(r.accountOf(c))
+		if c.kind != "user" || !isKnown {
+			continue
+		}
+		if _, isSigned := r.signer(account, c.issuer); !isSigned || r.isRevoked(account.nats.get("revocations"), c) {
+			r.RevokedKeys[c.subject] = true
+		}
+	}
 }
 
 // signer returns the entry of key among the signing keys of an operator or account, which for a scoped key is an object.

@@ -45,6 +45,7 @@ func Read(now time.Time, paths ...string) (*Installation, error) {
 	if r.err == nil && (r.isOperatorMode || len(r.jwts) > 0) {
 		r.readOperatorMode()
 	} else {
+		r.ConfPath = conf
 		r.finishConfUsers()
 	}
 	if r.err != nil {

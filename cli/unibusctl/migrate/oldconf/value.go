@@ -66,8 +66,9 @@ type reader struct {
 	err error
 	now time.Time
 
-	unset map[string]string // the names of the variables without a value, by the text that stands in for each
-	jwts  []claims
+	unset     map[string]string // the names of the variables without a value, by the text that stands in for each
+	jwts      []claims
+	olderJWTs []claims
 
 	system          string // the ID of the system account
 	isOperatorMode  bool

@@ -38,7 +38,9 @@ func (p *Plan) Files() ([]File, error) {
 	for _, m := range p.Programs {
 		machines = append(machines, access.Machine{Handle: m.Handle, Account: m.Account, Rights: m.Rights, NKey: m.NKey, ExpiresAt: m.ExpiresAt})
 	}
-	users, err := access.FileOfMachines(names, machines).Bytes()
+	file := access.FileOfMachines(names, machines)
+	file.Installations = p.installations
+	users, err := file.Bytes()
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +82,7 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 	}
 	if len(differing) > 0 && !force {
 		return nil, bus.E(bus.Conflict, "nothing was written: the plan differs from %s", strings.Join(differing, " and ")).
-			WithHint("another --out to compare them, or --force to replace them")
+			WithHint("--force to replace them; for another installation, or only to compare, another --out")
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, bus.E(bus.Invalid, "%w", err)

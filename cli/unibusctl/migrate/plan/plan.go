@@ -1,7 +1,7 @@
 // Package plan works out what a plain NATS installation becomes in unibus, and writes the files for that.
 //
 // A user gets exactly their old rights. Where a grant cannot express these rights, the user gets fewer. Each difference, and all
-// that cannot move, is a [Finding]. The same input gives the same plan.
+// that cannot move, is a [Finding]. The same input gives the same plan, apart from the ID of a new installation.
 package plan
 
 import (
@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/access"
 	"unibus.internal/cli/unibusctl/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/nodes"
@@ -28,6 +29,8 @@ type Plan struct {
 	Replaced []string `json:"replaced_settings"`
 	// OldVersion is the version of the old server that was asked for the usage, if any was.
 	OldVersion string `json:"old_version,omitempty"`
+
+	installations map[string]access.Installation // the section of the access file
 }
 
 // Account is an application account.
@@ -103,6 +106,8 @@ type Options struct {
 	Names map[string]string
 	// Usage is what the logins to the old cluster have seen.
 	Usage []oldcluster.Usage
+	// Dir is where the files will be written, if they will. The plan continues an earlier one there for the same installation.
+	Dir string
 }
 
 type planner struct {
@@ -116,7 +121,7 @@ type planner struct {
 func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	p := &planner{old: old, opts: o, usedNames: map[string]bool{}}
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}
-	for _, step := range []func() error{p.planAccounts, p.takeUsage, p.planPrograms, p.checkNamesUsed} {
+	for _, step := range []func() error{p.planAccounts, p.takeUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
 		if err := step(); err != nil {
 			return nil, err
 		}
@@ -127,6 +132,7 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		p.explainMappings(a)
 		p.explainStreams(a)
 	}
+	p.explainIndirectShares()
 	p.explainUnusedExports()
 	p.explainSettings()
 	p.planServerSettings()

@@ -112,6 +112,11 @@ func planCases() []planCase {
 		{"no JetStream", "accounts {A {users: [{user: u}, {user: v, permissions: {pub: a}}]}}", "had no JetStream|Who: u Do"},
 		{"prefix", shared(`{stream: "o.>"}`, `{stream: {account: A, subject: "o.>"}, prefix: p}`), `"from=a to=b subjects=o.> as=p.o.>"`},
 		{"service", shared(`{service: "s.*"}`, `{service: {account: A, subject: "s.*"}, to: "t.$1"}`), `"from=a to=b service=s.* as=t.*"`},
+		{
+			"third account", "accounts {A {exports: [{service: s}, {stream: s}]}, B {imports: [{service: {account: A, subject: s}}]}, " +
+				"C {imports: [{stream: {account: A, subject: s}}]}}",
+			"account c can read the requests that account b sends to a on s|2 shares",
+		},
 		{"not exported", shared(`{stream: "o.>", accounts: [C]}`, `{stream: {account: A, subject: "o.>"}}`), "no export allows it|0 shares"},
 		{"reordered", shared(`{stream: "o.*.*"}`, `{stream: {account: A, subject: "o.*.*"}, to: "p.$2.$1"}`), "cannot reorder|Who: b|0 shares"},
 		{"API", shared(`{service: "$JS.API.>"}`, `{service: {account: A, subject: "$JS.API.>"}}`), "share one of its consumers|0 shares"},

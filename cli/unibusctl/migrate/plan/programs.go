@@ -34,7 +34,7 @@ func (p *planner) planPrograms() error {
 	for i, program := range programs {
 		program.Handle = bus.Handle(names[i])
 		if p.planRights(accounts[i], program) {
-			p.planLogin(program, usedKeys)
+			p.planLogin(accounts[i], program, usedKeys)
 			accounts[i].programs = append(accounts[i].programs, program)
 		}
 	}
@@ -65,19 +65,32 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 	return false
 }
 
-// planLogin lets a program keep its key if it logs in with that key today.
-func (p *planner) planLogin(program *Program, usedKeys map[string]bool) {
+// planLogin lets a program keep its key if it logs in with that key today. unibus checks only the key of a creds file, and so
+// cannot tell a revoked file from its successor.
+func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bool) {
 	u := program.old
 	about := func(kind Kind, what, instead string) {
 		p.add(Finding{Kind: kind, What: what, Instead: instead, At: []string{u.At}, Who: []string{string(program.Handle)}})
 	}
 	if u.Login == oldconf.LoginNKey || u.Login == oldconf.LoginCreds {
 		key, err := bus.ParseUserKey(u.NKey)
-		if err == nil && bus.CheckUserKey(key) == nil && !usedKeys[u.NKey] {
+		switch {
+		case p.old.RevokedKeys[u.NKey]:
+			about(CannotMove, "A key that a revoked creds file has too cannot be kept: that file would work again.", "The program gets a login token.")
+		case err == nil && bus.CheckUserKey(key) == nil && !usedKeys[u.NKey]:
 			program.NKey = u.NKey
 			usedKeys[u.NKey] = true
-		} else {
+		default:
 			about(CannotMove, "A key that another user has too, or that is no valid key, cannot be kept.", "The program gets a login token.")
+		}
+	}
+	if u.Login == oldconf.LoginCreds && program.NKey != "" {
+		const instead = "If somebody else may hold such a file, write generate_key: true in place of the key in access.yaml."
+		if a.old.HasRevokedAll {
+			about(MoreRights, "Account "+a.OldName+" has revoked all earlier creds files. One with a key that is kept works again.", instead)
+		} else {
+			about(Note, "unibus checks only the key of a creds file. So each earlier file with that key works too, "+
+				"even if it has expired or its signing key was removed.", instead)
 		}
 	}
 	if u.Login == oldconf.LoginNone {

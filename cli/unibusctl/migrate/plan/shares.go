@@ -60,6 +60,16 @@ func (p *planner) planShares(a *Account) {
 	}
 }
 
+// explainIndirectShares announces what the import of the accounts will ask about.
+func (p *planner) explainIndirectShares() {
+	for _, pair := range bus.IndirectShares(p.Shares) {
+		p.add(Finding{
+			Kind: Note, What: fmt.Sprintf("As in the old cluster, %s.", pair),
+			Instead: "If that is not meant, share narrower subjects: " + sharingGuide,
+		})
+	}
+}
+
 func (p *planner) oldAccountName(id string) string {
 	if old := p.old.Account(id); old != nil {
 		return old.Name

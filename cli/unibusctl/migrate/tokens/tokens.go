@@ -108,7 +108,7 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 			if key, err := bus.ParseUserKey(entry.Key); err == nil && !access.IsGeneratedKey(key) { // an export has generated keys too
 				l.NKey = key.NKey()
 			}
-			if err := i.checkApplied(l); err != nil {
+			if err := i.checkApplied(f, l); err != nil {
 				return nil, err
 			}
 			if l.NKey == "" {
@@ -137,9 +137,10 @@ func fileName(f access.File, l Login) string {
 
 // checkApplied returns an error unless the cluster has the machine of l and its grant. It also keeps another user with the same handle
 // from getting a token that was meant for that machine.
-func (i *issuer) checkApplied(l Login) error {
+func (i *issuer) checkApplied(f access.File, l Login) error {
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
-		return u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine && (l.NKey != "" || access.IsGeneratedKey(u.SignPub))
+		isCandidate := u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine
+		return isCandidate && (l.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !f.IsNamesake(u)
 	})
 	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == l.Handle && g.Account == l.Account }) {
 		return bus.E(bus.Conflict, "no token was created: the cluster lacks the file's machine %s, or its grant for %s", l.Handle, l.Account).
