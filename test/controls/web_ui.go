@@ -1,6 +1,6 @@
 package controls
 
-// webUIControls has the controls for what the web UI reads in application accounts.
+// webUIControls has the controls for what the web UI sends, and reads in application accounts.
 var webUIControls = []Control{
 	{
 		"page-stream-name", "the name of a stream changes the request that the web UI sends with its user's grant",
@@ -11,5 +11,10 @@ var webUIControls = []Control{
 		"page-inbox", "the messages that somebody reads in the web UI also reach the programs that subscribe to _INBOX.>",
 		[]Edit{{"cli/unibusctl/ui/account_conns.go", "mode == bus.AccountFull", "false"}},
 		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestInboxFollowsGrant"}},
+	},
+	{
+		"page-request-key", "the next listener on the port of the web UI can decrypt what was typed",
+		[]Edit{{"cli/unibusctl/ui/auth.go", "a.requestKey = a.randomBytes(secretSize)", "a.requestKey = make([]byte, secretSize)"}},
+		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestEncryptedRequests", WantMessage: "the next run"}},
 	},
 }

@@ -589,7 +589,11 @@ func (u *uiSuite) checkRevoke(t *testing.T) {
 	his, _ := u.page(t, frank)
 	u.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
 	u.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
-	u.alicePage.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
+	u.alicePage.Eval(`(() => {
+		const encrypt = crypto.subtle.encrypt.bind(crypto.subtle);
+		window.sent = "";
+		crypto.subtle.encrypt = (how, key, plain) => { sent += new TextDecoder().decode(plain); return encrypt(how, key, plain); };
+	})()`)
 	u.startRevoke("frank")
 	u.alicePage.Press("Shift+Tab", "Enter")
 	u.alicePage.WaitForText(15*time.Second, "Confirmed on all nodes")

@@ -36,6 +36,7 @@ type authenticator struct {
 	address     string // host:port, exactly as the browser must name it
 	ipAddress   string // ip:port, for browsers that cannot resolve the host name
 	serverProof string // sent only to pages with a session, so that they recognise this process
+	requestKey  []byte // likewise; they encrypt their requests with it
 	now         func() time.Time
 	rand        io.Reader
 
@@ -52,6 +53,7 @@ func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader)
 	}
 	a.address = fmt.Sprintf("unibus-%x.localhost:%d", a.randomBytes(hostNameSize), addr.Port())
 	a.serverProof = a.newSecret()
+	a.requestKey = a.randomBytes(secretSize)
 	return a
 }
 

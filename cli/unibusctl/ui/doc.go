@@ -16,6 +16,9 @@
 //     works once, within a minute. No secret is in a cookie, in a query or in the
 //     arguments of a program.
 //
+// Another process can take the port when this one ends. So the page encrypts its requests
+// with a key that it gets with the session, and believes only responses with this run's proof.
+//
 // The page inserts foreign text as text, never as markup. Its Content-Security-Policy
 // makes the browser refuse markup from strings, and foreign scripts.
 package ui

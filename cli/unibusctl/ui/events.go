@@ -56,7 +56,6 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 	st.startView(r.URL.Query().Get("at"))
 	out := http.NewResponseController(w)
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	w.Header().Set("Proof", s.serverProof)
 	write := func(line []byte) bool {
 		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // a suspended tab reads nothing
 		_, err := w.Write(line)

@@ -217,7 +217,13 @@ func (s *server) handler() http.Handler {
 				writeJSON(w, nil, bus.E(bus.Unauthenticated, "the session of this page has ended").WithHint("unibusctl ui"))
 				return
 			}
-			inside.ServeHTTP(w, r)
+			w.Header().Set("Proof", s.serverProof)
+			plain, err := decryptRequest(r, s.requestKey)
+			if err != nil {
+				writeJSON(w, nil, err)
+				return
+			}
+			inside.ServeHTTP(w, plain)
 		})
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -255,7 +261,7 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	} else {
 		s.console.Infof("the page is open in a browser. If that was not you, press Ctrl-C")
 	}
-	writeJSON(w, map[string]string{"session": session, "proof": s.serverProof}, err)
+	writeJSON(w, map[string]any{"session": session, "proof": s.serverProof, "requestKey": s.requestKey}, err)
 }
 
 // readJSON decodes the JSON body of a request. It refuses unknown fields, and bodies of

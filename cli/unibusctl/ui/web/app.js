@@ -1,6 +1,7 @@
 // The frame of the page: session, event stream, navigation and keyboard.
 import { $, $$, dots, el, put, cmd, trouble, time, tick } from "./dom.js";
-import { act, headers, hears, forget } from "./call.js";
+import { act, isProven, forget } from "./call.js";
+import { encryptRequest } from "./encrypt.js";
 import * as fires from "./fires.js";
 import * as rooms from "./rooms.js";
 import * as cluster from "./cluster.js";
@@ -52,7 +53,7 @@ async function join() {
   });
 }
 function lend() {
-  if (tabs) tabs.onmessage = ({ data }) => { if (data.ask && !over) tabs.postMessage({ session: sessionStorage.session, proof: sessionStorage.proof }); };
+  if (tabs) tabs.onmessage = ({ data }) => { if (data.ask && !over) tabs.postMessage({ session: sessionStorage.session, proof: sessionStorage.proof, requestKey: sessionStorage.requestKey }); };
 }
 
 // closed replaces the content if the link or the session is not valid.
@@ -80,10 +81,10 @@ async function listen() {
   admin = undefined;
   for (let lost = 0; !over && !mine.signal.aborted;) {
     try {
-      const r = await fetch("/events?at=" + encodeURIComponent(place().join("/")), { headers: headers(), signal: mine.signal });
+      const r = await fetch(...await encryptRequest("/events?at=" + encodeURIComponent(place().join("/")), { signal: mine.signal }));
       if (r.status === 401) return closed();
       if (!r.ok) throw r.status;
-      if (!hears(r)) return ended();
+      if (!isProven(r)) return ended();
       lost = 0;
       const lines = r.body.pipeThrough(new TextDecoderStream()).getReader();
       for (let rest = ""; ;) {
@@ -101,7 +102,6 @@ async function listen() {
       lost ||= Date.now();
       if (Date.now() - lost > 4000) return ended();
     }
-    if (!mine.signal.aborted) hears();
     await new Promise(done => setTimeout(done, 300));
   }
 }

@@ -1,23 +1,28 @@
 // Requests from the page to its unibusctl.
+import { encryptRequest } from "./encrypt.js";
 
-export const headers = () => ({ Authorization: "Bearer " + sessionStorage.session });
+// When our unibusctl has ended, another process may listen at its port, and get a request
+// before the page has noticed. So each request is encrypted, and a response counts only
+// with the proof that our unibusctl sent with the session.
+export const isProven = r => r.headers.get("Proof") === sessionStorage.proof;
+export function forget() { sessionStorage.clear(); }
 
-// When our unibusctl has ended, another process may listen at its port. So that this
-// process receives nothing that is typed here, the page sends requests only while the
-// event stream comes from a process that knows the proof, which our unibusctl sent
-// with the session. A request that was under way when unibusctl ended can still reach
-// the other process, because browsers repeat such requests by themselves.
-let ours = false;
-export const hears = r => ours = !!r && r.headers.get("Proof") === sessionStorage.proof;
-export function forget() { ours = false; sessionStorage.clear(); }
+// prepare encrypts a request for submit, which also reports if that has failed.
+export const prepare = (path, options = {}) => encryptRequest(path, options).catch(() => null);
 
-// call sends a request. If it fails, it throws a fault: {code, say, next}.
-export async function call(path, options = {}) {
+// submit sends a prepared request. If it fails, it throws a fault: {code, say, next}.
+export async function submit(prepared, how) {
   const lost = { code: "unavailable", say: "unibusctl does not answer", next: "unibusctl ui" };
-  if (!ours) throw lost;
-  const r = await fetch(path, { ...options, headers: headers() }).catch(() => { throw lost; });
+  const request = await prepared;
+  if (!sessionStorage.session) throw lost;
+  if (!request) throw { code: "internal", say: "the browser cannot read or encrypt this" };
+  const [address, options] = request;
+  const r = await fetch(address, { ...options, ...how }).catch(() => { throw lost; });
+  if (!isProven(r)) throw lost;
   if (!r.ok) throw await r.json().catch(() => lost);
   return r;
 }
+
+export const call = (path, options) => submit(prepare(path, options));
 
 export const act = async (what, about = {}) => (await call("/do/" + what, { method: "POST", body: JSON.stringify(about) })).json();

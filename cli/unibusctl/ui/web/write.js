@@ -1,6 +1,6 @@
 // Writing in a room: what is begun stays, and what is sent waits until the room has it.
 import { $, el, trouble, time, size } from "./dom.js";
-import { act, call } from "./call.js";
+import { act, call, prepare, submit } from "./call.js";
 import { here } from "./here.js";
 
 export function writing() {
@@ -23,17 +23,18 @@ export function writing() {
 
 // -- Drafts: unibusctl keeps them, because the browser forgets this page --
 
-const drafts = new Map(), unsaved = new Set();
+const drafts = new Map(), unsaved = new Map(); // unsaved has requests, because a closing page cannot wait for their encryption
+const markUnsaved = room => unsaved.set(room, prepare("/do/draft", { method: "POST", body: JSON.stringify({ room, text: drafts.get(room) }) }));
 let soon, stuck; // stuck: unibusctl has not taken a draft
 function draft(room, text) {
   drafts.set(room, text);
-  unsaved.add(room);
+  markUnsaved(room);
   clearTimeout(soon);
   soon = setTimeout(keep, 400);
 }
 function keep(how) {
   stuck = false;
-  for (const room of unsaved) call("/do/draft", { method: "POST", body: JSON.stringify({ room, text: drafts.get(room) }), ...how }).catch(() => { unsaved.add(room); stuck ||= !!drafts.get(room); });
+  for (const [room, request] of unsaved) submit(request, how).catch(() => { markUnsaved(room); stuck ||= !!drafts.get(room); });
   unsaved.clear();
 }
 addEventListener("pagehide", () => keep({ keepalive: true }));

@@ -1,0 +1,68 @@
+package ui
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// encryptedTargetHeader has the real path and query of a request, encrypted and in base64. Its body is then encrypted too.
+const encryptedTargetHeader = "Encrypted-Target"
+
+// decryptRequest returns the request that web/encrypt.js has encrypted, or r if it is not encrypted.
+//
+// The encryption hides a request from whoever gets the port after this process. It needs no tag: the session authenticates a request,
+// and nobody is between the page and a process that still listens.
+func decryptRequest(r *http.Request, key []byte) (*http.Request, error) {
+	header := r.Header.Get(encryptedTargetHeader)
+	if header == "" {
+		return r, nil
+	}
+	target, err := decryptTarget(header, key)
+	if err != nil || !strings.HasPrefix(target.Path, r.URL.Path) {
+		return nil, bus.E(bus.Invalid, "the request is not encrypted for this run of unibusctl ui")
+	}
+	plain := r.Clone(r.Context())
+	plain.URL = target
+	if r.ContentLength == 0 {
+		return plain, nil
+	}
+	body, err := decrypt(r.Body, key)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "invalid request: %w", err)
+	}
+	plain.Body = io.NopCloser(body) // the server closes that of r
+	return plain, nil
+}
+
+func decryptTarget(header string, key []byte) (*url.URL, error) {
+	plain, err := decrypt(base64.NewDecoder(base64.StdEncoding, strings.NewReader(header)), key)
+	if err != nil {
+		return nil, err
+	}
+	target, err := io.ReadAll(plain)
+	if err != nil {
+		return nil, err
+	}
+	return url.ParseRequestURI(string(target))
+}
+
+// decrypt reads the first counter block of AES-CTR from r, and returns a reader that decrypts the rest.
+func decrypt(r io.Reader, key []byte) (io.Reader, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	counter := make([]byte, aes.BlockSize)
+	if _, err := io.ReadFull(r, counter); err != nil {
+		return nil, fmt.Errorf("read the counter block: %w", err)
+	}
+	return cipher.StreamReader{S: cipher.NewCTR(block, counter), R: r}, nil
+}
