@@ -290,6 +290,7 @@ func (u *uiSuite) checkMarkupEscaped(t *testing.T) {
 	shown(u.alicePage, "#person")
 	browser.Navigate(u.alicePage, "rooms/oncall")
 	u.bobPage.Eval(chooseFileScript(text, "x"))
+	u.bobPage.Wait(20*time.Second, "!!document.querySelector('#own .name')") // a slow upload is shown before it is refused
 	shown(u.bobPage, "#own")
 	u.bobPage.Eval("document.querySelector('#own .name').value = 'Störung (2).txt'") // the way out of a refused name
 	u.bobPage.Click("#own .name + button")
