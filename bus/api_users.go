@@ -40,6 +40,8 @@ type UserDetail struct {
 	Consent     Consent          `json:"consent"`     // invitations that the user accepts automatically
 
 	Grants []GrantInfo `json:"grants,omitempty"` // application accounts; visible only to admins and the user
+
+	GroupLimits []GroupLimit `json:"group_limits,omitempty"` // of a user of single sign-on; visible like Grants
 }
 
 // RoomInvitation is a room into which somebody has invited a user.

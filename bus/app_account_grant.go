@@ -77,7 +77,7 @@ type AccountGrant struct {
 	LimitsGroup bool `json:"limits_group,omitempty"`
 
 	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. If this grant is a temporary exception
-	// to a revoke, Afterwards is the revoked grant, with EndedAt set. It is stored from level 10 on.
+	// to one that has ended, Afterwards is that grant, with EndedAt set. It is stored from level 10 on.
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`
 }
 
@@ -109,6 +109,12 @@ func (g AccountGrant) validate() error {
 
 // IsByGroup reports whether the grant comes from single sign-on groups.
 func (g AccountGrant) IsByGroup() bool { return g.GrantedBy == SSOActor }
+
+// FollowsGroups reports whether g is a permanent limit that limits nothing. It follows an exception to the grant of a group, so that
+// the exception is not taken for the user's former rights once they have left the group.
+func (g AccountGrant) FollowsGroups() bool {
+	return g.LimitsGroup && g.Mode == AccountFull && g.MaxConnections == 0 && g.ExpiresAt == nil && g.EndedAt == nil
+}
 
 // IsValidAt reports whether the grant is neither revoked nor expired at now.
 func (g AccountGrant) IsValidAt(now time.Time) bool {
@@ -166,7 +172,7 @@ func (u User) GrantFor(account AppAccount, now time.Time) (grant AccountGrant, o
 		return own, true
 	case !ok || !grant.IsValidAt(now) || grant.RevokedBy != "":
 		return AccountGrant{}, false
-	case isOwnValid:
+	case isOwnValid && !own.FollowsGroups():
 		grant.AccountRights = grant.Intersect(own.AccountRights)
 		grant.MaxConnections = own.MaxConnections
 		grant.ExpiresAt = own.ExpiresAt
@@ -212,7 +218,8 @@ func (u User) validateLogins() error {
 }
 
 // GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
-// is. For a user without a grant that means: permanently, and with the rights that they had last, or else in full.
+// is. For a user without a grant that means: permanently, and with their lasting former rights, or else in full. A request that
+// would add any other right or time is refused with a Conflict, whose hint has the command that names it.
 //
 // From storage level 10 on, a request for a user who has the account through a group only limits what the group gives, so the
 // user still loses the account with the group. They get an independent grant only if the request gives more than the group
@@ -286,7 +293,7 @@ type GrantInfo struct {
 	OverrulesGroup bool       `json:"overrules_group,omitempty" doc:"the grant is the user's own, and a group gives them the account too"`
 	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"what the user has from expires_at on; if absent, nothing"`
 
-	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All.
+	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All. With Limited, the rights are only limits.
 	Ended bool `json:"ended,omitempty"`
 }
 
@@ -297,9 +304,10 @@ type NextGrant struct {
 	ExpiresAt      *time.Time      `json:"expires_at"`
 	ByGroup        bool            `json:"by_group,omitempty"`
 	Limited        bool            `json:"limited,omitempty" doc:"as in a grant"`
+	Afterwards     *NextGrant      `json:"afterwards,omitempty" doc:"as in a grant"`
 }
 
-// String returns words such as "subscribe-only, through a group".
+// String returns words such as "subscribe-only, through a group", and those for all that follows.
 func (g NextGrant) String() string {
 	text := g.AccountRights.String()
 	if g.MaxConnections != 0 {
@@ -310,6 +318,9 @@ func (g NextGrant) String() string {
 	}
 	if g.ByGroup {
 		text += ", through a group"
+	}
+	if g.Afterwards != nil {
+		text += "; then " + g.Afterwards.String()
 	}
 	return text
 }

@@ -11,7 +11,7 @@ const PrivateInbox = inboxStart + HandlePlaceholder
 const inboxStart = "_INBOX."
 
 // For returns the rights of the user with the handle h: it replaces {handle}, and makes a private inbox theirs. Groups and reusable
-// invites store the placeholder, and a user's record stores this result. A handle never changes.
+// invites store the placeholder, and a user's record stores this result. After a rename, a user's own grant keeps the old handle.
 func (r AccountRights) For(h Handle) AccountRights {
 	r.Publish = SubjectPatterns{Allow: withHandle(r.Publish.Allow, h), Deny: withHandle(r.Publish.Deny, h)}
 	r.Subscribe = SubjectPatterns{Allow: withHandle(r.Subscribe.Allow, h), Deny: withHandle(r.Subscribe.Deny, h)}

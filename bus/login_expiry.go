@@ -31,16 +31,13 @@ func (u UserInfo) FixedExpiry() *time.Time {
 // GrantEnd returns when the user loses an account if nothing changes, or nil if they keep it. That is later than the expiry of
 // their present grant if another one follows it, and now if they have none.
 func (u User) GrantEnd(account AppAccount, now time.Time) *time.Time {
-	for at := now; ; {
-		g, ok := u.GrantFor(account, at)
-		if !ok {
-			return &at
+	end := &now
+	for _, p := range u.GrantPeriods(account, now) {
+		if p.From.Equal(*end) {
+			end = p.ExpiresAt
 		}
-		if g.ExpiresAt == nil || !g.ExpiresAt.After(at) {
-			return g.ExpiresAt
-		}
-		at = *g.ExpiresAt
 	}
+	return end
 }
 
 // EarlyTokenEnd returns when and why t, a token of u that works at now, ends before its own expiry. It returns nil if it does not.

@@ -32,9 +32,13 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	if err != nil {
 		return bus.UserDetail{}, err
 	}
+	var limits []bus.GroupLimit
+	if a.User.Kind().UsesSSO() {
+		limits = a.User.GroupLimits(s.Now)
+	}
 	return bus.UserDetail{
 		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: a.roomGrants(),
-		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo,
+		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo, GroupLimits: limits,
 		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false),
 	}, nil
 }

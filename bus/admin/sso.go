@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -46,6 +47,7 @@ func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Chang
 			detail += fmt.Sprintf(", group %s account %s (%s)", g.Group, given.Account, given.AccountRights)
 		}
 	}
+	detail += describeLossesOfPairs(to)
 	if to.Issuer == "" {
 		detail = "nobody signs in any more"
 	}
@@ -66,7 +68,43 @@ func (a LiveAccounts) SignIn(
 	if replace {
 		detail += ", in place of the key on another machine"
 	}
-	return a.Live.Record(ctx, action, bus.AuditEntry{User: k.NKey(), Detail: detail}, func() (bus.Change, error) {
-		return a.Live.toChange(change.SignIn(ctx, a.Live.Store, t, k, handle, replace))
+	entry := bus.AuditEntry{User: k.NKey(), Detail: detail}
+	return a.Live.record(ctx, action, &entry, func() (bus.Change, error) {
+		known := groupLossesOf(a.Live.View.State(), k)
+		done, err := a.Live.toChange(change.SignIn(ctx, a.Live.Store, t, k, handle, replace))
+		for _, loss := range groupLossesOf(a.Live.View.State(), k) {
+			if !slices.Contains(known, loss) {
+				entry.Detail += "; " + loss
+			}
+		}
+		return done, err
 	})
+}
+
+// groupLossesOf returns a clause for each grant of a group that user k does not get because of another group.
+func groupLossesOf(state access.State, k bus.UserKey) (clauses []string) {
+	u, _, _ := state.User(k)
+	sso, _ := access.SSO(state)
+	if u.Account == nil {
+		return nil
+	}
+	for _, loss := range sso.LossesOf(u.Account.Groups) {
+		clauses = append(clauses, loss.String())
+	}
+	return clauses
+}
+
+// describeLossesOfPairs returns the end of an audit detail that says what a member of two groups loses, or "".
+func describeLossesOfPairs(s bus.SSOSettings) (text string) {
+	const maxLength = 4 << 10
+	if s.Validate() != nil { // the change refuses them, and nothing bounds their pairs
+		return ""
+	}
+	for loss := range s.LossesOfPairs() {
+		if len(text) > maxLength {
+			return text + "; and more"
+		}
+		text += "; " + loss.String()
+	}
+	return text
 }

@@ -37,7 +37,10 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 		}
 	}
 	c.ExpiresAt = truncateTime(c.ExpiresAt)
-	next := transition.New(by, state.Now, state.Level).Grant(u, account, c)
+	next, err := transition.New(by, state.Now, state.Level).Grant(u, account, c)
+	if err != nil {
+		return u, err
+	}
 	if err := checkGrantLevel(state, next, account); err != nil {
 		return u, err
 	}
@@ -55,7 +58,8 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	if next.Grants == u.Grants {
 		return next, nil
 	}
-	if own, _ := next.OwnGrant(account, state.Now); c.Expires && len(transition.Sequence(own)) > maxGrantsInSequence {
+	own, _ := next.OwnGrant(account, state.Now)
+	if c.Expires && len(slices.DeleteFunc(transition.Sequence(own), transition.IsOnlyHistory)) > maxGrantsInSequence {
 		return u, bus.E(bus.Conflict, "%s would have more than %d grants for account %s that follow each other", u.Handle, maxGrantsInSequence, account).
 			WithHint("name an expiry that is no earlier than the present one")
 	}

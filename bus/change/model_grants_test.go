@@ -128,7 +128,8 @@ type period struct {
 type shopAccess struct {
 	periods   [8]period // in order; the rest is zero
 	last      terms     // of the last period that has ended
-	keepsLast bool      // the periods are an exception to a revoke, and do not replace last
+	keepsLast bool      // the periods are an exception, and do not replace last
+	isUnclear bool      // last is only a limit, so a grant must name its rights
 	isRevoked bool      // after the periods, no group gives the account
 	byGroup   role
 	isDefault bool
@@ -148,7 +149,7 @@ func (s shopAccess) with(periods ...period) shopAccess {
 func (s shopAccess) at(now modelTime) shopAccess {
 	for s.periods[0].until != 0 && s.periods[0].until <= now {
 		if !s.keepsLast {
-			s.last = s.periods[0].terms
+			s.last, s.isUnclear = s.periods[0].terms, s.periods[0].isLimit
 		}
 		s = s.with(s.list()[1:]...)
 		s.keepsLast = s.keepsLast && len(s.list()) > 0
@@ -179,6 +180,35 @@ func (s shopAccess) former() terms {
 		}
 	}
 	return noLimits
+}
+
+// followsGroups is the period after an exception to the grant of a group.
+var followsGroups = period{noLimits, never, true}
+
+// lasting returns the former rights that remain if the access ends now.
+func (s shopAccess) lasting() (_ terms, isUnclear bool) {
+	all := s.list()
+	if s.byGroup == none || s.isRevoked {
+		if s.keepsLast || len(all) == 0 {
+			return s.last, s.isUnclear
+		}
+		return all[len(all)-1].terms, all[len(all)-1].isLimit
+	}
+	if len(all) == 0 || all[len(all)-1].until != never {
+		all = append(all, followsGroups)
+	}
+	final := s.with(all[len(all)-1])
+	if len(all) > 1 && !final.hasOwn() {
+		if previous := s.with(all[len(all)-2]).terms(); final.terms().covers(previous) {
+			return previous, false
+		}
+	}
+	return final.terms(), false
+}
+
+// needsRights reports whether req is refused, because it names no rights and the person has none to start from.
+func (s shopAccess) needsRights(req grantRequest) bool {
+	return req.role == none && !s.terms().isAccess() && (s.periods[0].isLimit || s.isUnclear)
 }
 
 func (s shopAccess) isKnown() bool { return s.periods[0].isAccess() || s.last.isAccess() }
@@ -285,9 +315,22 @@ func (s shopAccess) granted(req grantRequest) shopAccess {
 	switch {
 	case req.until != 0:
 		first.until = req.until
-		s.keepsLast = s.keepsLast || (req.isTemporary && s.isRevoked && len(s.list()) == 0 && !s.last.covers(first.terms))
-		later = s.leftAfter(first, req.isTemporary || req == grantRequest{until: req.until, isDefault: req.isDefault})
+		isException := req.isTemporary || req == grantRequest{until: req.until, isDefault: req.isDefault}
+		lasting, isUnclear := s.lasting()
+		later = s.leftAfter(first, isException)
+		s.keepsLast = s.keepsLast && s.isRevoked
+		switch final := append([]period{first}, later...)[len(later)]; {
+		case !isException, s.keepsLast, final.until == never, final.isLimit, !lasting.isAccess(), lasting.covers(final.terms) && !isUnclear:
+		case s.byGroup != none && !s.isRevoked:
+			later = append(later, followsGroups)
+		default:
+			s.last, s.keepsLast, s.isUnclear = lasting, true, isUnclear || (!s.isRevoked && !final.covers(lasting))
+		}
 	case first.until != never:
+		if s.keepsLast && !s.isRevoked && s.byGroup != none {
+			s = s.with(append(s.list(), followsGroups)...)
+			s.keepsLast = false
+		}
 		later = s.laterWithin(req.applyTo(noLimits))
 		if s.keepsLast {
 			s.last = s.last.limitedBy(req.applyTo(noLimits))
@@ -295,12 +338,12 @@ func (s shopAccess) granted(req grantRequest) shopAccess {
 	}
 	if first.isLimit && first.terms == noLimits && len(later) == 0 {
 		if s.periods[0].isLimit {
-			s.last = terms{}
+			s.last, s.isUnclear = terms{}, false
 		}
 		return s.with()
 	}
 	s.isRevoked = s.isRevoked && first.until != never
-	s.keepsLast = s.keepsLast && s.isRevoked
+	s.keepsLast = s.keepsLast && first.until != never
 	return s.with(append([]period{first}, later...)...)
 }
 
@@ -331,17 +374,8 @@ func (s shopAccess) laterWithin(limits terms) (later []period) {
 }
 
 func (s shopAccess) revoked() shopAccess {
-	if s.keepsLast {
-		s.keepsLast = false
-		return s.with()
-	}
-	s.last = s.former()
-	for _, p := range s.list() {
-		if !p.isLimit {
-			s.last = p.terms
-		}
-	}
-	s.isRevoked = true
+	s.last, s.isUnclear = s.lasting()
+	s.keepsLast, s.isRevoked = false, true
 	return s.with()
 }
 
@@ -353,7 +387,7 @@ func (s shopAccess) rebuilt(r role) shopAccess {
 	case !s.isKnown():
 		return shopAccess{}.with(period{terms: r.terms(), until: never})
 	}
-	host := shopAccess{last: s.last, keepsLast: s.keepsLast, isRevoked: s.isRevoked}
+	host := shopAccess{last: s.last, keepsLast: s.keepsLast, isUnclear: s.isUnclear, isRevoked: s.isRevoked}
 	var kept []period
 	for i, p := range s.list() {
 		switch both := p.rights & r.rightSet(); {
@@ -363,7 +397,7 @@ func (s shopAccess) rebuilt(r role) shopAccess {
 			p.rights = both
 			kept = append(kept, p)
 		case i == 0: // an admin has to decide
-			host.last, host.keepsLast = p.terms, false
+			host.last, host.keepsLast, host.isUnclear = p.terms, false, false
 			return host
 		}
 	}
@@ -376,6 +410,7 @@ func (s shopAccess) unlinked() shopAccess {
 	if s.byGroup = none; !group.isAccess() || s.isRevoked {
 		return s
 	}
+	s.keepsLast = false
 	var own []period
 	for _, p := range s.list() {
 		if p.isLimit {
@@ -438,7 +473,7 @@ func grantShop(r *run, s step) *plan {
 	}
 	return &plan{
 		fmt.Sprintf("%s grants shop to %s %s", names[s.by], names[s.who], req.describe(r.now)),
-		r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
+		!p.shop.needsRights(req) && r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
 		func() error { return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, r.keys[s.who], req.change())) },
 		func() { p.shop = is },
 	}
@@ -451,6 +486,9 @@ func replaceCredential(r *run, s step) *plan {
 		return nil
 	}
 	req, _ := r.requestOf(s)
+	if p.shop.needsRights(req) {
+		return nil
+	}
 	return &plan{
 		fmt.Sprintf("%s replaces the credential of %s, with shop %s", names[s.by], names[s.who], req.describe(r.now)),
 		r.mayAdmit(s.by, *p, false),
@@ -474,7 +512,7 @@ func followGroups(r *run, s step) *plan {
 	p := &r.people[s.who]
 	is := shopAccess{byGroup: p.shop.byGroup, isDefault: p.shop.isDefault}
 	until := is.widensUntil(p.shop, r.now)
-	if p.shop.isRevoked || slices.ContainsFunc(p.shop.list(), func(p period) bool { return p.isLimit }) {
+	if p.shop.isRevoked || slices.ContainsFunc(p.shop.list(), func(p period) bool { return p.isLimit && p != followsGroups }) {
 		until = never
 	}
 	return &plan{

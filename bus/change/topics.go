@@ -107,8 +107,8 @@ func checkPatternLimit(state access.State, m bus.Membership) error {
 }
 
 // checkRename returns an error if a new handle would change the topics that u may use. Only a change of a membership may
-// do that, because only it ends the deliveries of consumers.
-func checkRename(state access.State, u bus.User) error {
+// do that, because only it ends the deliveries of consumers. Nor may it give them anything in an application account.
+func checkRename(state access.State, u, renamed bus.User) error {
 	hasHandle := func(pattern string) bool { return strings.Contains(pattern, bus.HandlePlaceholder) }
 	for _, m := range state.MembershipsOf(u.Key) {
 		room, _, _ := state.Room(m.Room)
@@ -118,5 +118,5 @@ func checkRename(state access.State, u bus.User) error {
 				WithHint("unibusctl room remove %s %s, and add them again after the rename", m.Room, u.Handle)
 		}
 	}
-	return nil
+	return transition.New("", state.Now, state.Level).CheckRename(u, renamed)
 }

@@ -228,7 +228,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			return Result{}, err
 		}
 		u := applyUserPatch(oldUser, p, state)
-		if p.NoAccount {
+		if p.NoAccount || u.Handle != oldUser.Handle {
 			u = followGroups(state, u, a.caller.Name)
 		}
 		u = withEndedTokens(oldUser, u, state.Now)
@@ -238,7 +238,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 			}
 		}
 		if u.Handle != oldUser.Handle {
-			err := cmp.Or(checkRename(state, oldUser), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
+			err := cmp.Or(checkRename(state, oldUser, u), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
 				*reserved, err = a.reserveHandle(ctx, u.Handle, key, false)
 			}

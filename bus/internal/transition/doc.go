@@ -11,5 +11,8 @@
 //   - Access widens only when somebody who may grant it says so, also later, when something expires. Compare and CompareGrants
 //     look at two records, so that check does not depend on which transitions were made.
 //
+// For grants the first rule is also enforced: Grant and CheckRename refuse a result that adds a right or a time which the request has
+// not named. See grant_guard.go. Revokes, expiries, sign-ins and enrolments are never refused.
+//
 // Every membership that is passed in must have its expiry applied: see bus.Membership.At.
 package transition

@@ -1,6 +1,7 @@
 package transition
 
 import (
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -17,10 +18,35 @@ func (c Change) SetGroupGrants(u bus.User, given []bus.AccountAccess) bus.User {
 		g, had := u.GroupGrant(access.Account)
 		if !had || !g.Equal(access.AccountRights) {
 			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
+			grants = spellOutLimits(grants, access)
 		}
 		grants = append(grants, g)
 	}
 	return withSortedGrants(u, grants)
+}
+
+// maxSpelledOutBytes is the size of a user's grants beyond which spellOutLimits adds nothing. A sign-in cannot be refused, and must
+// not fill the record.
+const maxSpelledOutBytes = 6 << 10
+
+// spellOutLimits returns grants in which the limits for the account of given name their overlaps with it, so that the user has all
+// that both allow. The limits allow no more than before.
+func spellOutLimits(grants []bus.AccountGrant, given bus.AccountAccess) []bus.AccountGrant {
+	spelled := slices.Clone(grants)
+	for i := range spelled {
+		for g := &spelled[i]; g != nil && g.Account == given.Account; g = g.Afterwards {
+			if g.LimitsGroup {
+				g.AccountRights = g.WithOverlaps(given.AccountRights)
+			}
+			if g.Afterwards != nil { // the view shares it
+				g.Afterwards = new(*g.Afterwards)
+			}
+		}
+	}
+	if encoded, err := json.Marshal(spelled); err != nil || len(encoded) > maxSpelledOutBytes {
+		return grants
+	}
+	return spelled
 }
 
 // ReturnToGroups drops a user's own grant, limits or revoke for an account, so that only their groups decide.
@@ -40,10 +66,7 @@ func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
 // HoldsGroupsBack reports whether u has a revoke or limits that keep them from getting all that their groups may
 // give in an account, at now or later.
 func HoldsGroupsBack(u bus.User, account bus.AppAccount, now time.Time) bool {
-	own, _ := u.OwnGrant(account, now)
-	return slices.ContainsFunc(Sequence(own), func(g bus.AccountGrant) bool {
-		return g.RevokedBy != "" || (g.LimitsGroup && g.IsValidAt(now))
-	})
+	return slices.ContainsFunc(u.GroupLimits(now), func(l bus.GroupLimit) bool { return l.Account == account })
 }
 
 // AdoptGroupGrants makes what a user has through groups their own, now and after each expiry. It is for a user who is unlinked
@@ -65,7 +88,7 @@ func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 // adopt returns the user's own grant, changed so that it no longer depends on their groups: wherever it left the
 // rights to the groups, it now has those of group. own may be nil.
 func (c Change) adopt(own *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
-	if own == nil {
+	if own == nil || hasLapsed(own) {
 		return group
 	}
 	g := *own

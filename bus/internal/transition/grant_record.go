@@ -17,6 +17,7 @@ type grantState struct {
 	last    *bus.AccountGrant // their own grant or limits, even if ended
 	group   *bus.AccountGrant // what their groups give
 	current *bus.AccountGrant // what the user has as a result of own and group
+	lasting *bus.AccountGrant // see lastingGrant
 
 	revokedBy string // who has revoked the account, even if a temporary grant sets that revoke aside
 	usesSSO   bool
@@ -35,8 +36,12 @@ func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 		s.group = &group
 	}
 	if current, ok := u.GrantFor(account, c.At); ok {
+		if current.LimitsGroup && slices.Contains(s.own.Subscribe.Deny, anyInbox) { // or it would pass for the deny of subscribe-only
+			current.AccountRights = asPatterns(current.AccountRights)
+		}
 		s.current = &current
 	}
+	s.lasting = c.lastingGrant(u, s)
 	return s
 }
 
@@ -58,6 +63,11 @@ func (s grantState) start() bus.AccountGrant {
 		g.MaxConnections = s.last.MaxConnections
 	}
 	return g
+}
+
+// hasInbox reports whether the user's own grant, or one that follows it, has this private inbox.
+func (s grantState) hasInbox(inbox string) bool {
+	return s.own != nil && slices.ContainsFunc(Sequence(*s.own), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
 }
 
 // store returns u with next as their own grant, or u itself if that changes nothing but the author and the time.

@@ -10,12 +10,26 @@ import (
 
 // This file applies the rights that a command names to those that a user has.
 
+const anyInbox = "_INBOX.>"
+
+// isAmendment reports whether asked names patterns that change the present rights, instead of replacing them.
+func isAmendment(asked bus.GrantChange) bool {
+	return asked.Amend && asked.Rights != nil && asked.Rights.Mode == bus.AccountPatterns
+}
+
+// opensInbox reports whether an amendment lifts a deny of the inboxes, with which no reply would arrive. A private inbox does, and
+// opens only itself. A preset lifts only the deny that subscribe-only implies, and none that a grant lists.
+func opensInbox(have, named bus.AccountRights) bool {
+	return named.Inbox != "" || (named.UsesDefaultInbox() && have.Mode == bus.AccountSubscribeOnly)
+}
+
 // amendRights returns the present rights have, amended by the rights that a command has named. A limit that the
 // command does not name stays.
 func amendRights(have, named bus.AccountRights) bus.AccountRights {
-	if have.Mode != bus.AccountPatterns {
-		publish, subscribe := have.Permissions()
-		have = bus.AccountRights{Mode: bus.AccountPatterns, Publish: publish, Subscribe: subscribe}
+	isInboxOpened := opensInbox(have, named)
+	have = asPatterns(have)
+	if isInboxOpened {
+		have.Subscribe.Deny = without(have.Subscribe.Deny, anyInbox)
 	}
 	namesPresets := len(named.Presets) > 0
 	if namesPresets {
@@ -29,14 +43,20 @@ func amendRights(have, named bus.AccountRights) bus.AccountRights {
 		isInbox := func(pattern string) bool { return strings.HasPrefix(pattern, "_INBOX.") }
 		have.Subscribe.Allow = slices.DeleteFunc(slices.Clone(have.Subscribe.Allow), isInbox)
 	}
-	if named.Inbox != "" || named.UsesDefaultInbox() { // remove the deny of inboxes that subscribe-only has, or no reply would arrive
-		have.Subscribe.Deny = without(have.Subscribe.Deny, "_INBOX.>")
-	}
 	have.Inbox = cmp.Or(named.Inbox, have.Inbox)
 	have.Responses = cmp.Or(named.Responses, have.Responses)
 	have.Publish = amendPatterns(have.Publish, named.Publish)
 	have.Subscribe = amendPatterns(have.Subscribe, named.Subscribe)
 	return have
+}
+
+// asPatterns returns r with the patterns that its mode stands for.
+func asPatterns(r bus.AccountRights) bus.AccountRights {
+	if r.Mode == bus.AccountPatterns {
+		return r
+	}
+	publish, subscribe := r.Permissions()
+	return bus.AccountRights{Mode: bus.AccountPatterns, Publish: publish, Subscribe: subscribe}
 }
 
 // withoutBan removes a deny of everything from p, because it would override the subjects of a preset. It also removes the

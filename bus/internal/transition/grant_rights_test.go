@@ -25,6 +25,15 @@ func privateInbox() bus.AccountRights {
 	return bus.AccountRights{Mode: bus.AccountPatterns, Inbox: bus.PrivateInbox}
 }
 
+func mustGrant(t *testing.T, c Change, u bus.User, asked bus.GrantChange) bus.User {
+	t.Helper()
+	next, err := c.Grant(u, "shop", asked)
+	if err != nil {
+		t.Fatalf("%v with %v: %v", u.AccountGrants(), asked.Rights, err)
+	}
+	return next
+}
+
 func TestAmendExtendedRights(t *testing.T) {
 	inboxes := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"_INBOX.>", "a"}}}
 	for want, steps := range map[string][]bus.AccountRights{
@@ -38,7 +47,7 @@ func TestAmendExtendedRights(t *testing.T) {
 	} {
 		c, u := New("admin", time.Now(), stream.Level10), bus.User{Handle: "bob"}
 		for _, named := range steps {
-			u = c.Grant(u, "shop", bus.ChangeRights(&named, false))
+			u = mustGrant(t, c, u, bus.ChangeRights(&named, false))
 		}
 		if got, _ := u.GrantFor("shop", c.At); got.String() != want || got.Validate() != nil {
 			t.Errorf("got %s, want %s", got.AccountRights, want)
@@ -71,7 +80,7 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 		mayPublish([]string{"x", "y"}, nil), mayPublish([]string{"x"}, nil), mayPublish(nil, []string{"y"}),
 	}
 	pick := func() bus.AccountRights { return commands[random.IntN(len(commands))] }
-	isSame := func(a, b bus.AccountRights) bool { return a.Includes(b) && b.Includes(a) }
+	isSame := func(a, b bus.AccountRights) bool { return findExcess(a, b) == "" && findExcess(b, a) == "" }
 	c := New("admin", time.Now(), stream.Level10)
 	expiry := c.At.Add(time.Hour)
 	for range 2000 {
@@ -85,11 +94,11 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 			}
 			before, _ := u.GrantFor("shop", c.At)
 			hadLater, _ := u.GrantFor("shop", expiry)
-			u = c.Grant(u, "shop", asked)
+			u = mustGrant(t, c, u, asked)
 			after, _ := u.GrantFor("shop", c.At)
 			hasLater, hasAccessLater := u.GrantFor("shop", expiry)
 			wanted := amendRights(before.AccountRights, named.For("bob"))
-			staysInGroup := before.IsByGroup() && group.For("bob").Includes(wanted)
+			staysInGroup := before.IsByGroup() && isWithin(wanted, group.For("bob"))
 			switch {
 			case wanted.IsExtended() && !isSame(after.AccountRights, wanted):
 				t.Fatalf("group %s: %s with %s gives %s, want %s", group, before.AccountRights, named, after.AccountRights, wanted)

@@ -1,7 +1,6 @@
 package transition
 
 import (
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -16,31 +15,59 @@ type GrantWidening struct {
 // CompareGrants returns what next gives in an account beyond old, from now on. Access that would outlast the user's groups counts
 // as more.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
-	times := []time.Time{now} // the times at which access can change
-	for _, u := range []bus.User{old, next} {
-		own, _ := u.OwnGrant(account, now)
-		for _, g := range Sequence(own) {
-			if g.ExpiresAt != nil && g.ExpiresAt.After(now) {
-				times = append(times, *g.ExpiresAt)
-			}
-		}
-	}
-	slices.SortFunc(times, time.Time.Compare)
-	times = slices.CompactFunc(times, time.Time.Equal)
-	for i, at := range times {
-		if !givesMore(old, next, account, at) && !givesMore(withoutGroups(old), withoutGroups(next), account, at) {
+	for _, p := range comparePeriods(old, next, account, now, nil) {
+		hadAccess := len(p.before) > 0 && !p.before[0].From.After(p.after.From)
+		if hadAccess && covers(p.before[0].AccountGrant, p.after.AccountGrant) {
 			continue
 		}
-		gain = GrantWidening{Widens: true}
-		if i+1 < len(times) {
-			gain.Until = &times[i+1]
+		if !gain.Widens || outlasts(p.until, gain.Until) {
+			gain = GrantWidening{Widens: true, Until: p.until}
 		}
 	}
 	return gain
 }
 
-func givesMore(old, next bus.User, account bus.AppAccount, at time.Time) bool {
-	before, had := old.GrantFor(account, at)
-	after, has := next.GrantFor(account, at)
-	return has && (!had || !covers(before, after))
+// A comparedPeriod is a time in which the newer of two records gives access, and neither changes.
+type comparedPeriod struct {
+	after  bus.GrantPeriod   // of the newer record; From is the start of this time
+	before []bus.GrantPeriod // of the older record, from then on
+	until  *time.Time
+
+	isWithoutGroups bool // it is what the user has if they leave their groups
+}
+
+// comparePeriods lays the periods of two records side by side, first with the user's groups and then without. It also divides them
+// at split, which may be nil.
+func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, split *time.Time) (compared []comparedPeriod) {
+	for _, isWithoutGroups := range []bool{false, true} {
+		if isWithoutGroups {
+			old, next = withoutGroups(old), withoutGroups(next)
+		}
+		before := old.GrantPeriods(account, now)
+		for _, after := range next.GrantPeriods(account, now) {
+			for from := new(after.From); from != nil && outlasts(after.ExpiresAt, from); {
+				for len(before) > 0 && !outlasts(before[0].ExpiresAt, from) {
+					before = before[1:]
+				}
+				until := firstAfter(*from, after.ExpiresAt, split)
+				if len(before) > 0 {
+					until = firstAfter(*from, until, &before[0].From, before[0].ExpiresAt)
+				}
+				after.From = *from
+				compared = append(compared, comparedPeriod{after, before, until, isWithoutGroups})
+				from = until
+			}
+		}
+	}
+	return compared
+}
+
+// firstAfter returns the earliest of times that is after t. nil means never.
+func firstAfter(t time.Time, times ...*time.Time) (first *time.Time) {
+	for _, other := range times {
+		if outlasts(first, other) && other.After(t) {
+			first = other
+		}
+	}
+	return first
 }

@@ -16,15 +16,28 @@ const LaterGrantsLevel = stream.Level10
 // Grant returns u with the rights, the limit of connections and the expiry that asked names for an account. If u has these
 // already, it returns u itself. If the expiry would otherwise widen access, the result uses the fields of LaterGrantsLevel
 // even below that level, and the caller must then refuse it.
-func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange) bus.User {
-	asked.Temporary = asked.Temporary && asked.ExpiresAt != nil && c.Level >= LaterGrantsLevel
-	if asked.Rights != nil {
-		asked.Rights = new(asked.Rights.For(u.Handle))
-	}
+//
+// It returns an error if the result would give anything that asked does not name.
+func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange) (bus.User, error) {
 	s := c.grantsOf(u, account)
+	asked.Temporary = asked.Temporary && asked.ExpiresAt != nil && c.Level >= LaterGrantsLevel
+	if named := asked.Rights; named != nil {
+		asked.Rights = new(named.For(u.Handle))
+		if s.hasInbox(named.Inbox) { // it may be from before a rename, and programs still use it
+			asked.Rights.Inbox = named.Inbox
+		}
+	}
+	next := c.applyGrant(u, s, asked)
+	if gain := findUnnamedGain(u, next, account, c.At, c.mandateOf(s, asked)); gain != nil {
+		return u, refuseGrant(u.Handle, s, *gain)
+	}
+	return next, nil
+}
+
+func (c Change) applyGrant(u bus.User, s grantState, asked bus.GrantChange) bus.User {
 	next := c.withNamed(s.start(), asked)
 	keepsTerm := !asked.Expires || asked.Temporary
-	if s.isByGroup() && keepsTerm && s.group.Includes(next.AccountRights) {
+	if s.isByGroup() && keepsTerm && isWithin(next.AccountRights, s.group.AccountRights) {
 		if c.Level >= LaterGrantsLevel {
 			return c.limitGroup(u, s, asked)
 		}
@@ -64,7 +77,7 @@ func (c Change) withNamed(from bus.AccountGrant, asked bus.GrantChange) bus.Acco
 	}
 	switch {
 	case asked.Rights == nil:
-	case asked.Amend && asked.Rights.Mode == bus.AccountPatterns:
+	case isAmendment(asked):
 		g.AccountRights = amendRights(g.AccountRights, *asked.Rights)
 	default:
 		g.AccountRights = *asked.Rights
@@ -87,30 +100,27 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 	if canStore || s.usesSSO { // only groups could undo the revoke, so below that level only their users need it
 		next.RevokedBy = s.revokedBy
 	}
-	switch namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil; {
-	case asked.Temporary && s.exceedsRevoked(next):
-		next.Afterwards = new(*s.last)
-		next.Afterwards.EndedAt = cmp.Or(s.last.EndedAt, &c.At)
+	namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil
+	switch isException := asked.Temporary || (namesOnlyExpiry && canStore); {
 	case asked.Expires:
-		next.Afterwards = s.remainderOf(s.own, next, asked.Temporary || (namesOnlyExpiry && canStore))
+		next.Afterwards = s.remainderOf(s.own, next, isException)
+		if isException {
+			next = c.keepFormerRights(s, next)
+		}
 	case canStore:
 		next.Afterwards = c.limitLater(s, s.own.Afterwards, asked)
 	}
 	return next
 }
 
-// exceedsRevoked reports whether the user's access is revoked, and next gives more than the revoked grant did. The revoked
-// grant must then be stored to follow next. Otherwise a later command that names no rights would start from the wider rights
-// of next, which were only a short exception.
-func (s grantState) exceedsRevoked(next bus.AccountGrant) bool {
-	return s.own == nil && s.revokedBy != "" && !covers(*s.last, next)
-}
-
 // remainderOf returns what is left of the grant g, and of the grants that follow it, once next has expired. If isException is
 // true, a grant that next exceeds applies again. Any other grant ends, but if it gave less than the user's groups do, it stays as
 // a limit on the groups.
 func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
-	if g == nil || g.EndedAt != nil { // an ended grant that follows another one is a revoke, which stays
+	if hasLapsed(g) { // keepFormerRights decides anew
+		return nil
+	}
+	if g == nil || g.EndedAt != nil { // any other ended grant is a revoke, which stays
 		return g
 	}
 	left := *g
@@ -131,8 +141,15 @@ func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isEx
 // limitLater returns the grant g, and the grants that follow it, limited to what asked names. A nil g stands for what the
 // groups give. Limits for which asked names no expiry are permanent.
 func (c Change) limitLater(s grantState, g *bus.AccountGrant, asked bus.GrantChange) *bus.AccountGrant {
+	if hasLapsed(g) && s.group != nil { // the user has joined a group since
+		g = c.noLimits(s.account)
+	}
 	limits := c.withNamed(fullGrant(s.account), asked)
-	if from := cmp.Or(g, s.group); from != nil && asked.Rights != nil {
+	from := g
+	if g == nil || g.FollowsGroups() {
+		from = s.group
+	}
+	if from != nil && asked.Rights != nil {
 		if wanted := c.withNamed(*from, asked); takesUnnamed(limits.AccountRights, wanted.AccountRights) {
 			limits.AccountRights = wanted.AccountRights
 		}
@@ -158,21 +175,14 @@ func (c Change) limitLater(s grantState, g *bus.AccountGrant, asked bus.GrantCha
 // RevokeGrant ends a user's access to an account by hand, so that no group and no invite gives it again. u must have a grant for
 // it, which may have ended. The record keeps the rights that would have lasted, because a later grant starts from them.
 func (c Change) RevokeGrant(u bus.User, account bus.AppAccount) bus.User {
-	last, _ := u.OwnGrant(account, c.At)
-	if last.RevokedBy != "" && last.EndedAt != nil {
+	s := c.grantsOf(u, account)
+	if s.revokedBy != "" && s.last.EndedAt != nil {
 		return u
 	}
-	if current, ok := u.GrantFor(account, c.At); ok {
-		last = current
-	}
-	for last.Afterwards != nil && !last.Afterwards.LimitsGroup {
-		last = *last.Afterwards
-	}
+	last := *cmp.Or(s.lasting, s.group)
 	if last.IsByGroup() {
 		last.GrantedBy = c.By
 	}
-	last.LimitsGroup = false
-	last.Afterwards = nil
 	last.EndedAt = &c.At
 	last.RevokedBy = c.By
 	return withOwnGrant(u, last)

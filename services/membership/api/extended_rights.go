@@ -116,14 +116,35 @@ func (c *caller) checkKeepsRights(holder string, have, next bus.AccountRights) e
 	if c.knowsRights || !have.IsExtended() || next.Mode != bus.AccountPatterns || next.IsExtended() {
 		return nil
 	}
+	return unreadRightsError(holder, have)
+}
+
+func unreadRightsError(holder string, have bus.AccountRights) error {
 	return bus.E(bus.Conflict, "the grant of %s has rights that this client cannot read and would drop: %s", holder, have).
 		WithHint("upgrade it; an HTTP client of your own sends the header %s: %s", bus.FeaturesHeader, bus.RightsFeature)
 }
 
-// checkKeepsGrant is checkKeepsRights for a user's grant.
+// checkKeepsGrant is checkKeepsRights for a user's grant, and for those that follow it.
 func (c *caller) checkKeepsGrant(in *grantRequest) error {
 	u, _, err := c.state.Find(string(in.User))
-	if isReplaced := err == nil && in.Rights != nil && !in.Amend; !isReplaced { // the change itself reports an unknown user
+	if isKnown := err == nil; !isKnown { // the change itself reports that
+		return nil
+	}
+	return c.checkKeepsGrantOf(u, in)
+}
+
+func (c *caller) checkKeepsGrantOf(u bus.User, in *grantRequest) error {
+	if in.Rights == nil || c.knowsRights {
+		return nil
+	}
+	isForGood := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns // the request says all that results
+	dropsLater := in.ExpiresAt.set && !in.Temporary && !isForGood
+	for _, p := range u.GrantPeriods(in.Account, c.state.Now) {
+		if dropsLater && p.From.After(c.state.Now) && !p.IsByGroup() && p.IsExtended() {
+			return unreadRightsError(string(u.Handle), p.AccountRights)
+		}
+	}
+	if in.Amend {
 		return nil
 	}
 	have, _ := u.GrantFor(in.Account, c.state.Now)

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 )
@@ -56,6 +57,33 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 		"the request has responses":    {false, responder, responder, false},
 	} {
 		if err := (&caller{knowsRights: c.knowsRights}).checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// An older client cannot ask for an exception, so its expiry would end the presets that were to follow the present grant.
+func TestOlderClientKeepsLaterPresets(t *testing.T) {
+	now := time.Now()
+	lasting := bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop"}}
+	exception := lasting
+	lasting.Mode, lasting.Presets = bus.AccountPatterns, []bus.Preset{"read-bucket:carts"}
+	exception.Mode, exception.ExpiresAt, exception.Afterwards = bus.AccountFull, new(now.Add(time.Hour)), &lasting
+	u := bus.User{Handle: "web"}.WithAccountGrants([]bus.AccountGrant{exception})
+	full, later := &exception.AccountRights, patchTime{set: true, value: new(now.Add(2 * time.Hour))}
+	for name, c := range map[string]struct {
+		request                grantRequest
+		knowsRights, isRefused bool
+	}{
+		"full for two hours":           {grantRequest{Rights: full, ExpiresAt: later}, false, true},
+		"the same from a newer client": {grantRequest{Rights: full, ExpiresAt: later}, true, false},
+		"the same as an exception":     {grantRequest{Rights: full, ExpiresAt: later, Temporary: true}, false, false},
+		"only the expiry":              {grantRequest{ExpiresAt: later}, false, false},
+		"full for good":                {grantRequest{Rights: full, ExpiresAt: patchTime{set: true}}, false, false},
+	} {
+		client := &caller{knowsRights: c.knowsRights}
+		client.state.Now, c.request.Account = now, "shop"
+		if err := client.checkKeepsGrantOf(u, &c.request); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

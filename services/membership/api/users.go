@@ -155,6 +155,7 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 		d.Account = nil
 		d.RoleGroup = ""
 		d.Grants = nil
+		d.GroupLimits = nil
 		d.DefaultAccount = ""
 		d.Invitations = []bus.RoomInvitation{}
 		d.Consent = (*bus.Consent)(nil).WithNonNilLists()
