@@ -126,7 +126,7 @@ declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sor
 # could find nothing in them. make test ALL=1 runs them, and so .ci/run.
 EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
 	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
-	HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
+	GrantSequences HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
 	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
 SKIP_EXHAUSTIVE = -skip "^Test($$(tr ' ' '|' <<<'$(EXHAUSTIVE)'))$$"
 

@@ -263,8 +263,26 @@ func describeGrant(g bus.GrantInfo) string {
 	if g.Default {
 		text += ", default"
 	}
-	if next := g.Afterwards; next != nil && (!next.ByGroup || next.Limited) {
-		text += "; then " + next.String()
+	if g.Afterwards != nil {
+		text += "; then " + g.Afterwards.String()
+	}
+	return text
+}
+
+// describeGroupLimit returns what holds a user's groups back in an account, on one line.
+func describeGroupLimit(l bus.GroupLimit) string {
+	text := "revoked, whatever their groups give"
+	if l.Rights != nil {
+		text = "their groups give at most: " + l.Rights.String()
+	}
+	if l.MaxConnections != 0 {
+		text += ", " + l.MaxConnections.String()
+	}
+	if l.From != nil {
+		text += ", from " + term.FormatTime(l.From)
+	}
+	if l.ExpiresAt != nil {
+		text += ", until " + term.FormatTime(l.ExpiresAt)
 	}
 	return text
 }

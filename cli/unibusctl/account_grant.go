@@ -23,9 +23,18 @@ func runAccountGrant(ctx context.Context, a *app, o accountGrantOptions) error {
 		return b.GrantAccount(ctx, o.account, o.user, o.change)
 	}
 	return a.applyChange(ctx, grant, func(ctx context.Context, b backend) {
-		reportGrantTerm(a, before, o.lookUpGrant(ctx, b))
+		after := o.lookUpGrant(ctx, b)
+		if before.Account == "" && o.change.Amend && hasOnlyDenies(after.AccountRights) {
+			a.Infof("%s had no access to the account, and may now use every subject that is not denied.", after.Handle)
+		}
+		reportGrantTerm(a, before, after)
 		a.PrintNote(replicaStatusLine(ctx, b))
 	})
+}
+
+func hasOnlyDenies(r bus.AccountRights) bool {
+	publish, subscribe := r.Permissions()
+	return r.Mode == bus.AccountPatterns && len(publish.Allow)+len(subscribe.Allow) == 0
 }
 
 // lookUpGrant returns the user's present grant, or zero. It ignores errors, because the grant is needed only for notes.

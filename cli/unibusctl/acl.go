@@ -37,6 +37,7 @@ func aclExplainCommand(a *app) *cli.Command {
 			if !x.Admitted {
 				a.Infof("%s is not admitted: %s", x.User.Handle, x.Reason)
 			}
+			x.Grants = withoutRemovedAccounts(c.Context, a, user, x.Grants)
 			shares := readSharesOf(c.Context, a, user, x.Grants)
 			if err := printAccess(a, x, shares); err != nil || a.JSON {
 				return err
@@ -44,6 +45,20 @@ func aclExplainCommand(a *app) *cli.Command {
 			return showShares(a, shares, x.Grants)
 		},
 	}
+}
+
+// withoutRemovedAccounts leaves out the grants for accounts that no server has, and says so.
+func withoutRemovedAccounts(ctx context.Context, a *app, user string, grants []bus.GrantInfo) []bus.GrantInfo {
+	if len(grants) == 0 {
+		return grants
+	}
+	removed := findUndeclared(ctx, a, bus.AppAccountQuery{User: user}, "the user's accounts")
+	for _, account := range removed {
+		if g, ok := findGrant(grants, account); ok {
+			a.Infof("No server has account %s, so the grant for it gives nothing: %s", account, describeGrant(g))
+		}
+	}
+	return slices.DeleteFunc(grants, func(g bus.GrantInfo) bool { return slices.Contains(removed, g.Account) })
 }
 
 // printAccess prints the result of acl explain. Only JSON has the shares.
@@ -246,14 +261,22 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 
 // isUndeclared reports whether the servers say that they lack an account. If they cannot be asked, it warns and returns false.
 func isUndeclared(ctx context.Context, a *app, account bus.AppAccount) bool {
-	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) {
-		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
-	})
+	return slices.Contains(findUndeclared(ctx, a, bus.AppAccountQuery{Account: account}, "account "+string(account)), account)
+}
+
+// findUndeclared returns the accounts of q that the servers lack. what names these accounts in the warning.
+func findUndeclared(ctx context.Context, a *app, q bus.AppAccountQuery, what string) (names []bus.AppAccount) {
+	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) { return b.AppAccounts(ctx, q) })
 	if err != nil {
-		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
-		return false
+		a.Infof("WARNING: cannot tell whether the servers have %s: %v", what, err)
+		return nil
 	}
-	return slices.ContainsFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == account && !x.Declared })
+	for _, account := range list.Accounts {
+		if !account.Declared {
+			names = append(names, account.Name)
+		}
+	}
+	return names
 }
 
 func checkCanI(verb, subject string) error {

@@ -265,6 +265,9 @@ func warnOfOmittedQueues(a *app, s access.State) {
 
 func printExport(a *app, s access.State) error {
 	f := access.Export(s)
+	for _, gap := range s.UnstatedGrants(f) {
+		a.WarnAlways("%s", gap)
+	}
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
 		a.Infof("users who sign in by SSO are not in the file, nor are roles and grants that somebody gave them; a backup has them")
 	}

@@ -121,6 +121,9 @@ func userFields(a *app, u bus.UserDetail, quota *bus.Quota) (f fieldList) {
 	for _, g := range u.Grants {
 		f.add("Account", string(g.Account)+": "+describeGrant(g))
 	}
+	for _, l := range u.GroupLimits {
+		f.add("Account", string(l.Account)+": "+describeGroupLimit(l))
+	}
 	if _, ok := findGrant(u.Grants, u.DefaultAccount); !ok && u.DefaultAccount != "" {
 		f.add("Account", string(u.DefaultAccount)+": default, but not granted, so their key is refused")
 	}

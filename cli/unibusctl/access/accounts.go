@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -205,6 +206,29 @@ func exportAccounts(f *File, s State) {
 	if f.namesAccounts() {
 		f.Version = fullVersion
 	}
+}
+
+// UnstatedGrants returns a sentence for each part of a grant in s that its entry in the export f cannot state.
+func (s State) UnstatedGrants(f File) (gaps []string) {
+	for _, g := range s.Grants {
+		if _, named := f.Accounts[g.Account].Users[g.Handle]; !named {
+			continue
+		}
+		stated := []bus.AccountRights{g.AccountRights}
+		next := ownAfterwards(g)
+		if next != nil {
+			stated = append(stated, next.AccountRights)
+		}
+		if next != nil && next.Afterwards != nil {
+			gaps = append(gaps, fmt.Sprintf("the file cannot state what %s has in account %s from %s on, and applying it ends that: %s",
+				g.Handle, g.Account, formatOptionalTime(next.ExpiresAt), next.Afterwards))
+		}
+		if i := slices.IndexFunc(stated, func(r bus.AccountRights) bool { return r.Inbox != r.For(g.Handle).Inbox }); i >= 0 {
+			gaps = append(gaps, fmt.Sprintf("the file cannot state the inbox %s of %s in account %s: this grant keeps it, and a new one gets %s",
+				stated[i].Inbox, g.Handle, g.Account, stated[i].For(g.Handle).Inbox))
+		}
+	}
+	return gaps
 }
 
 // namesAccounts reports whether f has anything that needs fullVersion.

@@ -117,7 +117,7 @@ func (p *planner) followGroupAccounts(h *holdings, want bus.SSOSettings) {
 		case hasGrant && g.GrantedBy != bus.SSOActor, !hasGrant && wasGiven: // given by hand, or revoked by hand
 			continue
 		case g.Limited && was.Includes(given.AccountRights):
-			g.AccountRights = given.Intersect(g.AccountRights)
+			g.AccountRights = given.Intersect(g.WithOverlaps(given.AccountRights))
 		default: // the API does not show which of the new rights the user's limits exclude, so assume none
 			g.AccountAccess = given
 		}

@@ -41,7 +41,8 @@ func (h holdings) lastingAt(t time.Time) bus.UserAccess {
 	h.User.ExpiresAt = h.User.FixedExpiry()
 	h.Grants = slices.Clone(h.Grants)
 	for i, g := range h.Grants {
-		if next := g.Afterwards; next != nil && endsBy(g.ExpiresAt, t) {
+		for next := g.Afterwards; next != nil && endsBy(h.Grants[i].ExpiresAt, t); next = next.Afterwards {
+			h.Grants[i].Afterwards = next.Afterwards
 			h.Grants[i].AccountRights = next.AccountRights
 			h.Grants[i].ExpiresAt = next.ExpiresAt
 		}

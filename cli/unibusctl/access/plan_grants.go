@@ -38,13 +38,32 @@ func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded 
 	return want, false, nil
 }
 
-// ownAfterwards returns the grant that follows g at its expiry, or nil. A following grant that comes from a group does not count,
-// because it is not part of the user's entry.
+// ownAfterwards returns the grants that follow g at its expiry, or nil. Those that come from a group do not count, because they are
+// not part of the user's entry.
 func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
 	if g.Afterwards == nil || g.Afterwards.ByGroup {
 		return nil
 	}
-	return g.Afterwards
+	next := *g.Afterwards
+	next.Afterwards = ownAfterwards(bus.GrantInfo{Afterwards: next.Afterwards})
+	return &next
+}
+
+// keepInboxes gives want the private inboxes that have has. An entry cannot state their prefix, which stays after a rename.
+func keepInboxes(want *bus.GrantInfo, have bus.GrantInfo) {
+	if have.GrantedBy == bus.SSOActor {
+		return
+	}
+	later := ""
+	if next := ownAfterwards(have); next != nil {
+		later = next.Inbox
+	}
+	if want.Inbox != "" {
+		want.Inbox = cmp.Or(have.Inbox, later, want.Inbox)
+	}
+	if next := want.Afterwards; next != nil && next.Inbox != "" {
+		next.Inbox = cmp.Or(later, have.Inbox, next.Inbox)
+	}
 }
 
 // isSameGrant reports whether the user's present grant, have, already matches the entry's grant, want, so that no step is needed.
@@ -62,7 +81,8 @@ func isSameNextGrant(a, b *bus.NextGrant) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections && isSameTime(a.ExpiresAt, b.ExpiresAt)
+	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections && isSameTime(a.ExpiresAt, b.ExpiresAt) &&
+		isSameNextGrant(a.Afterwards, b.Afterwards)
 }
 
 // planGrant plans one entry. have is zero if the user lacks the account.
@@ -87,6 +107,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 		p.recordDateOnlyExpiry(entry.Expires)
 	}
 	becomesDefault := p.file.Users[h].DefaultAccount == key.account && p.users[h].DefaultAccount != key.account
+	keepInboxes(&want, have)
 	if isSameGrant(have, want) && !becomesDefault {
 		return
 	}
@@ -127,12 +148,20 @@ func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 // withGroupAfterwards adds to want the grant that the user's groups give once want has expired. It learns that
 // grant from the user's present grant, have.
 func withGroupAfterwards(want, have bus.GrantInfo) bus.GrantInfo {
+	group := have.Afterwards
+	for group != nil && !group.ByGroup {
+		group = group.Afterwards
+	}
+	if group == nil && have.GrantedBy == bus.SSOActor {
+		group = &bus.NextGrant{AccountRights: have.AccountRights, MaxConnections: have.MaxConnections, ByGroup: true}
+	}
 	switch {
-	case want.ExpiresAt == nil || want.Afterwards != nil:
-	case have.Afterwards != nil && have.Afterwards.ByGroup:
-		want.Afterwards = have.Afterwards
-	case have.GrantedBy == bus.SSOActor:
-		want.Afterwards = &bus.NextGrant{AccountRights: have.AccountRights, MaxConnections: have.MaxConnections, ByGroup: true}
+	case want.ExpiresAt == nil:
+	case want.Afterwards == nil:
+		want.Afterwards = group
+	case want.Afterwards.ExpiresAt != nil:
+		want.Afterwards = new(*want.Afterwards)
+		want.Afterwards.Afterwards = group
 	}
 	return want
 }

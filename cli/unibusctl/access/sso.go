@@ -274,6 +274,7 @@ func (p *planner) planSSO() {
 	p.lastStep().Changes = have.Issuer != "" && want.Issuer != ""
 	p.predict(func(u *holdings) { p.followSSO(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
+	p.warnOfGroupLosses(have, planned)
 	if want.Issuer != "" { // access through the provider has no end date
 		p.markOpenGift(rules.Delegation{})
 	}

@@ -80,7 +80,7 @@ func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream 
 	if i < 0 {
 		return nil, bus.E(bus.Forbidden, "messages are only for users with a grant for account %s", account)
 	}
-	rights := me.Grants[i].For(me.Handle)
+	rights := me.Grants[i].AccountRights
 	reader := &streamReader{stream: stream, permissions: rights.CredentialPermissions()}
 	inbox, hasInbox := chooseInbox(rights.Mode, reader.permissions, me.Handle)
 	if !hasInbox {

@@ -68,7 +68,7 @@ func describeGrants(grants []bus.GrantInfo) []grantRow {
 	for _, g := range grants {
 		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights)}
 		if g.Afterwards != nil {
-			row.NextRights = g.Afterwards.AccountRights.String()
+			row.NextRights = g.Afterwards.String()
 		}
 		rows = append(rows, row)
 	}

@@ -10,7 +10,7 @@ import { remark, showRights } from "./rights.js";
 /** @import {Rights} from "./rights.js" */
 /**
  * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, user_status: string, expires_at: string | null,
- *   default: boolean, granted_by: string, max_connections?: number, ended?: boolean, afterwards_rights?: string}} Access
+ *   default: boolean, granted_by: string, max_connections?: number, ended?: boolean, limited?: boolean, afterwards_rights?: string}} Access
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
  *   last_used: string | null, ended?: string, ends_at?: string}} Token
  */
@@ -44,7 +44,7 @@ export function showGrants(grants, account, top) {
   /** @type {Column<Access>[]} */
   const columns = [
     ownerColumn(account, top),
-    { title: "Rights", class: "text", cell: g => g.ended ? [el("span", { class: "plate" }, "ended"), remark("was: " + g.rights.summary)] : [showRights(g.rights), remarksOf(g)] },
+    { title: "Rights", class: "text", cell: g => g.ended ? [el("span", { class: "plate" }, "ended"), remark((g.limited ? "limits: " : "was: ") + g.rights.summary)] : [showRights(g.rights), remarksOf(g)] },
     { title: "Expires", class: "wide narrow", cell: g => g.ended ? soft("–") : expiry(g.expires_at) },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: g => !g.ended && dangerButton(`end-${g.nkey}-${g.app_account}`, "End access", () => endAccess(g)) });
