@@ -174,6 +174,10 @@ func (w loginWorld) checkLeftovers() {
 	w.waitForOutput(0, "account list", append(all, "no server has the account shop")...)
 	w.waitForOutput(0, "--direct account show shop", all...)
 	w.waitForOutput(1, "acl can-i ann publish x --account shop", "no server has the account shop")
+	w.waitForOutput(0, "acl explain ann", "No server has account shop")
+	if rules := w.admin("acl", "explain", "ann"); strings.Contains(rules, "account shop") {
+		t.Errorf("acl explain lists a removed account:\n%s", rules)
+	}
 	var list bus.AppAccountList
 	decode(t, w.admin("account", "list", "--json"), &list)
 	want := []bus.AppAccountLeftovers{{

@@ -8,10 +8,27 @@ const (
 var (
 	grantModel  = Test{Dir: "bus/change", Name: "TestGrantModel"}
 	accessCases = Test{Dir: "bus/change", Name: "TestAccessCases"}
+
+	grantSequences = Test{Dir: ctlDir + "/access", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
 )
 
 // grantControls has the controls for the two rules of grants.
 var grantControls = []Control{
+	{
+		"grant-guard", "one more deny gives a former member of a group all other subjects",
+		[]Edit{{grantTransitions, "; gain != nil {", "; gain != nil && false {"}},
+		[]Test{grantSequences},
+	},
+	{
+		"grant-guard-rename", "a rename lifts the limit of a group's member",
+		[]Edit{{"bus/internal/transition/grant_rename.go", "if !renamed.Kind().UsesSSO() {", "if renamed.Kind().UsesSSO() {"}},
+		[]Test{grantSequences},
+	},
+	{
+		"grant-former-rights", "the rights of an exception come back for good",
+		[]Edit{{grantTransitions, "next = c.keepFormerRights(s, next)", "_ = next"}},
+		[]Test{{Dir: "bus/internal/transition", Name: "TestFormerRightsAreThoseThatLast"}},
+	},
 	{
 		"grant-keeps-revoke", "a grant of five seconds undoes a revoke for good",
 		[]Edit{{grantTransitions, "next.RevokedBy = s.revokedBy", "_ = next"}},

@@ -1,0 +1,166 @@
+package grants
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/external"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// No command gives what it does not name, and the screens show all that a user has. The servers decide what that is.
+func TestNoCommandWidensUnnamed(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := team.Start(t, cluster.Options{Accounts: []string{"shop"}, Lease: cluster.ShortLease, Long: true})
+	w.WriteAdminSeed(w.Admin)
+	team.GrantWorld{World: w, T: t}.SetUpGroups()
+	for _, c := range []struct {
+		name  string
+		check func(team.GrantWorld)
+	}{
+		{"two exceptions", checkTwoExceptions},
+		{"a renamed program", checkRenamedProgram},
+		{"a stopped program", checkStoppedProgram},
+		{"a former member", checkFormerMember},
+		{"a renamed member", checkRenamedMember},
+		{"former rights", checkFormerRights},
+		{"a limit that overlaps", checkOverlappingLimit},
+		{"two groups", checkTwoGroups},
+	} {
+		t.Run(c.name, func(t *testing.T) { c.check(team.GrantWorld{World: w.In(t), T: t}) })
+	}
+}
+
+func waitForAudit(w team.GrantWorld, action, words string) {
+	w.T.Helper()
+	cluster.WaitFor(w.T, time.Minute, "the audit log to say "+words, func() error {
+		if out := w.Want(0, "audit list --json --action "+action); !strings.Contains(out, words) {
+			return fmt.Errorf("it has %s", out)
+		}
+		return nil
+	})
+}
+
+func checkTwoExceptions(w team.GrantWorld) {
+	const lasting = "; then allow publish orders.new"
+	key := keyOfCredential(w, w.Want(0, "credential create twice --account shop --allow-publish orders.new"))
+	w.Want(0, "token create --account shop --user twice")
+	w.Want(0, "account grant shop twice --allow-publish orders.> --expires 2h")
+	if out := w.Want(0, "account grant shop twice --full --expires 1h --json"); strings.Contains(out, `"expiring"`) || strings.Contains(out, `"narrows":true`) {
+		w.T.Errorf("the second exception is said to end something: %s", out)
+	}
+	for _, command := range []string{"user show twice", "account show shop", "acl explain twice"} {
+		w.Want(0, command, lasting)
+	}
+	waitForAudit(w, "account.grant", lasting)
+	file := w.WriteFile(w.Want(0, "access export", "cannot state what twice has in account shop"))
+	w.Want(1, "apply --check "+file, "twice")
+	w.Want(0, "apply --yes --prune=1 "+file)
+	w.Want(0, "apply --check "+file)
+	expireGrant(w, "twice", "")
+	w.WaitForRights(key, "orders.new orders.cancel")
+	expireGrant(w, "twice", "")
+	w.WaitForRights(key, "refused")
+}
+
+func checkRenamedProgram(w team.GrantWorld) {
+	w.Want(0, "credential create web --account shop --preset read-bucket:carts --private-inbox")
+	w.Want(0, "user set web --handle front")
+	export := w.Want(0, "access export", "cannot state the inbox _INBOX.web of front")
+	w.Want(0, "apply --check --prune "+w.WriteFile(export))
+	w.Want(0, "apply --yes "+w.WriteFile(strings.Replace(export, "read-bucket", "write-bucket", 1)))
+	w.Want(0, "user show front", "write-bucket:carts, private inbox _INBOX.web")
+	w.Want(0, "account grant shop front --private-inbox", "private inbox _INBOX.front")
+}
+
+func checkStoppedProgram(w team.GrantWorld) {
+	key := keyOfCredential(w, w.Want(0, "credential create frozen --account shop --preset publish:orders.new"))
+	w.Want(0, "account grant shop frozen --deny-publish >")
+	const named = "account grant shop frozen --full --preset publish:orders.new --allow-publish payments.new"
+	w.Want(1, "account grant shop frozen --allow-publish payments.new", "would let frozen publish to orders.new", named)
+	w.Want(1, "--direct account grant shop frozen --allow-publish payments.new", named)
+	w.WaitForRights(key, "")
+	w.Want(0, named)
+	w.WaitForRights(key, "orders.new payments.new")
+
+	w.Want(0, "account grant shop frozen --deny-subscribe _INBOX.>")
+	w.Want(0, "account grant shop frozen --preset publish:orders.cancel", "which the grant denies")
+	w.Want(1, "acl can-i frozen subscribe _INBOX.a --account shop")
+
+	w.Want(0, "credential create muted --account shop --preset serve:prices --deny-subscribe >")
+	w.Want(1, "account grant shop muted --private-inbox", "would let muted subscribe to prices")
+}
+
+func checkFormerMember(w team.GrantWorld) {
+	giveGroup(w, "{publish: {allow: [orders.>]}}")
+	dee := w.AddMember("dee")
+	w.Want(0, "account grant shop dee --deny-publish orders.cancel")
+	w.SignIn(dee, "staff")
+	w.Want(0, "user show dee --json", "group_limits", "orders.cancel")
+	w.Want(1, "account grant shop dee --deny-publish secret.>", "no lasting rights")
+	w.Want(1, "account grant shop dee", "no lasting rights")
+	w.WaitForRights(team.KeyOfPerson(dee), "refused")
+	w.SignIn(dee, "dev")
+	w.WaitForRights(team.KeyOfPerson(dee), "orders.new")
+	w.Want(0, "account grant shop dee --follow-groups")
+	w.WaitForRights(team.KeyOfPerson(dee), "orders.new orders.cancel")
+}
+
+// The handles are the first tokens of the subjects that WaitForRights tries.
+func checkRenamedMember(w team.GrantWorld) {
+	giveGroup(w, `{publish: {allow: ["{handle}.>"]}}`)
+	p := w.AddMember("payments")
+	w.Want(1, "user set payments --handle orders", "would let them publish to orders.>", "account revoke shop payments")
+	w.Want(0, "account grant shop payments --deny-publish {handle}.cancel")
+	w.SignIn(p, "staff")
+	w.Want(1, "user set payments --handle orders", "would lift them")
+	w.SignIn(p, "dev")
+	w.WaitForRights(team.KeyOfPerson(p), "payments.new")
+	w.Want(0, "account revoke shop payments --yes")
+	w.Want(0, "user set payments --handle orders")
+	w.Want(0, "account grant shop orders --follow-groups")
+	w.WaitForRights(team.KeyOfPerson(p), "orders.new orders.cancel")
+}
+
+func checkFormerRights(w team.GrantWorld) {
+	giveGroup(w, "subscribe-only")
+	bob, cat := w.AddMember("bob"), w.AddUser("cat")
+	w.Want(0, "account grant shop bob --full --expires 1h")
+	w.Want(0, "user show bob", "then subscribe-only, through a group")
+	w.Want(0, "account revoke shop bob --yes")
+	for _, flag := range []string{"--subscribe-only", "--full"} {
+		expireGrant(w, "cat", flag)
+		w.WaitForRights(team.KeyOfPerson(cat), "refused")
+	}
+	for _, p := range []*team.Person{bob, cat} {
+		w.Want(0, "account grant shop "+p.Name, ": subscribe-only")
+		w.WaitForRights(team.KeyOfPerson(p), "")
+	}
+}
+
+func checkOverlappingLimit(w team.GrantWorld) {
+	giveGroup(w, "full")
+	eve := w.AddMember("eve")
+	w.Want(0, "account grant shop eve --allow-publish *.new")
+	giveGroup(w, "{publish: {allow: [orders.>]}}")
+	w.WaitForRights(team.KeyOfPerson(eve), "orders.new")
+}
+
+func checkTwoGroups(w team.GrantWorld) {
+	const file = "version: 3\nsso: {issuer: %q, client: unibus, groups: {analysts: {}, dev: {}, staff: {}},\n" +
+		"  previous: [{issuer: %q, client: unibus, same_provider: true}]}\n" +
+		"accounts: {shop: {groups: {analysts: {presets: ['publish:payments.new']}, dev: {presets: ['publish:orders.new']}}}}\n"
+	const loss = "a member of analysts and dev loses the grant of dev: preset publish:orders.new"
+	provider := external.NewOIDCProvider(w.T)
+	w.Want(0, "apply --yes "+w.WriteFile(fmt.Sprintf(file, provider.Issuer, w.Issuer())), loss)
+	waitForAudit(w, "sso.set", loss)
+	provider.SetNextUser(w.T, "fay", "fay", "analysts", "dev")
+	w.NewNewcomer(w.T).Join(w.T, 0, "fay, member")
+	waitForAudit(w, "user.sign_in", loss)
+	w.Want(1, "acl can-i fay publish orders.new --account shop", "publish:payments.new")
+}
