@@ -52,13 +52,20 @@ func withoutRemovedAccounts(ctx context.Context, a *app, user string, grants []b
 	if len(grants) == 0 {
 		return grants
 	}
-	removed := findUndeclared(ctx, a, bus.AppAccountQuery{User: user}, "the user's accounts")
-	for _, account := range removed {
-		if g, ok := findGrant(grants, account); ok {
-			a.Infof("No server has account %s, so the grant for it gives nothing: %s", account, describeGrant(g))
+	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{User: user})
+	})
+	if err != nil {
+		a.Infof("WARNING: cannot tell whether the servers have the user's accounts: %v", err)
+		return grants
+	}
+	for _, account := range list.Accounts {
+		if g, ok := findGrant(grants, account.Name); ok && !account.Declared {
+			a.Infof("No server has account %s, so the grant for it gives nothing: %s", g.Account, describeGrant(g))
+			grants = slices.DeleteFunc(grants, func(other bus.GrantInfo) bool { return other.Account == g.Account })
 		}
 	}
-	return slices.DeleteFunc(grants, func(g bus.GrantInfo) bool { return slices.Contains(removed, g.Account) })
+	return grants
 }
 
 // printAccess prints the result of acl explain. Only JSON has the shares.
@@ -261,22 +268,14 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 
 // isUndeclared reports whether the servers say that they lack an account. If they cannot be asked, it warns and returns false.
 func isUndeclared(ctx context.Context, a *app, account bus.AppAccount) bool {
-	return slices.Contains(findUndeclared(ctx, a, bus.AppAccountQuery{Account: account}, "account "+string(account)), account)
-}
-
-// findUndeclared returns the accounts of q that the servers lack. what names these accounts in the warning.
-func findUndeclared(ctx context.Context, a *app, q bus.AppAccountQuery, what string) (names []bus.AppAccount) {
-	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) { return b.AppAccounts(ctx, q) })
+	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+	})
 	if err != nil {
-		a.Infof("WARNING: cannot tell whether the servers have %s: %v", what, err)
-		return nil
+		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
+		return false
 	}
-	for _, account := range list.Accounts {
-		if !account.Declared {
-			names = append(names, account.Name)
-		}
-	}
-	return names
+	return slices.ContainsFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == account && !x.Declared })
 }
 
 func checkCanI(verb, subject string) error {

@@ -16,11 +16,7 @@ type GrantWidening struct {
 // as more.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
 	for _, p := range comparePeriods(old, next, account, now, nil) {
-		hadAccess := len(p.before) > 0 && !p.before[0].From.After(p.after.From)
-		if hadAccess && covers(p.before[0].AccountGrant, p.after.AccountGrant) {
-			continue
-		}
-		if !gain.Widens || outlasts(p.until, gain.Until) {
+		if p.givesMore() && (!gain.Widens || outlasts(p.until, gain.Until)) {
 			gain = GrantWidening{Widens: true, Until: p.until}
 		}
 	}
@@ -34,6 +30,14 @@ type comparedPeriod struct {
 	until  *time.Time
 
 	isWithoutGroups bool // it is what the user has if they leave their groups
+}
+
+func (p comparedPeriod) givesMore() bool {
+	if hadAccess := len(p.before) > 0 && !p.before[0].From.After(p.after.From); !hadAccess {
+		return true
+	}
+	before, after := p.before[0].AccountGrant, p.after.AccountGrant
+	return !covers(before, after)
 }
 
 // comparePeriods lays the periods of two records side by side, first with the user's groups and then without. It also divides them
