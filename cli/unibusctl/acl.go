@@ -114,8 +114,9 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 		}
 		add("subscribe", permissions.Subscribe)
 		for _, leak := range permissions.Leaks() {
+			reason := fmt.Sprintf("account %s: a subscription to %s, on nats-server 2.15.3", g.Account, leak.Subscription)
 			for _, subject := range leak.Subjects {
-				rows = append(rows, table.Row{"receive", subject, fmt.Sprintf("account %s: a subscription to %s", g.Account, leak.Subscription)})
+				rows = append(rows, table.Row{"receive", subject, reason})
 			}
 		}
 	}
@@ -143,6 +144,9 @@ func presetReason(r bus.AccountRights, verb, pattern string) string {
 	var names []string
 	for _, p := range r.Presets {
 		publish, subscribe := p.Subjects(r.Inboxes())
+		if p.ReadsStream() {
+			publish = append(publish, bus.StreamLookupSubject)
+		}
 		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
 			names = append(names, string(p))
 		}
@@ -222,11 +226,7 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		return err
 	}
 	if o.account != "" || x.User.DefaultAccount != "" {
-		answer := decideInAccount(x, o)
-		if account := cmp.Or(o.account, x.User.DefaultAccount); answer.Allowed && isUndeclared(ctx, a, account) {
-			answer = canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, x.User.Handle)}
-		}
-		return reportCanI(a, answer)
+		return reportCanI(a, decideWithServers(ctx, a, x, o))
 	}
 	if o.queue != "" {
 		return term.Usagef("--queue asks about an application account: add --account ACCOUNT")
@@ -266,16 +266,28 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	return reportCanI(a, answer)
 }
 
-// isUndeclared reports whether the servers say that they lack an account. If they cannot be asked, it warns and returns false.
-func isUndeclared(ctx context.Context, a *app, account bus.AppAccount) bool {
+// decideWithServers is decideInAccount for the servers that run. If they cannot be asked, it warns and answers for the oldest.
+func decideWithServers(ctx context.Context, a *app, info bus.AccessInfo, o aclCanIOptions) canIAnswer {
+	answer := decideInAccount(info, o, bus.AppAccountInfo{})
+	if !answer.Allowed && o.use().Publish { // all versions refuse the same messages
+		return answer
+	}
+	account := cmp.Or(o.account, info.User.DefaultAccount)
 	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
 	})
-	if err != nil {
+	switch {
+	case err != nil:
 		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
-		return false
+		return answer
+	case len(list.Accounts) == 0:
+		return answer
 	}
-	return slices.ContainsFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == account && !x.Declared })
+	answer = decideInAccount(info, o, list.Accounts[0])
+	if answer.Allowed && !list.Accounts[0].Declared {
+		return canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, info.User.Handle)}
+	}
+	return answer
 }
 
 func checkCanI(verb, subject string) error {
@@ -341,7 +353,7 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 }
 
 // decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
-func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
+func decideInAccount(info bus.AccessInfo, o aclCanIOptions, servers bus.AppAccountInfo) canIAnswer {
 	account := cmp.Or(o.account, info.User.DefaultAccount)
 	g, hasGrant := findGrant(info.Grants, account)
 	// info.Admitted is about the user's bare nkey. Two of its refusals say nothing about a login that names the account.
@@ -352,7 +364,7 @@ func decideInAccount(info bus.AccessInfo, o aclCanIOptions) canIAnswer {
 	case !hasGrant:
 		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)}
 	}
-	decision := g.CredentialPermissions().Decide(o.use())
+	decision := g.CredentialPermissions().DecideIn(servers, o.use())
 	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)
 	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
 }

@@ -28,7 +28,7 @@ func TestCanIFollowsTheLogin(t *testing.T) {
 	} {
 		info := bus.AccessInfo{Admitted: c.reason == "active", Reason: c.reason, Grants: []bus.GrantInfo{grantOfPatterns("web", "a")}}
 		info.User.DefaultAccount = "shop"
-		if got := decideInAccount(info, aclCanIOptions{verb: "subscribe", subject: "a", account: c.named}); got.Allowed != c.want {
+		if got := decideInAccount(info, aclCanIOptions{verb: "subscribe", subject: "a", account: c.named}, bus.AppAccountInfo{}); got.Allowed != c.want {
 			t.Errorf("%+v: %+v", c, got)
 		}
 	}
