@@ -134,8 +134,8 @@ func (a UserAccess) room(id RoomID) (RoomGrant, bool) {
 
 func (a UserAccess) validGrants(now time.Time) (valid []GrantInfo) {
 	for _, g := range a.Grants {
-		if next := g.next(); next != nil && isOver(g.ExpiresAt, now) {
-			g = *next
+		for g.Afterwards != nil && isOver(g.ExpiresAt, now) {
+			g = *g.next()
 		}
 		if !g.Ended && !isOver(g.ExpiresAt, now) {
 			valid = append(valid, g)
@@ -188,8 +188,8 @@ func (a UserAccess) tokenExpiry(t LoginTokenInfo, now time.Time) *time.Time {
 // accountExpiry returns when the last of the user's grants for an account ends. nil means never, or that they have none.
 func (a UserAccess) accountExpiry(account AppAccount, now time.Time) (end *time.Time) {
 	for _, g := range a.validGrants(now) {
-		if next := g.next(); next != nil {
-			g = *next
+		for g.Afterwards != nil {
+			g = *g.next()
 		}
 		if g.Account == account && !g.Limited { // when limits expire, the group's grant goes on
 			end = earlier(end, g.ExpiresAt)
@@ -402,7 +402,7 @@ func (g GrantInfo) next() *GrantInfo {
 	g.MaxConnections = later.MaxConnections
 	g.ExpiresAt = later.ExpiresAt
 	g.Limited = later.Limited
-	g.Afterwards = nil
+	g.Afterwards = later.Afterwards
 	if later.ByGroup {
 		g.GrantedBy = SSOActor
 	}

@@ -144,13 +144,12 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 		info := bus.GrantInfo{
 			AccountAccess: g.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: g.ExpiresAt,
 			Default: u.DefaultAccount == g.Account, GrantedAt: g.GrantedAt, GrantedBy: g.GrantedBy, Ended: hasEnded,
-			MaxConnections: g.MaxConnections,
+			MaxConnections: g.MaxConnections, Limited: g.LimitsGroup,
 		}
 		if !hasEnded {
 			_, hasGroup := u.GroupGrant(g.Account)
-			info.Limited = g.LimitsGroup
 			info.OverrulesGroup = hasGroup && !g.IsByGroup()
-			info.Afterwards = nextGrant(u, g)
+			info.Afterwards = nextGrant(u.GrantPeriods(g.Account, now)[1:])
 		}
 		infos = append(infos, info)
 	}
@@ -166,18 +165,15 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 	return infos
 }
 
-// nextGrant returns the grant that applies to u once their present grant g has expired, or nil if none does.
-func nextGrant(u bus.User, g bus.AccountGrant) *bus.NextGrant {
-	if g.ExpiresAt == nil {
+// nextGrant returns the first of periods, followed by the others, or nil if there is none.
+func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
+	if len(periods) == 0 {
 		return nil
 	}
-	next, ok := u.GrantFor(g.Account, *g.ExpiresAt)
-	if !ok {
-		return nil
-	}
+	next := periods[0]
 	return &bus.NextGrant{
 		AccountRights: next.AccountRights, MaxConnections: next.MaxConnections, ExpiresAt: next.ExpiresAt,
-		ByGroup: next.IsByGroup(), Limited: next.LimitsGroup,
+		ByGroup: next.IsByGroup(), Limited: next.LimitsGroup, Afterwards: nextGrant(periods[1:]),
 	}
 }
 
