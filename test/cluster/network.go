@@ -37,6 +37,7 @@ type network struct {
 	name           string // prefix of all kernel objects, with our process id
 	prefix         string // of the addresses, with the last dot
 	namespaceFiles []*os.File
+	paths          map[[2]int]*atomic.Pointer[Path] // by their ends, the lower one first
 }
 
 // networkNamePattern matches the names of our kernel objects. They contain the process
@@ -73,6 +74,7 @@ func startNetwork(t testing.TB, number, n int) *network {
 	// RFC 2544 reserves 198.18.0.0/15 for tests, so no real network has these
 	// addresses.
 	nw := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+number/256, number%256)}
+	nw.paths = map[[2]int]*atomic.Pointer[Path]{}
 	t.Cleanup(nw.close)
 	if err := nw.create(n); err != nil {
 		t.Fatal(err)
@@ -83,7 +85,7 @@ func startNetwork(t testing.TB, number, n int) *network {
 func (nw *network) create(n int) error {
 	for _, args := range [][]string{
 		{"link", "add", nw.bridge(), "type", "bridge"},
-		{"addr", "add", nw.prefix + "254/24", "dev", nw.bridge()},
+		{"addr", "add", nw.host(Outside) + "/24", "dev", nw.bridge()},
 		{"link", "set", nw.bridge(), "up"},
 	} {
 		if err := runIP(args...); err != nil {
@@ -116,7 +118,13 @@ func (nw *network) create(n int) error {
 func (nw *network) bridge() string             { return nw.name + "b" }
 func (nw *network) namespaceName(i int) string { return fmt.Sprintf("%sn%d", nw.name, i) }
 func (nw *network) vethName(i int) string      { return fmt.Sprintf("%sv%d", nw.name, i) }
-func (nw *network) host(i int) string          { return nw.prefix + strconv.Itoa(i) }
+
+func (nw *network) host(i int) string {
+	if i == Outside {
+		return nw.prefix + "254"
+	}
+	return nw.prefix + strconv.Itoa(i)
+}
 
 // cut isolates node i from the other nodes. With CutBoth this process cannot
 // reach it either.
