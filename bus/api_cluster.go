@@ -54,6 +54,25 @@ type Cluster struct {
 	Older       []string `json:"older"`        // services of a release that cannot read NewestLevel
 
 	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
+
+	Links []LinkFault `json:"links,omitempty"` // the links between nodes that have been cut or congested for a while
+}
+
+// LinkState is what is wrong with a link.
+type LinkState string
+
+// The faults of a link.
+const (
+	LinkCut       LinkState = "cut"       // both nodes run, and no messages pass between them
+	LinkCongested LinkState = "congested" // messages wait for seconds
+)
+
+// LinkFault is a fault of the link between two nodes. In a congestion, From is the node whose messages wait.
+type LinkFault struct {
+	From    string    `json:"from"`
+	To      string    `json:"to"`
+	State   LinkState `json:"state"`
+	DelayMS int64     `json:"delay_ms,omitempty"` // the round trip of a congested link
 }
 
 // NodeStatus is the state of a node, as another node sees it.
@@ -76,7 +95,7 @@ type ClusterNode struct {
 	Faults       []NodeFault       `json:"faults"`
 	Warnings     []NodeFault       `json:"warnings"`    // problems that do not take the node out of service
 	HeardMS      int64             `json:"heard_ms"`    // time since its last report
-	AheadMS      int64             `json:"ahead_ms"`    // how far its clock is ahead of the answering node's clock
+	AheadMS      int64             `json:"ahead_ms"`    // how far its clock is ahead of the answering node's, beyond what delay explains
 	Server       string            `json:"server"`      // version of its nats-server
 	MetaLeader   bool              `json:"meta_leader"` // it leads the meta group of JetStream
 	Replicas     int               `json:"replicas"`    // number of streams that have a replica on it

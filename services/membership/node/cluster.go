@@ -148,7 +148,7 @@ func (n *Node) Cluster() bus.Cluster {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	out := bus.Cluster{Node: n.cfg.Node, Nodes: []bus.ClusterNode{}}
+	out := bus.Cluster{Node: n.cfg.Node, Nodes: []bus.ClusterNode{}, Links: n.links.Faults()}
 	unavailable := n.unavailableStreamsLocked()
 	for _, p := range n.allNodes {
 		status := peerStatus(p, now)
@@ -209,6 +209,8 @@ var (
 		"Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
 	clockOffsetDesc = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
 		"Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
+	linkFaultDesc = prometheus.NewDesc("unibus_link_fault", "1 while the link between two nodes is cut or congested.",
+		[]string{"from", "to", "state"}, nil)
 	freeSpaceDesc = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
 		[]string{"peer"}, nil)
 )
@@ -224,7 +226,11 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	c.node.meter.Collect(ch)
 	c.node.collectAccountMetrics(ch)
 	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
-	for _, p := range c.node.Cluster().Nodes {
+	cluster := c.node.Cluster()
+	for _, l := range cluster.Links {
+		ch <- prometheus.MustNewConstMetric(linkFaultDesc, prometheus.GaugeValue, 1, l.From, l.To, string(l.State))
+	}
+	for _, p := range cluster.Nodes {
 		serves := 0.0
 		if p.Status == bus.NodeServing {
 			serves = 1

@@ -1,13 +1,10 @@
 package node
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 const (
@@ -58,7 +55,7 @@ type peer struct {
 	lastSeen       time.Time     // time of its last report, by our clock
 	returnedAt     time.Time     // when it last reported after a silence, or after it was out of service
 	rawClockOffset time.Duration // its clock minus ours, too low by the delay of the report
-	clockOffset    time.Duration // rawClockOffset, corrected for that delay
+	clockOffset    time.Duration // the part of the offset that no delay can explain
 	hasClockOffset bool          // clockOffset is known
 }
 
@@ -118,34 +115,6 @@ func (i healthInput) isFresh(p peer) bool { return i.now.Sub(p.lastSeen) < repor
 
 // isExpired reports whether a peer has been silent for so long that it no longer has a say.
 func (i healthInput) isExpired(p peer) bool { return i.now.Sub(p.lastSeen) > peerExpiry }
-
-// clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
-// least two peers disagree with it while agreeing with each other.
-func (i healthInput) clockFault() (bool, fault) {
-	var offsets []time.Duration
-	var peers []string
-	for _, p := range i.peers {
-		if i.isFresh(p) && p.hasClockOffset {
-			offsets = append(offsets, p.clockOffset)
-			peers = append(peers, p.Node)
-		}
-	}
-	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
-		return false, fault{}
-	}
-	nearest := slices.MinFunc(offsets, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
-	if nearest.Abs() <= stream.ClockTolerance {
-		return false, fault{}
-	}
-	direction := "ahead of"
-	if nearest > 0 {
-		direction = "behind"
-	}
-	return true, fault{bus.NodeFault{
-		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
-		Next: bus.Command(clockCommand, i.node),
-	}, true}
-}
 
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.

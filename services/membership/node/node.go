@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/links"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/storecheck"
 	"unibus.internal/services/membership/internal/traffic"
@@ -93,6 +94,7 @@ type Node struct {
 	degraded     string // the node's fault, and why it serves in spite of it
 	addresses    string // see Addresses
 	allNodes     []peer // all nodes, this one included
+	links        links.Watcher
 	stats        map[string]*peerStats
 	members      []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
 
@@ -261,24 +263,6 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	return changed || isSkewed, reportNow
 }
 
-// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
-// means that either node sees the clocks too far apart, and hasJumped that the offset differs much from the previous one.
-func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumped bool) {
-	previous := p.rawClockOffset
-	p.rawClockOffset = p.Time.Sub(now)
-	theirMillis, hasMeasured := p.Ahead[self]
-	theirOffset := time.Duration(theirMillis) * time.Millisecond
-	// The delay of a report makes the sender's clock look behind, for both nodes
-	// alike. Half the difference of the two views cancels the delay.
-	if hasMeasured {
-		p.clockOffset = (p.rawClockOffset - theirOffset) / 2
-		p.hasClockOffset = true
-	}
-	isSkewed = max(p.rawClockOffset.Abs(), theirOffset.Abs()) > stream.ClockTolerance
-	hasJumped = (p.rawClockOffset - previous).Abs() > stream.ClockTolerance
-	return isSkewed, hasJumped
-}
-
 // dropRemovedPeers forgets the unresponsive nodes that the operator has removed from the cluster. Otherwise a fault in
 // such a node's last report would keep an alert firing forever.
 func (n *Node) dropRemovedPeers(now time.Time) {
@@ -389,7 +373,12 @@ func (n *Node) applyDecision(now time.Time, d decision) {
 func (n *Node) updateClusterView(in healthInput, own bus.NodeReport) {
 	all := append(slices.Clone(in.peers), peer{NodeReport: own, lastSeen: in.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
+	var reports []links.Report
+	for _, p := range all {
+		reports = append(reports, links.Report{Node: p.Node, Ahead: p.Ahead, IsFresh: in.isFresh(p)})
+	}
 	n.mu.Lock()
+	n.links.Observe(reports, in.now)
 	n.allNodes = all
 	n.addresses = formatAddresses(all)
 	n.mu.Unlock()

@@ -1,0 +1,63 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
+// means that either node sees the clocks too far apart, and hasJumped that the offset differs much from the previous one.
+func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumped bool) {
+	previous := p.rawClockOffset
+	p.rawClockOffset = p.Time.Sub(now)
+	theirMillis, hasMeasured := p.Ahead[self]
+	theirOffset := time.Duration(theirMillis) * time.Millisecond
+	if hasMeasured {
+		p.clockOffset = certainOffset(p.rawClockOffset, -theirOffset)
+		p.hasClockOffset = true
+	}
+	isSkewed = max(p.rawClockOffset.Abs(), theirOffset.Abs()) > stream.ClockTolerance
+	hasJumped = (p.rawClockOffset - previous).Abs() > stream.ClockTolerance
+	return isSkewed, hasJumped
+}
+
+// certainOffset returns the offset nearest to zero between two readings. A delay makes the sender's clock look behind, so the
+// readings of the two directions enclose the true offset. Their mean would take a queue in one direction for a wrong clock.
+func certainOffset(ours, theirs time.Duration) time.Duration {
+	lowest := min(ours, theirs)
+	highest := max(ours, theirs)
+	return min(max(0, lowest), highest)
+}
+
+// clockFault reports whether the local clock is wrong, and if so returns the fault. The clock is considered wrong if at
+// least two peers disagree with it while agreeing with each other.
+func (i healthInput) clockFault() (bool, fault) {
+	var offsets []time.Duration
+	var peers []string
+	for _, p := range i.peers {
+		if i.isFresh(p) && p.hasClockOffset {
+			offsets = append(offsets, p.clockOffset)
+			peers = append(peers, p.Node)
+		}
+	}
+	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
+		return false, fault{}
+	}
+	nearest := slices.MinFunc(offsets, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
+	if nearest.Abs() <= stream.ClockTolerance {
+		return false, fault{}
+	}
+	direction := "ahead of"
+	if nearest > 0 {
+		direction = "behind"
+	}
+	return true, fault{bus.NodeFault{
+		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
+		Next: bus.Command(clockCommand, i.node),
+	}, true}
+}
