@@ -24,6 +24,9 @@ type Change struct {
 	Ended     *UserKey `json:"ended,omitempty"`    // after a revoke: the revoked key, if it is a successor of the named one
 	Kept      *UserKey `json:"kept,omitempty"`     // after a revoke: a successor that an admin created, and that stays valid
 
+	// Congestion names, in words, a congested link that has probably delayed a change that is not confirmed.
+	Congestion string `json:"congestion,omitempty"`
+
 	// Hooks lists the webhooks whose valid secret the user has seen. The user has just lost the right to write in the
 	// room, but can still post through these hooks.
 	Hooks []HookInfo `json:"hooks,omitempty"`

@@ -76,6 +76,9 @@ func replicaStatusLine(ctx context.Context, b backend) string {
 // checkConfirmed returns an *unconfirmedError if a change is not confirmed on all nodes. next is the hint of that error.
 func checkConfirmed(c bus.Change, next string) error {
 	switch {
+	case c.Congestion != "":
+		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d; %s", c.What, c.Revision, c.Congestion).
+			WithHint("unibusctl conn list --busiest shows what fills it; %s", bus.ShellLiteral(next))}
 	case len(c.Unproven) > 0:
 		if node := c.Unproven[0]; node != bus.UnknownNodes {
 			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)

@@ -39,8 +39,14 @@ func connListCommand(a *app) *cli.Command {
 				Action: skipIfEmpty(parseInto(&q.Account, bus.ParseAppAccount)),
 			},
 			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &q.Server},
+			&cli.BoolFlag{Name: "busiest", Usage: "only the ten that move the most bytes in the next 5 s"},
 		},
-		Action: func(c *cli.Context) error { return runConnList(c.Context, a, q) },
+		Action: func(c *cli.Context) error {
+			if c.Bool("busiest") {
+				return runConnBusiest(c.Context, a, q)
+			}
+			return runConnList(c.Context, a, q)
+		},
 	}
 }
 

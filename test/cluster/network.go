@@ -279,6 +279,14 @@ func (c *Cluster) Cut(i int, how Cut) {
 	}
 }
 
+// RunIP runs the command ip on the machine of node i. It needs Options.Networks.
+func (c *Cluster) RunIP(i int, args ...string) {
+	c.t.Helper()
+	if err := runIP(append([]string{"-n", c.network.namespaceName(i)}, args...)...); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
 // Heal ends a Cut.
 func (c *Cluster) Heal(i int, how Cut) {
 	c.t.Helper()

@@ -41,7 +41,7 @@ func requiredSettings() []requiredSetting {
 		{"cluster.tls.timeout", over(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
 		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
 		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
-		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and accounts leave the shared one", "cluster { pool_size: -1 }"},
+		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and a kick can overtake its notice", "cluster { pool_size: -1 }"},
 		{"client_advertise", isSet, "is missing: clients are told every address of this machine, those of container bridges too, and none that its certificate names", `client_advertise: "<public address of the node in nodes.env>:4250"`},
 		{"jetstream.sync_interval|sync", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
 		{"jetstream.strict", (*confValue).isTrue, "is not true: malformed JetStream requests are guessed at, not refused", "jetstream { strict: true }"},

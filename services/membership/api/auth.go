@@ -480,6 +480,9 @@ func (e *exchange) writeError(err error) {
 	if e.code == bus.Internal {
 		e.auth.cfg.Log.Error("internal error", "request", e.id, "route", e.route, "err", err)
 	}
+	if p.Status == http.StatusServiceUnavailable {
+		e.blameCongestion(&p)
+	}
 	for name := range header {
 		e.w.Header().Set(name, header.Get(name))
 	}

@@ -318,6 +318,8 @@ func (e *exchange) writeChangeResult(successStatus int, out any, err error) erro
 		}
 		if !done.Verified {
 			successStatus = http.StatusAccepted
+			done.Congestion = e.describeCongestion()
+			out = done
 		}
 	case bus.BlobChange:
 		if done.Already {

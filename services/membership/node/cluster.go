@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/links"
 )
 
 // statsSubjectSuffix is appended to bus.NodeSubject to form the subject on which a node publishes its stats.
@@ -209,8 +210,6 @@ var (
 		"Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
 	clockOffsetDesc = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
 		"Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
-	linkFaultDesc = prometheus.NewDesc("unibus_link_fault", "1 while the link between two nodes is cut or congested.",
-		[]string{"from", "to", "state"}, nil)
 	freeSpaceDesc = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
 		[]string{"peer"}, nil)
 )
@@ -227,9 +226,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	c.node.collectAccountMetrics(ch)
 	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
 	cluster := c.node.Cluster()
-	for _, l := range cluster.Links {
-		ch <- prometheus.MustNewConstMetric(linkFaultDesc, prometheus.GaugeValue, 1, l.From, l.To, string(l.State))
-	}
+	links.Collect(ch, cluster)
 	for _, p := range cluster.Nodes {
 		serves := 0.0
 		if p.Status == bus.NodeServing {

@@ -1,0 +1,36 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+func TestNoDelayIsAWrongClock(t *testing.T) {
+	isWrong := func(ahead, toPeers, fromPeers time.Duration) bool {
+		in := healthInput{now: testStart, node: "n1"}
+		for _, name := range []string{"n2", "n3"} {
+			p := peer{lastSeen: testStart, NodeReport: bus.NodeReport{
+				Node: name, Time: testStart.Add(-ahead - fromPeers), Ahead: map[string]int64{"n1": (ahead - toPeers).Milliseconds()},
+			}}
+			p.updateClockOffset("n1", testStart)
+			in.peers = append(in.peers, p)
+		}
+		found, _ := in.clockFault()
+		return found
+	}
+	delays := []time.Duration{0, 150 * time.Millisecond, 3 * time.Second, 9 * time.Second, time.Minute}
+	for _, out := range delays {
+		for _, in := range delays {
+			for _, ahead := range []time.Duration{0, time.Second, -time.Second} {
+				if isWrong(ahead, out, in) {
+					t.Errorf("a clock that is %s ahead is wrong, with delays of %s and %s", ahead, out, in)
+				}
+			}
+			if !isWrong(out+3*time.Second, out, in) || !isWrong(-in-3*time.Second, out, in) {
+				t.Errorf("a clock that is 3 s beyond the delays of %s and %s is right", out, in)
+			}
+		}
+	}
+}
