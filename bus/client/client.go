@@ -45,6 +45,10 @@ type Config struct {
 	// differ from URLs and CAFile. With a profile, the Client follows the addresses that the nodes announce and saves
 	// them in the profile. It also records there whether it needed the proxy or WebSocket.
 	Profile Profile
+	// MinStepTimeout raises the time limits for connecting to one node and for one attempt of a read, which are 1 to 5 s, to at
+	// least this value. It is for very slow links, and delays the failover from a silent node. A Conn uses the value of its
+	// DialConfig.API.
+	MinStepTimeout time.Duration
 }
 
 // Client sends signed requests of one identity to the API. It is safe for concurrent
@@ -88,6 +92,7 @@ func New(cfg Config) (*Client, error) {
 		cfg.Profile = Profile{} // the addresses may be those of another cluster
 	}
 	nodes.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
+	nodes.routes.minStepTimeout = cfg.MinStepTimeout
 	nodes.book = newAddressBook(cfg.Profile, nodes.log)
 	transport := &http.Transport{
 		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return nodes.dialTLS(ctx, address) },

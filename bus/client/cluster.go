@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -278,6 +279,7 @@ type nodeFailures struct {
 	causes          []string
 	badCertificate  error // of the last node whose certificate was not trusted
 	suspectsNetwork bool  // the cause is more likely this machine's network than the cluster
+	hasTimedOut     bool
 }
 
 func (f *nodeFailures) add(node string, err error) {
@@ -288,6 +290,9 @@ func (f *nodeFailures) add(node string, err error) {
 		if why := bus.CertificateError(node, err); why != nil {
 			f.badCertificate = why
 		}
+	}
+	if errors.Is(err, context.DeadlineExceeded) || isDialTimeout(err) {
+		f.hasTimedOut = true
 	}
 	if errors.As(err, new(*net.DNSError)) {
 		f.suspectsNetwork = true
@@ -301,7 +306,11 @@ func (f *nodeFailures) unavailableError() error {
 	if f.suspectsNetwork {
 		hint = "is this machine in the right network? unibusctl env shows where the addresses come from"
 	}
-	return bus.E(bus.Unavailable, "no node answers: %s", f.summary()).WithHint("%s", bus.ShellLiteral(hint))
+	err := bus.E(bus.Unavailable, "no node answers: %s", f.summary())
+	if f.hasTimedOut {
+		err.Err = os.ErrDeadlineExceeded // not the error of a context, because that of the caller has not ended
+	}
+	return err.WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // isDialTimeout reports whether err is a dial timeout. Such a timeout means that the machine is off or a firewall drops
@@ -321,7 +330,7 @@ func (c *cluster) hasProxy(i int) bool {
 // findReachableNode dials all nodes at once and returns the index of the first that accepts, or -1 if none does.
 // Dialing them in turn would take too long.
 func (c *cluster) findReachableNode(ctx context.Context) int {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.routes.stepTimeout(probeTimeout))
 	defer cancel()
 	urls := c.urls()
 	found := make(chan int, len(urls))
@@ -384,6 +393,11 @@ func (c *cluster) correctClock(i int, resp *response) bool {
 	}
 	c.mu.Lock()
 	offset := resp.date.Sub(c.now())
+	isExplainedByDelay := c.clockOffsets[i] == 0 && resp.date.After(resp.signedAt) && offset <= clockResolution
+	if isExplainedByDelay { // as after a long upload: the request only needs a new signature
+		c.mu.Unlock()
+		return true
+	}
 	c.clockOffsets[i] = offset
 	c.mu.Unlock()
 	c.log.Warn("the clocks differ", "node", c.urls()[i], "ahead", offset.Round(time.Second))
@@ -422,7 +436,7 @@ func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *resp
 func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, connections int32, err error) {
 	limit := changeTimeout
 	if r.isRead() {
-		limit = readTimeout
+		limit = c.routes.stepTimeout(readTimeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, limit))
 	defer cancel()

@@ -72,6 +72,10 @@ type DialConfig struct {
 	// room only when it publishes there.
 	API *Client
 
+	// Prefetch names rooms that the program is about to open. They are looked up during the login, which saves Conn.Room up to
+	// three round trips. Only Conn.Room reports their errors.
+	Prefetch []bus.RoomID
+
 	// Keys manages the user's encryption keys, and is required for encrypted rooms. If the user owns such a room, the
 	// Conn also rotates the room's key, for example after a member has left.
 	Keys *Keys
@@ -188,6 +192,8 @@ type Conn struct {
 	plaintextRooms sync.Map    // ids of rooms that are not remembered as encrypted
 	revokeNoticed  atomic.Bool // a revocation notice has arrived
 
+	prefetches map[bus.RoomID]chan struct{} // each is closed when its lookup has ended; only Dial writes the map
+
 	pauses pauseDetector // runs from the first responder on
 
 	publishMu sync.RWMutex // read-locked to publish; locked while a handover flushes
@@ -244,10 +250,12 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 	c.dialedAt = time.Now()
 	if cfg.API != nil {
 		cfg.API.refresher.refreshIfDue(ctx) // a refusal by a server takes longer
+		c.prefetchRooms(run)
 	}
 	first, err := c.connectFirst(ctx)
 	if err != nil {
 		stop()
+		c.workers.Wait()
 		return nil, err
 	}
 	c.workers.Go(func() { c.callbackLoop(run) })
@@ -409,6 +417,16 @@ func isConnectionLost(err error) bool {
 // published before. Handlers may process messages that have already arrived for up to
 // 2 s. Close can wait for a running handler, so a handler must not call it.
 func (c *Conn) Close() {
+	c.closeWith(func(server *serverConn) { c.drain(c.openCtx.Done(), server) })
+}
+
+// CloseNow is like Close, but does not wait for the server, which saves two round trips. Messages that are on their way, in
+// either direction, may be lost. It is for a program whose messages have all been confirmed.
+func (c *Conn) CloseNow() {
+	c.closeWith(func(server *serverConn) { server.nc.Close() })
+}
+
+func (c *Conn) closeWith(disconnect func(*serverConn)) {
 	c.setStatus(Closed)
 	c.stop()
 	c.workers.Wait()
@@ -421,7 +439,7 @@ func (c *Conn) Close() {
 	c.mu.Unlock()
 	late, cancel := context.WithTimeout(context.WithoutCancel(c.openCtx), handoverTimeout)
 	defer cancel()
-	c.drain(c.openCtx.Done(), server)
+	disconnect(server)
 	for _, s := range subs {
 		s.drain(late)
 	}

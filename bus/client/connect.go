@@ -103,7 +103,7 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 	server := &serverConn{denials: publishDenials{requests: make(chan struct{}), changed: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
 		server.urls = c.transport.serverURLs()
-		server.dialer = &routeDialer{conn: c}
+		server.dialer = &routeDialer{conn: c, direct: dialer{timeout: c.transport.connectTimeout()}}
 		urls := slices.Clone(server.urls)
 		opts := c.natsOptions(server)
 		// The order is random, so that the users of a failed server spread over the
@@ -164,7 +164,7 @@ func (c *Conn) isNoticeDenied(nc *nats.Conn, kind bus.NoticeKind) bool {
 		return false
 	}
 	defer func() { _ = probe.Unsubscribe() }()
-	if nc.FlushTimeout(connectTimeout) != nil {
+	if nc.FlushTimeout(c.transport.connectTimeout()) != nil {
 		return false
 	}
 	_, err = probe.NextMsg(time.Nanosecond)
@@ -187,13 +187,14 @@ func (c *Conn) waitForDisconnect(ctx context.Context, nc *nats.Conn) {
 
 // dialer opens the TCP connections to the servers.
 type dialer struct {
+	timeout      time.Duration
 	shortTimeout *atomic.Bool // the next server has only greetingTimeout; may be nil
 }
 
 // dialContext opens a TCP connection, trying the host's IP addresses in random order. The timeout is divided among the
 // addresses, because one of them may drop all packets.
 func (d dialer) dialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	timeout := connectTimeout
+	timeout := d.timeout
 	hurry := d.shortTimeout != nil && d.shortTimeout.Swap(false)
 	if hurry {
 		timeout = greetingTimeout
@@ -245,7 +246,7 @@ func (c *Conn) natsOptions(server *serverConn) []nats.Option {
 		nats.Secure(c.cfg.TLS),
 		nats.Name(c.cfg.Name),
 		nats.CustomInboxPrefix(bus.InboxPrefix(c.key)),
-		nats.Timeout(connectTimeout),
+		nats.Timeout(c.transport.connectTimeout()),
 		nats.SetCustomDialer(server.dialer),
 		nats.SkipHostLookup(), // dialer resolves host names
 		nats.MaxReconnects(-1),

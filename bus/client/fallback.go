@@ -8,10 +8,12 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
@@ -101,6 +103,8 @@ func isRemote(raw string) bool {
 	return u.Hostname() != "localhost" && !ip.IsLoopback()
 }
 
+func (t *transport) connectTimeout() time.Duration { return t.routes.stepTimeout(connectTimeout) }
+
 func (t *transport) hasBothRoutes() bool { return len(t.direct) > 0 && len(t.bridgeAddresses()) > 0 }
 
 func (t *transport) usesBridge() bool {
@@ -178,9 +182,13 @@ func (t *transport) probeDirect(ctx context.Context) (net.Conn, error) {
 		return nil
 	}
 	go func() {
-		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+		ctx, cancel := context.WithTimeout(ctx, t.connectTimeout())
 		defer cancel()
-		done <- sys.CheckServers(ctx, urls, config)
+		err := sys.CheckServers(ctx, urls, config)
+		if e := new(bus.Error); errors.As(err, &e) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			e.Err = errors.Join(e.Err, os.ErrDeadlineExceeded)
+		}
+		done <- err
 	}()
 	if err := <-done; err != nil {
 		return nil, err

@@ -44,7 +44,7 @@ func TestReadFailsOverFromFrozenNode(t *testing.T) {
 func TestGreetingTimeoutAppliesToFirstServer(t *testing.T) {
 	t.Parallel()
 	address := frozenAddress(t)
-	d := dialer{new(atomic.Bool)}
+	d := dialer{connectTimeout, new(atomic.Bool)}
 	d.shortTimeout.Store(true)
 	first, err := d.dialContext(t.Context(), "tcp", address)
 	if err != nil {

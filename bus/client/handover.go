@@ -44,7 +44,10 @@ func (c *Conn) handOver(ctx context.Context) error {
 	err = c.prepareSubscriptions(next)
 	c.mu.Unlock()
 	if err == nil {
-		err = next.nc.FlushWithContext(opening) // now its server has all subscriptions
+		// From far away, the login alone uses up the time of opening.
+		flushing, cancel := context.WithTimeout(ctx, c.transport.routes.stepTimeout(handoverTimeout))
+		defer cancel()
+		err = next.nc.FlushWithContext(flushing) // now its server has all subscriptions
 	}
 	if err != nil {
 		next.nc.Close() // first, so that its messages are not delivered beside those of the old one

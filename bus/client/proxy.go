@@ -37,10 +37,10 @@ func (r *routes) proxyFor(address string) (*url.URL, error) {
 // dialTLS opens a TLS connection to address, directly or through the proxy, and remembers which way worked. A way is
 // considered working only after the TLS handshake succeeds, because some firewalls accept every TCP connection.
 func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout(dialTimeout+tlsTimeout))
 	defer cancel()
 	direct := func(ctx context.Context) (*tls.Conn, error) {
-		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
+		conn, err := (&net.Dialer{Timeout: r.stepTimeout(dialTimeout)}).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}

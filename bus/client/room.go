@@ -86,6 +86,29 @@ type Room struct {
 // look up whether the room is durable or encrypted. An encrypted room also requires DialConfig.Keys. Room returns a
 // bus.NotFound error if the user is not a member.
 func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
+	if done := c.prefetches[id]; done != nil {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+	return c.openRoom(ctx, id)
+}
+
+// prefetchRooms opens the rooms of DialConfig.Prefetch in the background. That needs no connection to a server.
+func (c *Conn) prefetchRooms(ctx context.Context) {
+	c.prefetches = map[bus.RoomID]chan struct{}{}
+	for _, id := range c.cfg.Prefetch {
+		done := make(chan struct{})
+		c.prefetches[id] = done
+		c.workers.Go(func() {
+			defer close(done)
+			_, _ = c.openRoom(ctx, id) // Room tries again
+		})
+	}
+}
+
+func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 	id, err := bus.ParseRoomID(string(id))
 	if err != nil {
 		return nil, err

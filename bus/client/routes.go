@@ -26,6 +26,8 @@ type routes struct {
 	proxy func(*http.Request) (*url.URL, error)
 	file  string // empty: nothing is stored
 
+	minStepTimeout time.Duration // see Config.MinStepTimeout
+
 	useProxy  atomic.Bool // the last connection to the API port needed the proxy
 	useBridge atomic.Bool // the NATS ports could not be reached, but WebSocket on the API port could
 	saving    sync.Mutex
@@ -67,4 +69,8 @@ func (r *routes) remember(choice *atomic.Bool, value bool) {
 	defer r.saving.Unlock()
 	data, _ := json.Marshal(storedRoute{r.useProxy.Load(), r.useBridge.Load(), time.Now().UTC().Truncate(time.Second)})
 	_ = replaceFile(r.file, append(data, '\n')) // without it, the next program needs a moment longer
+}
+
+func (r *routes) stepTimeout(byDefault time.Duration) time.Duration {
+	return max(byDefault, r.minStepTimeout)
 }

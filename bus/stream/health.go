@@ -182,21 +182,10 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 // the list to tell when all nodes have responded.
 //
 // Peers takes at most 2 s, and resends its request every 0.5 s. A leader that is paused or has just died never responds,
-// and its successor responds only to new requests. Resending keeps both from delaying the caller.
+// and its successor responds only to new requests. Resending keeps both from delaying the caller. Earlier requests stay open,
+// because on a slow link every response takes longer than that.
 func Peers(ctx context.Context, nc *nats.Conn) ([]string, error) {
-	js := JetStream(nc)
-	ctx, cancel := context.WithTimeout(ctx, APITimeout)
-	defer cancel()
-	var s jetstream.Stream
-	var err error
-	for {
-		try, cancel := context.WithTimeout(ctx, APITimeout/4)
-		s, err = js.Stream(try, Name(Users))
-		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
-			break
-		}
-	}
+	s, err := lookUpRepeatedly(ctx, JetStream(nc), Name(Users))
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "stream %s: %w", Name(Users), err)
 	}
@@ -209,6 +198,31 @@ func Peers(ctx context.Context, nc *nats.Conn) ([]string, error) {
 		names = append(names, r.Name)
 	}
 	return names, nil
+}
+
+// lookUpRepeatedly returns the first response to any of the requests that it sends within APITimeout.
+func lookUpRepeatedly(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
+	ctx, cancel := context.WithTimeout(ctx, APITimeout)
+	defer cancel()
+	type response struct {
+		stream jetstream.Stream
+		err    error
+	}
+	first := make(chan response, 1)
+	for {
+		go func() {
+			s, err := js.Stream(ctx, name)
+			select {
+			case first <- response{s, err}:
+			default:
+			}
+		}()
+		select {
+		case r := <-first:
+			return r.stream, r.err
+		case <-time.After(APITimeout / 4):
+		}
+	}
 }
 
 // ProbeKey is the key that Probe writes to test a stream. It starts with BarrierPrefix, so it is never mistaken for a
