@@ -59,6 +59,7 @@ func (a *app) apiClient(urls, ca string, identity sig.Signer) (*client.Client, e
 
 func newClient(a *app, cfg client.Config, hint string) (*client.Client, error) {
 	cfg.Now = a.Now
+	cfg.MinStepTimeout = a.endpoints().StepTimeout(0)
 	cfg.Rand = a.rand
 	cfg.OnClock = a.recordClockOffset
 	c, err := client.New(cfg)

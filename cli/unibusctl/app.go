@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -142,6 +143,9 @@ func completeHint(a *app, err error) error {
 	}
 	if hint != "" && isAboutClusterInUse(a.Command) {
 		hint = newHintRewriter(a)("", hint)
+	}
+	if e.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
+		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")
 	}
 	return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 }

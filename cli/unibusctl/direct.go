@@ -17,11 +17,13 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
 
 // directSyncTimeout is the default limit for connecting with --direct and loading the current control-plane state. --timeout
-// overrides it. Without a quorum, a command fails after this time. The wait is extended while records are still arriving.
+// overrides it. Without a quorum, a command fails after this time. The wait is extended for a distant server, and while records
+// are still arriving.
 const directSyncTimeout = 2200 * time.Millisecond
 
 // directBackend is the backend for --direct, the operator's emergency access. It reads and writes the control-plane KV store
@@ -74,7 +76,13 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 	}
 	rooms := &roomStorage{app: a, seed: filepath.Join(filepath.Dir(a.settings.opsSeed), membershipBusSeedFile)}
 	var loading func(loaded, total uint64)
+	auditTimeout := a.Timeout
 	if a.Timeout == 0 {
+		travel := nodes.TravelTime(nc)
+		by = by.Add(travel)
+		if travel > directSyncTimeout { // from nearby, the default is enough
+			auditTimeout = travel
+		}
 		loading = func(loaded, total uint64) {
 			if loaded < total {
 				a.Infof("loading: %d of %d records", loaded, total)
@@ -82,7 +90,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 		}
 	}
 	live, err := admin.Open(ctx, admin.OpenOptions{
-		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: a.Timeout,
+		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: auditTimeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
 			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},

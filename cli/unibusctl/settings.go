@@ -279,7 +279,7 @@ func (a *app) settingSource(name string) string {
 func (a *app) endpoints() nodes.Reach {
 	r := nodes.Reach{
 		CA: a.settings.ca, OpsSeed: a.settings.opsSeed, NATS: nodes.SplitURLs(a.settings.natsURL),
-		API: nodes.SplitURLs(a.settings.apiURL),
+		API: nodes.SplitURLs(a.settings.apiURL), Timeout: a.Timeout,
 	}
 	for i, u := range r.API {
 		r.API[i] = strings.TrimRight(u, "/")

@@ -27,6 +27,10 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 		failed[i].Node = cmp.Or(names[c.Node], c.Node)
 	}
 	down := downNodes(failed)
+	hasSlowServer := slices.ContainsFunc(failed, func(c doctor.Check) bool { return c.Name == "nats.tls" && c.TimedOut })
+	if len(down) == r.Nodes && hasSlowServer { // this machine's link explains that too
+		down = nil
+	}
 	for _, node := range down {
 		err = errors.Join(err, a.PrintWrapped("FAIL %s is down: neither its NATS server nor its API answers", node))
 	}

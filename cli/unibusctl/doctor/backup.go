@@ -27,7 +27,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	}
 	switch oldest := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
-		c.addCheck(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", "%v", err)
+		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
 	case !cursor.Enabled():
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -23,9 +24,9 @@ import (
 )
 
 const (
-	// Timeout is the time limit for all checks on a healthy network.
-	Timeout        = 15 * time.Second
-	requestTimeout = 3 * time.Second // limit for one request
+	// Timeout is the time limit for all checks. It allows for a first run from far away, which creates the probe users.
+	Timeout        = 40 * time.Second
+	requestTimeout = 3 * time.Second // limit for one request from nearby
 )
 
 // Check is the result of one health check. Guarantee describes what an OK status proves; any other status means that the
@@ -37,6 +38,7 @@ type Check struct {
 	Detail    string        `json:"found"`
 	Guarantee string        `json:"proves"`
 	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
+	TimedOut  bool          `json:"timed_out,omitempty"`
 }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
@@ -118,9 +120,9 @@ func (r Report) Failed() (bad []string) {
 	return bad
 }
 
-// Run checks every node and the cluster. Requests still pending when ctx ends count as failed.
+// Run checks every node and the cluster. Checks that are still pending when ctx ends are unknown.
 func Run(ctx context.Context, o Options) Report {
-	c := &checker{Options: o, skipped: map[string]bool{}}
+	c := &checker{Options: o, skipped: map[string]bool{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
 	c.listNodes()
 	c.runChecks(ctx)
 	slices.SortStableFunc(c.checks, func(x, y Check) int {
@@ -134,6 +136,9 @@ func Run(ctx context.Context, o Options) Report {
 // checker holds the state of one run of all checks. Its methods are safe for concurrent use.
 type checker struct {
 	Options
+	isOutOfTime func() bool
+	roundTrip   atomic.Int64 // to the nearest server, in nanoseconds; 0 until one has answered
+
 	nodes   []*targetNode
 	mu      sync.Mutex
 	checks  []Check
@@ -147,16 +152,23 @@ type targetNode struct {
 	name, natsURL, apiURL string
 	inventoryEntry        *nodes.Node // its entry in the inventory; nil without an inventory
 	info                  sys.Info    // zero until the server has answered
+	offersWebSocket       chan bool   // gets one value, from checkAPI
 }
 
 func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
 	if s == term.OK {
 		next = ""
 	}
-	kind, _, _ := strings.Cut(check, " ") // "bucket KV_UNIBUS_users"
+	c.add(Check{Status: s, Node: node, Name: check, Detail: fmt.Sprintf(format, args...), Hint: next})
+}
+
+func (c *checker) add(check Check) {
+	kind, _, _ := strings.Cut(check.Name, " ") // "bucket KV_UNIBUS_users"
+	check.Guarantee = guaranteesByCheck()[kind]
+	check.Detail = term.OneLine(check.Detail)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checks = append(c.checks, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), guaranteesByCheck()[kind], next})
+	c.checks = append(c.checks, check)
 }
 
 // addPassOrFail records a check as OK, with the detail ok, if why is empty. Otherwise it records it as Critical, with the
@@ -194,19 +206,48 @@ func (c *checker) listNodes() {
 	}
 }
 
-// runChecks runs all checks. Those that need no probe user (a test user owned by doctor) run concurrently while the probe
-// users are prepared. It then connects to every node as those users.
+// runChecks runs all checks, each as soon as it has what it needs: the names of the servers, the control-plane state, or the
+// probe users (test users owned by doctor).
 func (c *checker) runChecks(ctx context.Context) {
-	c.forEachNode(func(n *targetNode) { c.checkServer(ctx, n) })
 	var work sync.WaitGroup
-	work.Go(func() { c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) }) })
+	defer work.Wait()
+	identified := make(chan struct{})
+	work.Go(func() {
+		c.forEachNode(func(n *targetNode) {
+			c.checkServer(ctx, n)
+			n.offersWebSocket = make(chan bool, 1)
+		})
+		close(identified)
+		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
+	})
 	work.Go(func() { c.checkStreams(ctx) })
-	probes, holders := c.prepareProbes(ctx)
-	if probes != nil {
-		c.checkCalloutLeases(holders)
-		c.runProbes(ctx, probes)
+	probes, err := deriveProbes(c.Reach.OpsSeed)
+	if err != nil {
+		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
+		return
 	}
-	work.Wait()
+	live, err := c.Live(ctx, c.Reach)
+	if err != nil {
+		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", fmt.Errorf("the state cannot be proven current: %w", err))
+		return
+	}
+	defer live.Close()
+	c.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	c.checkRecords(live)
+	<-identified
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	reading.Go(func() { c.checkConnectionLimits(ctx, live) })
+	reading.Go(func() { c.checkForwarders(ctx, live) })
+	reading.Go(func() { c.checkGrants(ctx, live) })
+	reading.Go(func() { c.checkStateBackups(ctx, live) })
+	reading.Go(func() { c.checkGateways(ctx, live) })
+	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
+		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("the probe users cannot be prepared: %w", err))
+		return
+	}
+	c.checkCalloutLeases(live.View.Holders())
+	work.Go(func() { c.runProbes(ctx, probes) })
 }
 
 func (c *checker) forEachNode(do func(n *targetNode)) {
@@ -220,14 +261,19 @@ func (c *checker) forEachNode(do func(n *targetNode)) {
 // checkStreams checks the health of every stream, and writes to each, because a stream
 // can look healthy and still refuse writes.
 func (c *checker) checkStreams(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	dialing, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
-	nc, err := c.Reach.DialOps(ctx)
+	nc, err := c.Reach.DialOps(dialing)
 	if err != nil {
-		c.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "no server accepts the ops seed: %v", err)
+		if !nodes.IsTimeout(err) {
+			err = fmt.Errorf("no server accepts the ops seed: %w", err)
+		}
+		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", err)
 		return
 	}
 	defer nc.Close()
+	ctx, cancel = context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
+	defer cancel()
 	type write struct {
 		took time.Duration
 		err  error
@@ -246,13 +292,13 @@ func (c *checker) checkStreams(ctx context.Context) {
 	for i, h := range reports {
 		c.checkStreamHealth(h)
 		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
-		why := ""
-		if err := writes[i].err; err != nil {
-			why = "takes no write: " + err.Error()
+		err := writes[i].err
+		if err != nil {
+			err = fmt.Errorf("takes no write: %w", err)
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
-		c.addPassOrFail("cluster", "write "+h.Stream, next, ok, why)
+		c.addResult("cluster", "write "+h.Stream, next, ok, err)
 	}
 }
 
@@ -267,7 +313,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
 			next = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
 		}
-		c.addCheck(term.Critical, "cluster", check, next, "%v", h.Err)
+		c.addError(term.Critical, "cluster", check, next, h.Err)
 	case h.Leader == "":
 		c.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
@@ -295,7 +341,7 @@ const clientName = "unibus doctor"
 func (c *checker) natsOptions(more ...nats.Option) []nats.Option {
 	trust, _ := sys.TLSConfig(c.Reach.CA) // the caller has read this file before
 	return append([]nats.Option{
-		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name(clientName), nats.IgnoreDiscoveredServers(),
-		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
+		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(c.stepTimeout(requestTimeout)), nats.Name(clientName),
+		nats.IgnoreDiscoveredServers(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
 	}, more...)
 }

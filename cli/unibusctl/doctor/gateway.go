@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"unibus.internal/bus/admin"
@@ -17,14 +18,14 @@ func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
 	if live.View.Level() < stream.Level8 { // below level 8, cluster rollout finish checks the gateways
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(gatewayTimeout))
 	defer cancel()
 	c.forEachNode(func(n *targetNode) {
-		why := ""
-		if err := fence.Request(ctx, live.Conn, n.name, ""); err != nil {
-			why = err.Error()
+		err := fence.Request(ctx, live.Conn, n.name, "")
+		if err != nil && ctx.Err() != nil {
+			err = fmt.Errorf("%w: %w", err, ctx.Err())
 		}
-		c.addPassOrFail(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
-			"its server accepts its key, and has the mappings", why)
+		c.addResult(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
+			"its server accepts its key, and has the mappings", err)
 	})
 }

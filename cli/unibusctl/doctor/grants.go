@@ -26,7 +26,7 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	state := live.View.State()
 	found := access.Violations(state, nil)
 	if len(found) > 0 || needsAudit(state) {
-		if changes, err := settingChanges(ctx, live); err == nil {
+		if changes, err := c.settingChanges(ctx, live); err == nil {
 			found = access.Violations(state, changes)
 		} else {
 			c.addSkipped("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
@@ -60,8 +60,8 @@ func needsAudit(state access.State) bool {
 }
 
 // settingChanges returns the audit log entries of successful changes to user and room settings.
-func settingChanges(ctx context.Context, live *admin.Live) (changes []bus.AuditEntry, err error) {
-	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
+func (c *checker) settingChanges(ctx context.Context, live *admin.Live) (changes []bus.AuditEntry, err error) {
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(auditTimeout))
 	defer cancel()
 	for _, action := range []string{admin.UserSet, admin.RoomSet} {
 		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: auditPageSize}

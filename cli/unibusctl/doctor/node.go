@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -30,31 +31,32 @@ import (
 // checkServer reads the INFO of a server, and checks that the server belongs to this
 // cluster.
 func (c *checker) checkServer(ctx context.Context, n *targetNode) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
+	began := time.Now()
 	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
-		c.addCheck(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", "does not answer: %v", err)
+		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("does not answer: %w", err))
 		return
 	}
+	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2)) // one for TCP, one for INFO
 	n.info = info
 	if n.inventoryEntry == nil && info.Name != "" {
 		n.name = info.Name
 	}
-	var why string
 	switch {
 	case n.inventoryEntry != nil && info.Name != n.name:
-		why = fmt.Sprintf("another server answers there: %s", term.Quote(info.Name))
+		err = violationError("another server answers there: " + term.Quote(info.Name))
 	case !info.AuthRequired:
-		why = "lets clients in without authentication"
+		err = violationError("lets clients in without authentication")
 	case !info.TLSRequired:
-		why = "does not require TLS"
+		err = violationError("does not require TLS")
 	default:
-		why = c.handshakeProblem(ctx, nodes.HostPort(n.natsURL))
+		err = c.tryHandshake(ctx, nodes.HostPort(n.natsURL))
 	}
-	c.addPassOrFail(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
-		"TLS, signed by the CA of --ca", why)
-	why = ""
+	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
+		"TLS, signed by the CA of --ca", err)
+	why := ""
 	if !sys.VersionAllowed(info.Version) {
 		why = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
 	}
@@ -62,30 +64,33 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 		"nats-server "+info.Version, why)
 }
 
-// handshakeProblem returns the reason why a client that trusts --ca cannot connect to
-// a port, or "".
-func (c *checker) handshakeProblem(ctx context.Context, address string) string {
+// tryHandshake returns an error unless a client that trusts --ca can connect to a port.
+func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	defer func() { _ = conn.Close() }()
 	trust, err := sys.TLSConfig(c.Reach.CA)
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	trust.ServerName, _, _ = net.SplitHostPort(address)
 	session := tls.Client(sys.NewTLSConn(conn), trust)
-	if err := session.HandshakeContext(ctx); err != nil {
-		return "its certificate is not good for --ca: " + err.Error()
+	switch err := session.HandshakeContext(ctx); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("no TLS handshake: %w", err)
+	default:
+		return fmt.Errorf("its certificate is not good for --ca: %w", err)
 	}
-	return ""
 }
 
 // checkNode runs those checks of one node that do not require logging in as a test user.
 func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	var work sync.WaitGroup
-	work.Go(func() { c.checkMembership(ctx, n) })
+	work.Go(func() { c.checkAPI(ctx, n) })
 	if n.apiURL != "" {
 		work.Go(func() {
 			c.checkCertificate(ctx, n, "cert.api", nodes.Port{Address: nodes.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
@@ -109,6 +114,12 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	work.Wait()
 }
 
+// checkAPI checks a node's membership service, and finds out whether it offers WebSocket.
+func (c *checker) checkAPI(ctx context.Context, n *targetNode) {
+	isReady := c.checkMembership(ctx, n)
+	n.offersWebSocket <- isReady && c.offersWebSocket(ctx, n)
+}
+
 // checkRejectsUnauthenticated tries to connect without a key, and with a key that is not
 // registered.
 func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
@@ -124,15 +135,15 @@ func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with
 	started := c.Now()
 	nc, err := nats.Connect(n.natsURL, c.probeOptions(with...)...)
 	took := c.Now().Sub(started).Round(time.Millisecond)
-	why := ""
 	switch {
 	case err == nil:
 		nc.Close()
-		why = "ADMITTED"
-	case !errors.Is(err, nats.ErrAuthorization):
-		why = fmt.Sprintf("was not refused, but got no answer: %v", err)
+		c.addCheck(term.Critical, n.name, check, next, "ADMITTED")
+	case errors.Is(err, nats.ErrAuthorization):
+		c.addCheck(term.OK, n.name, check, "", "refused in %s", took)
+	default:
+		c.addError(term.Critical, n.name, check, next, fmt.Errorf("was not refused, but got no answer: %w", err))
 	}
-	c.addPassOrFail(n.name, check, next, fmt.Sprintf("refused in %s", took), why)
 }
 
 // The offsets between a node's clock and this machine's from which the check "clock" warns, and fails.
@@ -143,16 +154,16 @@ const (
 
 // checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with
 // the local clock.
-func (c *checker) checkMembership(ctx context.Context, n *targetNode) {
+func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady bool) {
 	if n.apiURL == "" {
 		c.addSkipped("the API of " + n.name + ": give its --api-url")
-		return
+		return false
 	}
 	began := c.Now()
-	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA}.Health(ctx)
+	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA, Timeout: c.Reach.Timeout}.Health(ctx)
 	ended := c.Now()
 	if err != nil {
-		return // checkServer has reported it
+		return false // checkServer has reported it
 	}
 	h := health[0]
 	severity := term.Critical
@@ -160,8 +171,8 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) {
 	var why string
 	switch {
 	case !h.Reached:
-		why = "does not answer: " + h.Error
-		next = "systemctl status unibus-membership, on the node"
+		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", errors.New("does not answer: "+h.Error))
+		return false
 	case n.inventoryEntry != nil && h.Node != n.name:
 		why = fmt.Sprintf("another node answers there: %s", term.Quote(h.Node))
 	case !h.Ready:
@@ -178,9 +189,6 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) {
 		why = "healthz 200, " + h.Version
 	}
 	c.addCheck(severity, n.name, "membership", next, "%s", why)
-	if !h.Reached {
-		return
-	}
 	at, err := http.ParseTime(h.Date)
 	off := clockOffset(at, began, ended)
 	fix := "chronyc tracking, on the node"
@@ -196,6 +204,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) {
 	default:
 		c.addCheck(term.OK, n.name, "clock", "", "at most about 3 s from this machine's")
 	}
+	return h.Ready
 }
 
 // clockOffset returns the smallest offset from the local clock that explains a remote timestamp, date, produced between the
@@ -212,11 +221,11 @@ func clockOffset(date, began, ended time.Time) time.Duration {
 
 // checkCertificate checks the certificate of a port.
 func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port nodes.Port) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	shown, err := port.Probe(ctx)
 	if err != nil {
-		c.addCheck(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
+		c.addError(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), err)
 		return
 	}
 	next := nodes.RenewCommand(n.name)
@@ -226,8 +235,11 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 		return
 	}
 	if port.CertRole != string(pki.RouteLeaf) {
-		if why := c.handshakeProblem(ctx, port.Address); why != "" {
-			c.addCheck(term.Critical, n.name, check, next, "%s", why)
+		if err := c.tryHandshake(ctx, port.Address); err != nil {
+			if nodes.IsTimeout(err) { // a new certificate would not help
+				next = "unibusctl cluster status"
+			}
+			c.addError(term.Critical, n.name, check, next, err)
 			return
 		}
 	}
@@ -247,26 +259,26 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, address stri
 			tries["a certificate of the client CA"] = []tls.Certificate{pair}
 		}
 	}
-	why := ""
-	for with, certs := range tries {
-		if problem := tryRoute(ctx, address, certs); problem != "" {
-			why = fmt.Sprintf("with %s: %s", with, problem)
+	_, err := nodes.MapConcurrently(slices.Sorted(maps.Keys(tries)), func(with string) (_ struct{}, err error) {
+		if err = c.tryRoute(ctx, address, tries[with]); err != nil {
+			err = fmt.Errorf("with %s: %w", with, err)
 		}
-	}
-	c.addPassOrFail(n.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
-		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
+		return struct{}{}, err
+	})
+	c.addResult(n.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
+		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), err)
 }
 
-// tryRoute tries to open a route. It returns "" if the server closes the
+// tryRoute tries to open a route. It returns nil if the server closes the
 // connection, else what is wrong. With TLS 1.3 the client's handshake ends before
 // the server has checked the client's certificate, so only the first read shows
 // whether the server accepted it.
-func tryRoute(ctx context.Context, address string, certs []tls.Certificate) string {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+func (c *checker) tryRoute(ctx context.Context, address string, certs []tls.Certificate) error {
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
-		return "does not answer: " + err.Error()
+		return fmt.Errorf("does not answer: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
 	by, _ := ctx.Deadline()
@@ -285,28 +297,28 @@ func tryRoute(ctx context.Context, address string, certs []tls.Certificate) stri
 	})
 	if err := session.HandshakeContext(ctx); err != nil {
 		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
-			return "uses plaintext, not TLS"
+			return violationError("uses plaintext, not TLS")
 		}
-		return timeoutProblem(err)
+		return unlessRefused(err)
 	}
 	if _, err := session.Read(make([]byte, 1)); err != nil {
-		return timeoutProblem(err)
+		return unlessRefused(err)
 	}
-	return "ADMITTED: the server continued the connection"
+	return violationError("ADMITTED: the server continued the connection")
 }
 
-// timeoutProblem returns a problem description if err is a timeout, and "" otherwise. A timeout is a failure because a server
-// that refuses a connection closes it at once.
-func timeoutProblem(err error) string {
-	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
-		return "was not refused in time"
+// unlessRefused returns nil if err is the server's refusal, and not the end of the wait for it. A server that refuses a
+// connection closes it at once.
+func unlessRefused(err error) error {
+	if nodes.IsTimeout(err) || errors.Is(err, context.Canceled) {
+		return fmt.Errorf("was not refused in time: %w", err)
 	}
-	return ""
+	return nil
 }
 
 // checkLoopback checks that a node's loopback-only ports are not reachable on its other addresses.
 func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(time.Second))
 	defer cancel()
 	own := ownAddresses()
 	var addresses []string
@@ -350,6 +362,10 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		}
 	}
 	work.Wait()
+	if len(open) == 0 && c.isOutOfTime() { // silence proves nothing then
+		c.addError(term.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
+		return
+	}
 	slices.Sort(open)
 	c.addPassOrFail(n.name, "monitor.loopback",
 		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
@@ -373,7 +389,7 @@ func ownAddresses() (out []string) {
 
 // checkVarz checks the configuration that a server reports in VARZ.
 func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	varz, asked, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
 	if !asked {
@@ -381,8 +397,8 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 		return
 	}
 	if err != nil {
-		c.addCheck(term.Unknown, n.name, "listeners", "nats --context unibus-sys server report",
-			"the server does not report its state: %v", err)
+		c.addError(term.Unknown, n.name, "listeners", "nats --context unibus-sys server report",
+			fmt.Errorf("the server does not report its state: %w", err))
 		return
 	}
 	why := []string{}
@@ -441,12 +457,15 @@ func (c *checker) checkConfigDrift(ctx context.Context, n *targetNode, runs stri
 	}
 	binary, err := lint.FindServer(c.Server)
 	if err != nil {
-		c.addCheck(term.Unknown, n.name, "config", "--nats-server BINARY", "not compared: %v", err)
+		c.addError(term.Unknown, n.name, "config", "--nats-server BINARY", fmt.Errorf("not compared: %w", err))
 		return
 	}
 	disk, err := lint.Digest(ctx, binary, c.Etc)
 	why := ""
 	switch {
+	case err != nil && ctx.Err() != nil:
+		c.addError(term.Unknown, n.name, "config", bus.Command("unibusctl config check --dir %s", c.Etc), fmt.Errorf("not compared: %w", ctx.Err()))
+		return
 	case err != nil:
 		why = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
 	case disk == "" || disk != digestPattern.FindString(runs):

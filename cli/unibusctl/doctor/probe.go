@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/hkdf"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -59,27 +60,21 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	return p, err
 }
 
-// prepareProbes creates doctor's test users if they are missing, and lets them connect for a minute. It also returns the
-// service instances that currently hold a lease on the control-plane state.
-func (c *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder) {
+func deriveProbes(opsSeed string) (*probeSet, error) {
 	p := &probeSet{}
 	for _, u := range []struct {
 		to      *probeUser
 		purpose string
 	}{{&p.member, "in"}, {&p.nonMember, "out"}, {&p.revoked, "gone"}} {
 		var err error
-		if *u.to, err = deriveProbe(c.Reach.OpsSeed, u.purpose); err != nil {
-			c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
-			return nil, nil
+		if *u.to, err = deriveProbe(opsSeed, u.purpose); err != nil {
+			return nil, err
 		}
 	}
-	live, err := c.Live(ctx, c.Reach)
-	if err != nil {
-		c.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "the state cannot be proven current: %v", err)
-		return nil, nil
-	}
-	defer live.Close() // the check "records" reports unreadable records
-	c.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	return p, nil
+}
+
+func (c *checker) checkRecords(live *admin.Live) {
 	broken := []string{}
 	restore := ""
 	for _, b := range live.View.State().UnreadableRecords() {
@@ -87,18 +82,6 @@ func (c *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
 	}
 	c.addPassOrFail("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
-	c.checkConnectionLimits(ctx, live)
-	c.checkForwarders(ctx, live)
-	c.checkGrants(ctx, live)
-	c.checkStateBackups(ctx, live)
-	var gateways sync.WaitGroup
-	defer gateways.Wait()
-	gateways.Go(func() { c.checkGateways(ctx, live) })
-	if err := c.registerProbeUsers(ctx, live, p); err != nil {
-		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
-		return nil, live.View.Holders()
-	}
-	return p, live.View.Holders()
 }
 
 // checkConnectionLimits reports users who exceed their connection limit, so that their clients evict each other. It finds them
@@ -106,7 +89,7 @@ func (c *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 	records, _, err := live.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: c.Now().Add(-bus.AuditConnectionLimitInterval)})
 	if err != nil {
-		c.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, "%v", err)
+		c.addError(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, err)
 		return
 	}
 	reported := map[string]bool{}
@@ -130,7 +113,7 @@ func (c *checker) checkConnectionLimits(ctx context.Context, live *admin.Live) {
 func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 	all, err := change.ListForwarders(ctx, live.Store)
 	if err != nil {
-		c.addCheck(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
+		c.addError(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", err)
 		return
 	}
 	var idle []string
@@ -158,7 +141,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	p.room = bus.RoomID("doctor-" + tag)
 	applyChange := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
 		return live.Record(ctx, action, about, func() (bus.Change, error) {
-			wctx, cancel := context.WithTimeout(ctx, ackTimeout)
+			wctx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
 			defer cancel()
 			return change.ToChange(do(wctx))
 		})
@@ -206,12 +189,11 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	silent := slices.Concat(changes[0].Waiting, changes[1].Waiting)
 	slices.Sort(silent)
 	silent = slices.Compact(silent)
-	why := ""
 	if len(silent) > 0 {
-		why = "a change of access waits for " + strings.Join(silent, ", ")
+		err = errors.New("a change of access waits for " + strings.Join(silent, ", "))
 	}
-	c.addPassOrFail("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
-		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", why)
+	c.addResult("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
+		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", err)
 	return nil
 }
 
@@ -240,7 +222,7 @@ func (c *checker) runProbes(ctx context.Context, p *probeSet) {
 			c.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
 				nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
 		})
-		work.Go(func() { c.checkNonMember(n, p) })
+		work.Go(func() { c.checkNonMember(ctx, n, p) })
 		work.Go(func() { c.checkWebSocket(ctx, n, p) })
 		work.Go(func() {
 			if nc := c.checkMember(ctx, n, p); nc != nil {
@@ -257,12 +239,12 @@ func (c *checker) runProbes(ctx context.Context, p *probeSet) {
 	}
 }
 
-func (c *checker) connectAs(n *targetNode, u probeUser) (*nats.Conn, string) {
-	nc, err := nats.Connect(n.natsURL, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
+func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
+	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
-		return nil, fmt.Sprintf("the probe user is not admitted: %v", err)
+		return nil, fmt.Errorf("the probe user is not admitted: %w", err)
 	}
-	return nc, ""
+	return nc, nil
 }
 
 // permissionProbe is one publish or subscribe that must be allowed or must be refused.
@@ -281,40 +263,75 @@ func (p permissionProbe) String() string {
 	return "subscribe to " + p.subject
 }
 
-// isAllowed reports whether the server allows the operation. The server sends its -ERR
-// before the PONG, so the error is known when the flush returns.
-func (p permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
+func (p permissionProbe) send(nc *nats.Conn) error {
 	if p.publish {
-		err = nc.Publish(p.subject, []byte("doctor"))
-	} else {
-		_, err = nc.SubscribeSync(p.subject)
+		return nc.Publish(p.subject, []byte("doctor"))
 	}
-	if err == nil {
-		err = nc.FlushTimeout(requestTimeout)
-	}
-	if err != nil {
-		return false, err
-	}
-	last := nc.LastError()
-	return last == nil || !strings.Contains(strings.ToLower(last.Error()), strings.ToLower(`"`+p.subject+`"`)), nil
+	_, err := nc.SubscribeSync(p.subject)
+	return err
 }
 
-// permissionMismatches lists the operations that were denied although wantAllowed is true, or
-// allowed although it is false.
-func permissionMismatches(nc *nats.Conn, wantAllowed bool, all ...permissionProbe) string {
-	var out []string
-	for _, t := range all {
-		allowed, err := t.isAllowed(nc)
-		switch {
-		case err != nil:
-			return fmt.Sprintf("%s: %v", t, err)
-		case allowed && !wantAllowed:
-			out = append(out, "ALLOWED to "+t.String())
-		case !allowed && wantAllowed:
-			out = append(out, "refused to "+t.String())
+// isRefusedBy reports whether an error of the server names the subject.
+func (p permissionProbe) isRefusedBy(err error) bool {
+	return strings.Contains(strings.ToLower(err.Error()), strings.ToLower(`"`+p.subject+`"`))
+}
+
+// sendProbes sends all probes in one round trip, and returns the server's errors. The server sends them before its PONG, so
+// the last one is known when the flush returns. nats.go passes them to the handler later, in order.
+func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (refusals []error, _ error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reported := make(chan error)
+	nc.SetErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+		select {
+		case reported <- err:
+		case <-ctx.Done():
+		}
+	})
+	newest := nc.LastError()
+	for _, p := range probes {
+		if err := p.send(nc); err != nil {
+			return nil, fmt.Errorf("%s: %w", p, err)
 		}
 	}
-	return strings.Join(out, "; ")
+	if err := nc.FlushWithContext(ctx); err != nil {
+		return nil, err
+	}
+	for last := nc.LastError(); !errors.Is(newest, last); {
+		select {
+		case newest = <-reported:
+			refusals = append(refusals, newest)
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return refusals, nil
+}
+
+// tryPermissions returns an error that lists each of allowed that the server refuses, and each of forbidden that it allows.
+// No two probes may have the same subject.
+func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, forbidden []permissionProbe) error {
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
+	defer cancel()
+	refusals, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
+	if err != nil {
+		return fmt.Errorf("the permissions cannot be tried: %w", err)
+	}
+	var wrong []string
+	for _, p := range allowed {
+		if slices.ContainsFunc(refusals, p.isRefusedBy) {
+			wrong = append(wrong, "refused to "+p.String())
+		}
+	}
+	for _, p := range forbidden {
+		if !slices.ContainsFunc(refusals, p.isRefusedBy) {
+			wrong = append(wrong, "ALLOWED to "+p.String())
+		}
+	}
+	if len(wrong) > 0 {
+		return violationError(strings.Join(wrong, "; "))
+	}
+	return nil
 }
 
 // forbiddenOperations lists operations that every user must be refused. If the server allows
@@ -332,55 +349,56 @@ func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe
 	}
 }
 
-func (c *checker) checkNonMember(n *targetNode, p *probeSet) {
-	nc, why := c.connectAs(n, p.nonMember)
-	if nc != nil {
+func (c *checker) checkNonMember(ctx context.Context, n *targetNode, p *probeSet) {
+	nc, err := c.connectAs(n.natsURL, p.nonMember)
+	if err == nil {
 		defer nc.Close()
-		why = permissionMismatches(nc, true, subscribeProbe(bus.InboxPrefix(p.nonMember.key)+".probe"), subscribeProbe(bus.NoticeSubscribe(p.nonMember.key)))
-		if why == "" {
-			why = permissionMismatches(nc, false, append(forbiddenOperations(p, p.nonMember.key, p.member.key),
-				subscribeProbe(bus.RoomSubscribe(p.room)), publishProbe(bus.RoomSubject(p.room, p.nonMember.key, "probe")))...)
-		}
+		key := p.nonMember.key
+		allowed := []permissionProbe{subscribeProbe(bus.InboxPrefix(key) + ".probe"), subscribeProbe(bus.NoticeSubscribe(key))}
+		forbidden := append(forbiddenOperations(p, key, p.member.key),
+			subscribeProbe(bus.RoomSubscribe(p.room)), publishProbe(bus.RoomSubject(p.room, key, "probe")))
+		err = c.tryPermissions(ctx, nc, allowed, forbidden)
 	}
-	c.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
+	c.addResult(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
 }
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
 // returns the connection, or nil if connecting failed.
 func (c *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
 	next := "unibusctl --direct acl explain " + p.member.key.NKey()
-	nc, why := c.connectAs(n, p.member)
+	nc, err := c.connectAs(n.natsURL, p.member)
 	if nc != nil {
-		why = c.echoProblem(ctx, nc, p)
+		err = c.tryEcho(ctx, nc, p)
 	}
-	c.addPassOrFail(n.name, "allow.room", next, "received its own message in the probe room", why)
+	c.addResult(n.name, "allow.room", next, "received its own message in the probe room", err)
 	if nc == nil {
 		return nil
 	}
-	c.addPassOrFail(n.name, "deny.beyond", next, "all else is refused",
-		permissionMismatches(nc, false, forbiddenOperations(p, p.member.key, p.nonMember.key)...))
+	c.addResult(n.name, "deny.beyond", next, "all else is refused",
+		c.tryPermissions(ctx, nc, nil, forbiddenOperations(p, p.member.key, p.nonMember.key)))
 	return nc
 }
 
-func (c *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) string {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, p *probeSet) error {
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	received, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	defer func() { _ = received.Unsubscribe() }()
 	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]
-	if why := permissionMismatches(nc, true, publishProbe(bus.RoomSubject(p.room, p.member.key, token))); why != "" {
-		return why
+	echo := publishProbe(bus.RoomSubject(p.room, p.member.key, token))
+	if err := c.tryPermissions(ctx, nc, []permissionProbe{echo}, nil); err != nil {
+		return err
 	}
 	for {
 		m, err := received.NextMsgWithContext(ctx)
 		if err != nil {
-			return fmt.Sprintf("did not receive its own message: %v", err)
+			return fmt.Errorf("did not receive its own message: %w", err)
 		}
 		if strings.HasSuffix(m.Subject, "."+token) {
-			return ""
+			return nil
 		}
 	}
 }
@@ -391,16 +409,13 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 	if len(memberConns) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	received := map[string]*nats.Subscription{}
 	for name, nc := range memberConns {
 		s, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
-		if err == nil {
-			err = nc.FlushTimeout(requestTimeout)
-		}
 		if err != nil {
-			c.addCheck(term.Unknown, name, "room.across", "unibusctl cluster status", "%v", err)
+			c.addError(term.Unknown, name, "room.across", "unibusctl cluster status", err)
 			continue
 		}
 		received[name] = s
@@ -419,7 +434,6 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 			defer tick.Stop()
 			for {
 				_ = nc.Publish(bus.RoomSubject(p.room, p.member.key, token), []byte("doctor"))
-				_ = nc.Flush()
 				select {
 				case <-stop:
 					return
@@ -435,8 +449,7 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 			for missing > 0 {
 				m, err := s.NextMsgWithContext(ctx)
 				if err != nil {
-					c.addCheck(term.Critical, name, "room.across", "unibusctl cluster status",
-						"received the messages of %d of %d nodes: a route is missing", len(tokens)-missing, len(tokens))
+					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(tokens), err))
 					return
 				}
 				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
@@ -451,4 +464,13 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 	work.Wait()
 	close(stop)
 	publishing.Wait()
+}
+
+// deliveryError explains why a connection has received the messages of too few nodes. Its own message needs no route, so
+// routes are suspected only if something has arrived.
+func deliveryError(received, sent int, err error) error {
+	if received > 0 && nodes.IsTimeout(err) {
+		return fmt.Errorf("received the messages of %d of %d nodes: a route is missing or congested: %w", received, sent, err)
+	}
+	return fmt.Errorf("received the messages of %d of %d nodes: %w", received, sent, err)
 }

@@ -29,13 +29,19 @@ type Session struct {
 
 // withRoom connects to the cluster, opens room id and calls do with it. It cancels do's context if the user loses access to
 // the room or the user's key is revoked.
-func (s *Session) withRoom(
-	ctx context.Context, id bus.RoomID, do func(ctx context.Context, r *client.Room, o *outageReporter) error,
-) error {
+func (s *Session) withRoom(ctx context.Context, id bus.RoomID, do roomFunc) error {
+	return s.useRoom(ctx, id, (*client.Conn).Close, do)
+}
+
+type roomFunc func(ctx context.Context, r *client.Room, o *outageReporter) error
+
+// useRoom is like withRoom, and ends the connection with disconnect.
+func (s *Session) useRoom(ctx context.Context, id bus.RoomID, disconnect func(*client.Conn), do roomFunc) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	o := &outageReporter{Console: s.Console, cancel: end}
 	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
+		cfg.Prefetch = []bus.RoomID{id}
 		cfg.OnStatus = o.handleStatus
 		cfg.OnMissed = o.handleMissed
 		cfg.OnRooms = newTopicWatcher(s.Console, id).handleRooms
@@ -43,7 +49,7 @@ func (s *Session) withRoom(
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	defer disconnect(conn)
 	r, err := s.openRoom(ctx, conn, id)
 	if err != nil {
 		return err
@@ -212,7 +218,7 @@ const maxInFlightLines = 128
 
 // Publish sends one message to a room.
 func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+	return s.useRoom(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		err := s.awaitAck(ctx, r, r.PublishAsync(ctx, o))
@@ -225,7 +231,7 @@ func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingM
 
 // PublishQuietly is like Publish, but prints nothing.
 func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+	return s.useRoom(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		_, err := r.PublishAsync(ctx, o).Wait(ctx)

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	dialTimeout    = 900 * time.Millisecond // limit for one connection to one server
-	maxDialTimeout = 10 * time.Second       // upper limit for one connection when the caller's deadline allows more
+	dialTimeout    = 3 * time.Second  // limit for one connection to one server, which takes four round trips
+	maxDialTimeout = 10 * time.Second // upper limit for one connection when the caller's deadline allows more
 	varzTimeout    = 3 * time.Second
 	// leaderCheckTimeout limits the check whether a server is cut off from its cluster. An isolated server responds
 	// immediately.
@@ -37,7 +37,8 @@ type Reach struct {
 
 	OpsSeed, SysSeed string // files of the nkeys ops and sys; may be empty
 
-	Pings time.Duration // as in sys.ConnectOptions
+	Pings   time.Duration // as in sys.ConnectOptions
+	Timeout time.Duration // the value of --timeout, or 0: see StepTimeout
 }
 
 // ForInventory returns r with the URLs of an inventory, in the order of its nodes.
@@ -83,7 +84,7 @@ const sysInbox = "_INBOX_sys"
 // routes, which would lose a response sent through another server.
 func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 	for _, u := range r.NATS {
-		switch nc, err := r.dialOne(u, r.SysSeed, sysInbox, dialTimeout); {
+		switch nc, err := r.dialOne(u, r.SysSeed, sysInbox, r.StepTimeout(dialTimeout)); {
 		case err != nil:
 		case nc.ConnectedServerName() == node:
 			return nc, nil
@@ -102,7 +103,7 @@ func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Co
 
 // Varz asks the server at one URL for its VARZ. It connects with the key sys.
 func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
-	nc, err := r.dialOne(url, r.SysSeed, sysInbox, dialTimeout)
+	nc, err := r.dialOne(url, r.SysSeed, sysInbox, r.StepTimeout(dialTimeout))
 	if err != nil {
 		return sys.Varz{}, err
 	}
@@ -110,9 +111,9 @@ func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 	return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
 }
 
-// VarzOf returns the VARZ of one node's server. It waits for at most 3 s.
+// VarzOf returns the VARZ of one node's server.
 func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
-	ctx, cancel := context.WithTimeout(ctx, varzTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(varzTimeout))
 	defer cancel()
 	varz, err := r.Varz(ctx, n.NATSURL())
 	if err != nil {
@@ -141,7 +142,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 		alone bool
 		err   error
 	}
-	timeout := dialTimeout
+	timeout := r.StepTimeout(dialTimeout)
 	if by, ok := ctx.Deadline(); ok { // dials run concurrently, so each may use the caller's whole deadline
 		timeout = min(max(time.Until(by), dialTimeout), maxDialTimeout)
 	}
@@ -154,6 +155,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	}
 	var failures []string
 	var isolated *nats.Conn
+	hasTimedOut := false
 	for n := range r.NATS {
 		select {
 		case d := <-results:
@@ -178,8 +180,10 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 				return nil, d.err
 			}
 			failures = append(failures, d.err.Error())
+			hasTimedOut = hasTimedOut || IsTimeout(d.err)
 		case <-ctx.Done():
 			failures = append(failures, "no answer in time")
+			hasTimedOut = true
 		}
 	}
 	if isolated != nil {
@@ -191,8 +195,13 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 		}
 	}
 	slices.Sort(failures)
-	return nil, bus.E(bus.Unavailable, "no quorum: %s", strings.Join(slices.Compact(failures), "; ")).
-		WithHint("unibusctl cluster status")
+	causes := strings.Join(slices.Compact(failures), "; ")
+	if hasTimedOut { // that says nothing about a quorum
+		late := bus.E(bus.Unavailable, "cannot connect to any server: %s", causes)
+		late.Err = context.DeadlineExceeded
+		return nil, late.WithHint("unibusctl cluster status")
+	}
+	return nil, bus.E(bus.Unavailable, "no quorum: %s", causes).WithHint("unibusctl cluster status")
 }
 
 // MapConcurrently calls fn for all items concurrently. It returns the results in the same order, and the joined errors.

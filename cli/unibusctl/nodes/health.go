@@ -120,7 +120,7 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 		return conn, nil
 	}
 	client := &http.Client{
-		Timeout:       healthTimeout,
+		Timeout:       r.StepTimeout(healthTimeout),
 		Transport:     &http.Transport{DialTLSContext: dial, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
@@ -211,7 +211,7 @@ type StreamHealth struct {
 
 // Streams reads the health of every stream. It connects with the key ops.
 func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
-	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(streamsTimeout))
 	defer cancel()
 	nc, err := r.DialOps(ctx)
 	if err != nil {

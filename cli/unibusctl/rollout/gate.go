@@ -128,11 +128,15 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 			}
 			why = err.Error()
 		}
-		if why != reported && ctx.Err() == nil {
+		if why != reported && !nodes.HasEnded(ctx) {
 			reported = why
 			g.Infof("gate: %s", why)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
+			if reported == "" {
+				return bus.E(bus.Unavailable, "the gate stays closed: the time limit ran out before the checks had ended").
+					WithHint("a longer --timeout")
+			}
 			return bus.E(bus.Unavailable, "the gate stays closed: %s",
 				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}
