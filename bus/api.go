@@ -11,6 +11,9 @@ type Problem struct {
 	Detail    string `json:"detail,omitempty"`
 	Hint      string `json:"hint,omitempty"` // the next command to run
 	RequestID string `json:"request_id,omitempty"`
+
+	Reason ErrorReason `json:"reason,omitempty"`
+	Room   RoomID      `json:"room,omitempty"` // that Reason is about
 }
 
 // ProblemType is the part of Problem.Type before the code.

@@ -46,6 +46,7 @@ type ConnectionList struct {
 type Cluster struct {
 	Node  string        `json:"node"` // the node that responded
 	Nodes []ClusterNode `json:"nodes"`
+	Size  int           `json:"size,omitempty"` // the number of members, if known; Nodes lacks those that have not reported since Node started
 
 	// Level is the cluster's storage format. While it is below NewestLevel, an upgrade is unfinished: the cluster
 	// writes in the older format, so that any node can be rolled back.
@@ -111,6 +112,9 @@ type ClusterNode struct {
 	SingleReplicaCount int      `json:"single_replica_count"`
 
 	Rates *NodeRates `json:"rates,omitempty"` // absent until the node has measured twice
+
+	Notice    *NodeFault `json:"notice,omitempty"`     // the problem that its /healthz names although it serves
+	RoutePort int        `json:"route_port,omitempty"` // on which its server listens for the other nodes
 }
 
 // NodeRates are the messages per second of users in the ten seconds before At, without the traffic of unibus itself. Those of all

@@ -30,6 +30,9 @@ type Error struct {
 	Msg  string // one line in lower case, for the caller
 	Hint string // the next command to run, or empty
 	Err  error  // the cause, for logs; may be nil
+
+	Reason ErrorReason // may be empty; read it with ReasonOf
+	Room   RoomID      // the room that Reason is about, if any
 }
 
 // E returns an Error with the given code and a formatted message. A cause formatted with %w is visible to errors.Is and

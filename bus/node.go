@@ -35,7 +35,19 @@ type NodeReport struct {
 type NodeFault struct {
 	What string `json:"what"`
 	Next string `json:"next"`
+
+	Code   FaultCode `json:"code,omitempty"`   // for programs, because What may be reworded; not every fault has one
+	Stream string    `json:"stream,omitempty"` // with a Code that is about one stream
 }
+
+// FaultCode is the kind of a NodeFault. Codes never change, and there are more than this package names.
+type FaultCode string
+
+// The codes of warnings about a node's configuration.
+const (
+	FaultConfigDiffers     FaultCode = "config_differs"     // its accounts, shares or limits are not those of most nodes
+	FaultDiskOvercommitted FaultCode = "disk_overcommitted" // the accounts may store more than its disk holds
+)
 
 // LimitMaxProcs limits a service to half of the CPUs, unless GOMAXPROCS is set. A request passes through several
 // goroutines. At each step Go wakes another thread if a CPU is idle; that thread finds no work and sleeps again. This

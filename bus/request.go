@@ -93,7 +93,8 @@ func (o RoomOptions) Validate() error {
 	return nil
 }
 
-var errNotDurable = E(Invalid, "the room is not durable, and so has no retention").WithHint("unibusctl room set ROOM --durable")
+var errNotDurable = E(Invalid, "the room is not durable, and so has no retention").
+	WithReason(ReasonNotDurable).WithHint("unibusctl room set ROOM --durable")
 
 // RoomPatch contains changes of a room. A nil field changes nothing.
 type RoomPatch struct {

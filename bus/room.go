@@ -16,7 +16,7 @@ type RoomID string
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
 		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s",
-			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isRoomID)))
+			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isRoomID))).WithReason(ReasonInvalidRoomID)
 	}
 	return RoomID(s), nil
 }

@@ -55,6 +55,8 @@ const (
 	// RefusedHeader marks the error response that the gateway sends for a live request that it cannot deliver. Its value
 	// is a Code; NotFound means that there are no responders. Only the gateway can set it.
 	RefusedHeader = HeaderPrefix + "Refused"
+	// ReasonHeader has the [ErrorReason] of a response with RefusedHeader, if there is one.
+	ReasonHeader = HeaderPrefix + "Reason"
 	// ServiceErrorHeader and ServiceErrorCodeHeader are the convention of NATS services for a response that reports a
 	// failure: a description, and a number like an HTTP status.
 	ServiceErrorHeader     = "Nats-Service-Error"

@@ -133,7 +133,7 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 			"room %s is encrypted, and a hook cannot publish to it, because the servers lack its key: publish from a member's machine", id).
 			WithHint("COMMAND | unibusctl room pub %s", id)
 	case !r.Durable:
-		return bus.E(bus.Conflict, "room %s is not durable, and a hook needs a durable room", id).
+		return bus.E(bus.Conflict, "room %s is not durable, and a hook needs a durable room", id).WithRoomReason(bus.ReasonNotDurable, id).
 			WithHint("unibusctl room set %s --durable", id)
 	}
 	activeHooks := 0

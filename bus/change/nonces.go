@@ -42,5 +42,5 @@ func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string)
 	case errors.As(err, &api):
 		return bus.E(bus.Unavailable, "the nonce cannot be recorded: %w", err)
 	}
-	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded: %w", err)
+	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded: %w", err).WithReason(bus.ReasonNoQuorum)
 }

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"net/http"
-	"strings"
 
 	"unibus.internal/bus"
 )
@@ -19,7 +18,7 @@ func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user 
 	done, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
 	// A node of level 9 refuses the field temporary. The field has no effect while such a node may run, so repeat
 	// the request without it.
-	if change.Temporary && bus.CodeOf(err) == bus.Invalid && strings.Contains(err.Error(), "has an unknown field") {
+	if reason, _ := bus.ReasonOf(err); change.Temporary && reason == bus.ReasonUnknownField {
 		change.Temporary = false
 		return c.GrantAccount(ctx, account, user, change)
 	}

@@ -188,7 +188,8 @@ func (r *liveRequest) attempt(ctx context.Context) (response Message, again bool
 	case bus.NotFound:
 		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", r.topic, r.room.id, ErrNoResponders)
 	default:
-		return Message{}, code == bus.Unavailable, bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
+		refusal := bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
+		return Message{}, code == bus.Unavailable, refusal.WithRoomReason(bus.ErrorReason(m.Header.Get(bus.ReasonHeader)), r.room.id)
 	}
 }
 

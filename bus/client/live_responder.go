@@ -151,7 +151,8 @@ func (r *Room) respond(ctx context.Context, to Message, data []byte, header nats
 	header.Set(messageIDHeader, nuid.Next())
 	_, err := r.conn.publishLive(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
 	if errors.Is(err, errDenied) {
-		return bus.E(bus.Forbidden, "you may not write into room %s", r.id).WithHint("unibusctl room show %s", r.id)
+		return bus.E(bus.Forbidden, "you may not write into room %s", r.id).
+			WithRoomReason(bus.ReasonNoRoom, r.id).WithHint("unibusctl room show %s", r.id)
 	}
 	return err
 }

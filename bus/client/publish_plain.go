@@ -35,7 +35,8 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) 
 	case !known && time.Since(started) < permissionGracePeriod:
 		return nil
 	}
-	return bus.E(bus.Forbidden, "you may not write into room %s", id).WithHint("unibusctl room show %s", id)
+	return bus.E(bus.Forbidden, "you may not write into room %s", id).
+		WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room show %s", id)
 }
 
 // publishLockInterval is how often lockForPublish tries the lock, because waiting for a mutex cannot be canceled.

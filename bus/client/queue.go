@@ -135,7 +135,8 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 		return bus.E(bus.Invalid, "room %s is a state room, and has no queues: a new message would replace a waiting job", r.id).
 			WithHint("unibusctl room create NAME --durable")
 	case !r.durable && r.durableSender.Load() == nil:
-		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).WithHint("unibusctl room set %s --durable", r.id)
+		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).
+			WithRoomReason(bus.ReasonNotDurable, r.id).WithHint("unibusctl room set %s --durable", r.id)
 	}
 	refused, err := r.conn.isSubscriptionRefused(ctx, serviceProbeSubject)
 	if err == nil && refused {

@@ -90,7 +90,8 @@ func CheckServers(ctx context.Context, servers []string, trust *tls.Config) erro
 	case 1:
 		return why
 	}
-	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).WithHint("%s", bus.ShellLiteral(why.Hint))
+	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).
+		WithReason(bus.ReasonUnreachable).WithHint("%s", bus.ShellLiteral(why.Hint))
 }
 
 // CheckTLS performs a TLS handshake with server, given as tls://host:port, and then disconnects. It returns a bus.Unavailable

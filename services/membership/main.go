@@ -197,7 +197,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
 		ServerCommand: c.stopServer, APIAddress: c.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
 		NATSAddress:   c.publicServerAddress(),
-		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
+		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.ReadyWithWarning() },
 		IsArchived: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
 			return known && room.Status == bus.RoomArchived

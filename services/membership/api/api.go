@@ -185,8 +185,9 @@ func NewServer(cfg Config) *Server {
 // authentication. Only the health probes, the OpenAPI document, the SSO offer and WebSocket are public.
 func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
-	r.Get("/healthz", health.serveHealthz)
-	r.Head("/healthz", health.serveHealthz)
+	serveHealthz := health.healthzHandler(a.knownCluster)
+	r.Get("/healthz", serveHealthz)
+	r.Head("/healthz", serveHealthz)
 	r.Get("/livez", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 	})
@@ -206,7 +207,7 @@ func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Rou
 	publishStream := publishStreamOperation()
 	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
 	r.NotFound(auth.handler(a, fallbackOperation(func(*exchange) error {
-		return bus.E(bus.NotFound, "there is no such route").WithHint("GET /openapi.json lists them")
+		return bus.E(bus.NotFound, "there is no such route").WithReason(bus.ReasonNoRoute).WithHint("GET /openapi.json lists them")
 	})))
 	r.MethodNotAllowed(auth.handler(a, fallbackOperation(func(x *exchange) error {
 		for _, method := range routedMethods {

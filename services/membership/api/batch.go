@@ -85,7 +85,7 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 		item.r = r
 		item.op = a.operations[in.Method+" "+a.routes.Find(route, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
 		if item.op == nil || item.op.defersBodyRead() || item.op.id == batchOperationID || item.op.id == enrollOperationID {
-			item.writeError(bus.E(bus.NotFound, "there is no such route for a batch"))
+			item.writeError(bus.E(bus.NotFound, "there is no such route for a batch").WithReason(bus.ReasonNoRoute))
 			return
 		}
 		item.serve(a)

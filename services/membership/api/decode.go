@@ -81,8 +81,8 @@ func validateObject(d *json.Decoder, s *schema, at string) error {
 		p := s.Properties[name]
 		switch {
 		case p == nil:
-			return invalidf("%s has an unknown field; known are %s", at,
-				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", "))
+			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", at,
+				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", ")).WithReason(bus.ReasonUnknownField)
 		case seen[name]:
 			return invalidf("%s has the field %s twice", at, name)
 		}

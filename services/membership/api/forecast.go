@@ -132,6 +132,13 @@ func (f *capacityForecaster) listLimits() []bus.Limit {
 	return slices.Clone(f.limits)
 }
 
+// lastLimits is like listLimits, but requests no refresh.
+func (f *capacityForecaster) lastLimits() []bus.Limit {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.limits)
+}
+
 // measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
 func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/healthz"
 	"unibus.internal/internal/probe"
 	"unibus.internal/services/membership/internal/emptystart"
 )
@@ -339,6 +340,11 @@ type Report struct {
 	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
 
 	EmptyStart *emptystart.Status `json:"empty_start,omitempty"` // until the interest streams of a new store are whole
+
+	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
+	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
+
+	Overview *healthz.Overview `json:"overview,omitempty"` // absent while the node has no server, and so hears nobody
 }
 
 // readinessCheck is one condition for serving. failure is empty if it holds.
@@ -349,12 +355,26 @@ type readinessCheck struct {
 
 // Ready reports whether this node is currently fit to serve clients. If it is not, Ready also returns the reason.
 func (h *Health) Ready() (bool, string) {
+	failure := h.firstFailure().failure
+	return failure == "", failure
+}
+
+// ReadyWithWarning is like Ready, but for a node that is ready it returns the warning of /healthz, if any.
+func (h *Health) ReadyWithWarning() (bool, string) {
+	if ok, why := h.Ready(); !ok {
+		return false, why
+	}
+	return true, h.warning()
+}
+
+// firstFailure returns the first check that fails, or the zero value.
+func (h *Health) firstFailure() readinessCheck {
 	for _, c := range h.checks() {
 		if c.failure != "" {
-			return false, c.failure
+			return c
 		}
 	}
-	return true, ""
+	return readinessCheck{}
 }
 
 func (h *Health) checks() []readinessCheck {
@@ -376,7 +396,7 @@ func (h *Health) checks() []readinessCheck {
 		{"start", starting},
 		{"drain", failureReasonIf(h.draining, "draining")},
 		{"node", failureReasonIf(away != "", "this node has left service: "+away)},
-		{"nats", failureReasonIf(!h.connected, "not connected to the own nats-server")},
+		{healthz.ReasonNoServer, failureReasonIf(!h.connected, "not connected to the own nats-server")},
 		{"lease", failureReasonIf(!hasLease, "no lease: "+fault)},
 		{"buckets", h.bucketProblem(now)},
 		{"users", h.usersProblem(users)},
@@ -499,16 +519,20 @@ func (h *Health) report() (Report, bool) {
 	damaged := h.damagedReplicas()
 	emptyStart := h.emptyStart()
 	noAuthService := h.lacksAuthService(anyNode)
-	ok, why := h.Ready()
+	failed := h.firstFailure()
+	reason, why := failed.name, failed.failure
+	ok := why == ""
 	status := "ok"
 	switch degraded := h.cfg.DegradedReason(); {
 	case !ok:
 		status = "unavailable"
 	case degraded != "":
 		status = "faulty"
+		reason = "fault"
 		why = degraded
 	default:
 		why = h.warning()
+		reason = failureReasonIf(why != "", "warning")
 	}
 	next := ""
 	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" {
@@ -526,6 +550,7 @@ func (h *Health) report() (Report, bool) {
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
 		UnavailableStreams: unavailable, NoAuthService: noAuthService, EmptyStart: emptyStart,
+		Reason: reason, Fix: healthz.SplitFix(why).Next,
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {
@@ -535,9 +560,22 @@ func (h *Health) report() (Report, bool) {
 	return r, ok
 }
 
-func (h *Health) serveHealthz(w http.ResponseWriter, _ *http.Request) {
-	r, ok := h.report()
-	writeJSON(w, healthStatusCode(ok), r)
+// healthzHandler returns the handler of /healthz. cluster returns what this node knows about all nodes.
+func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
+	overview := overviewCache{report: cluster}
+	return func(w http.ResponseWriter, _ *http.Request) {
+		r, ok := h.report()
+		if h.isConnected() {
+			r.Overview = overview.get(h.cfg.Now())
+		}
+		writeJSON(w, healthStatusCode(ok), r)
+	}
+}
+
+func (h *Health) isConnected() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.connected
 }
 
 // serveReadyz serves /readyz, which lists the result of each individual check behind /healthz.

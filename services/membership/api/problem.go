@@ -69,12 +69,14 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	switch e := new(bus.Error); {
 	case code == bus.Unauthenticated:
 		p.Detail = "a signed request of an active user is needed"
+		p.Reason = bus.ReasonKeyRefused
 		p.RequestID = ""
 		h.Set("WWW-Authenticate", "Signature")
 	case code == bus.Internal:
 	case errors.As(err, &e):
 		p.Detail = e.Msg
 		p.Hint = e.Hint
+		p.Reason, p.Room = bus.ReasonOf(e)
 	}
 	if errors.Is(err, errMethod) {
 		p.Status = http.StatusMethodNotAllowed

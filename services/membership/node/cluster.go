@@ -15,7 +15,9 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/healthz"
 	"unibus.internal/services/membership/internal/links"
+	"unibus.internal/services/membership/internal/loadedconf"
 )
 
 // statsSubjectSuffix is appended to bus.NodeSubject to form the subject on which a node publishes its stats.
@@ -53,7 +55,16 @@ func (n *Node) publishStats(ctx context.Context) {
 		if out, err := collector.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.noteStalled(sys.UserAccount, collector.faults)
 			n.leaveOutBarriers(ctx, out.Replicas, counted)
+			usedByRooms := out.Space.Used
 			n.measureAccounts(ctx, &apps, &out)
+			if out.Space.Free > 0 { // otherwise it is unknown, or has a warning of its own
+				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms) //nolint:gosec // no disk is that large
+				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
+			}
+			if isReady, problem := n.cfg.Ready(); isReady && problem != "" {
+				notice := healthz.SplitFix(problem)
+				out.Notice = &notice
+			}
 			n.mu.Lock()
 			out.RecordCounts = n.recordCounts
 			out.Damage = sharedNotices(n.storeReport)
@@ -150,6 +161,10 @@ func (n *Node) Cluster() bus.Cluster {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := bus.Cluster{Node: n.cfg.Node, Nodes: []bus.ClusterNode{}, Links: n.links.Faults()}
+	if own := n.stats[n.cfg.Node]; own != nil && len(own.reports) == replica.ReportsPerNode { // by now every running node has reported
+		out.Size = own.Servers
+	}
+	configs := n.configsLocked(now)
 	unavailable := n.unavailableStreamsLocked()
 	for _, p := range n.allNodes {
 		status := peerStatus(p, now)
@@ -165,6 +180,7 @@ func (n *Node) Cluster() bus.Cluster {
 			stats.copyTo(&c)
 		}
 		n.warnOfUnavailableLocked(&c, unavailable)
+		c.Warnings = append(c.Warnings, loadedconf.Compare(p.Node, configs)...)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
 			c.Warnings = append(c.Warnings, bus.NodeFault{
 				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node,
@@ -184,6 +200,17 @@ func (n *Node) Cluster() bus.Cluster {
 	return out
 }
 
+// configsLocked returns the configurations that nodes have published recently.
+func (n *Node) configsLocked(now time.Time) map[string]loadedconf.Config {
+	configs := map[string]loadedconf.Config{}
+	for node, stats := range n.stats {
+		if stats.isFresh(now) && stats.Config.Settings != nil {
+			configs[node] = stats.Config
+		}
+	}
+	return configs
+}
+
 // copyTo fills in the fields of c that come from the node's stats. c shares no list with s.
 func (s *nodeStats) copyTo(c *bus.ClusterNode) {
 	c.Server = s.Server
@@ -193,6 +220,8 @@ func (s *nodeStats) copyTo(c *bus.ClusterNode) {
 	c.Space = s.Space
 	c.Memory = s.Memory
 	c.Rates = s.Rates
+	c.Notice = s.Notice
+	c.RoutePort = s.Config.RoutePort
 	c.SingleReplicas = append(c.SingleReplicas, s.SingleReplicas...)
 	c.SingleReplicaCount = s.SingleReplicaCount
 	c.Streams = append(c.Streams, s.Streams...)

@@ -11,7 +11,7 @@ import (
 
 // This file decides when the local server restarts, so that the check of its store carries out an order.
 
-// A node requests a restart with one of these faults, by whose text the other nodes recognize the request.
+// A node requests a restart with one of these faults. Nodes up to level 10 recognize it by its text, and later ones by its code.
 const (
 	// restartForDamageText needs the permit of both other nodes.
 	restartForDamageText = "its nats-server must restart to set damaged files aside"
@@ -66,8 +66,9 @@ func (need restartNeed) text() string {
 }
 
 // isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes.
-func isPermitRequest(fault string) bool {
-	return fault == restartForDamageText || fault == restartAfterWaitText || fault == restartAfterEmptyStartText
+func isPermitRequest(f bus.NodeFault) bool {
+	code := codeOf(f)
+	return code == codeRestartForDamage || code == codeRestartAfterWait || code == codeRestartAfterEmptyStart
 }
 
 // restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
@@ -100,7 +101,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 }
 
 func restartRequest(text string) []fault {
-	return []fault{{NodeFault: bus.NodeFault{What: text, Next: "unibusctl cluster status"}, mustStop: true}}
+	return []fault{{NodeFault: bus.NodeFault{Code: restartCode(text), What: text, Next: "unibusctl cluster status"}, mustStop: true}}
 }
 
 // isStoppingFor reports whether this node has already left service for the restart with this text.
@@ -141,14 +142,15 @@ func (n *Node) isPeerCatchingUp() bool {
 	return false
 }
 
+// hasFault reports whether a peer requests the restart that this release describes with text.
 func hasFault(p peer, text string) bool {
-	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return f.What == text })
+	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return codeOf(f) == restartCode(text) })
 }
 
 // keepsServerRunning reports whether a faulty peer's server runs on when it leaves service. That is so only if all its faults
 // are missing streams.
 func keepsServerRunning(p peer) bool {
-	stopsServer := func(f bus.NodeFault) bool { return !strings.HasPrefix(f.What, lacksStreamsText) }
+	stopsServer := func(f bus.NodeFault) bool { return codeOf(f) != codeLacksStreams }
 	return len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, stopsServer)
 }
 
@@ -177,7 +179,7 @@ func (i healthInput) isTurnToRecover(overridden bool) bool {
 func (i healthInput) mayRequestRestart() bool {
 	serving := 0
 	for _, p := range i.peers {
-		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0].What)
+		waits := p.Node > i.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
 		switch {
 		case i.isExpired(p):
 		case i.isFresh(p) && p.Why == "" && (p.Able || waits):

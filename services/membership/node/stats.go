@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/loadedconf"
 	"unibus.internal/services/membership/internal/storecheck"
 	"unibus.internal/services/membership/internal/traffic"
 )
@@ -57,6 +58,9 @@ type nodeStats struct {
 	SingleReplicaCount int      `json:"single_replica_count,omitempty"`
 
 	Reservations accountReservations `json:"reservations"` // nil if the node has not measured, or runs an earlier release
+
+	Config loadedconf.Config `json:"config,omitzero"`  // zero in the same cases
+	Notice *bus.NodeFault    `json:"notice,omitempty"` // see bus.ClusterNode
 }
 
 // statsCollector collects the stats of the local nats-server.
@@ -72,6 +76,7 @@ type statsCollector struct {
 	sampledAt    time.Time
 	perMinute    []int64 // messages of each minute, oldest first
 
+	config      loadedconf.Reader
 	progress    copyProgress
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
@@ -140,6 +145,7 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		out.Rates = measured.Rates
 		out.Flow = &measured.Flow
 	}
+	out.Config = c.config.Read(ctx, c.monitor, now)
 	return out, nil
 }
 
@@ -166,10 +172,7 @@ func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time
 		}
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(out) < maxReportedStreams {
-			out = append(out, bus.NodeFault{
-				What: "its replica of " + f.Stream + " does not work: " + shortCause(f.Detail),
-				Next: refillCommand(c.node, f.Stream),
-			})
+			out = append(out, replicaFailure(f.Stream, shortCause(f.Detail), refillCommand(c.node, f.Stream)))
 		}
 	}
 	c.faultySince = since

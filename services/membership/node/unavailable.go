@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -93,11 +92,10 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 		if stats == nil || !slices.Contains(stats.Idle, name) {
 			continue
 		}
-		prefix := "its replica of " + name + " does not work: "
-		i := slices.IndexFunc(c.Warnings, func(w bus.NodeFault) bool { return strings.HasPrefix(w.What, prefix) })
+		i := slices.IndexFunc(c.Warnings, func(w bus.NodeFault) bool { return isReplicaFailure(w, name) })
 		if i < 0 {
 			i = len(c.Warnings)
-			c.Warnings = append(c.Warnings, bus.NodeFault{What: prefix + "it has no leader"})
+			c.Warnings = append(c.Warnings, replicaFailure(name, "it has no leader", ""))
 		}
 		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
 		if slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {

@@ -150,11 +150,11 @@ func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPerm
 	case err == nil:
 		return grant.Topics, nil
 	case errors.Is(err, errNoLease):
-		return nil, bus.E(bus.Unavailable, "%w", err)
+		return nil, bus.E(bus.Unavailable, "%w", err).WithReason(bus.ReasonNoQuorum)
 	case errors.Is(err, errEncrypted):
 		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 	}
-	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room)
+	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room)
 }
 
 func (g *Gateway) publishLive(m *nats.Msg) error {
@@ -186,9 +186,13 @@ func (g *Gateway) refuseRequest(t ticket, why error) {
 		status = http.StatusTooManyRequests
 	}
 	body, _ := json.Marshal(map[string]string{"code": string(code), "detail": why.Error()})
-	_ = g.nc.PublishMsg(&nats.Msg{Subject: t.inbox, Data: body, Header: nats.Header{
+	header := nats.Header{
 		bus.RefusedHeader: {string(code)}, bus.ServiceErrorHeader: {why.Error()}, bus.ServiceErrorCodeHeader: {strconv.Itoa(status)},
-	}})
+	}
+	if reason, _ := bus.ReasonOf(why); reason != "" {
+		header.Set(bus.ReasonHeader, string(reason))
+	}
+	_ = g.nc.PublishMsg(&nats.Msg{Subject: t.inbox, Data: body, Header: header})
 }
 
 func (g *Gateway) handleLiveResponse(m *nats.Msg) {

@@ -1,0 +1,55 @@
+// Package healthz has those parts of /healthz by which unibusctl judges the whole cluster.
+//
+// /healthz needs neither a key nor a quorum, so it answers when nothing else does. But it is public: it has states and counts, and
+// no name of a room or an account.
+package healthz
+
+import (
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// ReasonNoServer is the check that fails while a node is not connected to its nats-server.
+const ReasonNoServer = "nats"
+
+// Overview is the public part of what one node knows about all nodes.
+type Overview struct {
+	Size       int             `json:"size,omitempty"` // see bus.Cluster
+	Nodes      []Node          `json:"nodes"`
+	Links      []bus.LinkFault `json:"links,omitempty"`
+	NearLimits int             `json:"near_limits,omitempty"` // how many capacity limits will soon be reached
+}
+
+// Node is the public part of a bus.ClusterNode.
+type Node struct {
+	Node     string         `json:"node"`
+	Status   bus.NodeStatus `json:"status"`
+	Problems int            `json:"problems,omitempty"` // the number of its faults and warnings
+	Notice   *bus.NodeFault `json:"notice,omitempty"`   // which its own /healthz tells anybody
+}
+
+// OverviewOf returns the public part of a cluster's report.
+func OverviewOf(c bus.Cluster, now time.Time) *Overview {
+	o := &Overview{Size: c.Size, Nodes: []Node{}, Links: c.Links}
+	for _, n := range c.Nodes {
+		o.Nodes = append(o.Nodes, Node{Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice})
+	}
+	for _, l := range c.Limits {
+		if l.IsFullSoon(now) {
+			o.NearLimits++
+		}
+	}
+	return o
+}
+
+// SplitFix separates a node's error from the command of unibusctl with which it may end.
+func SplitFix(text string) bus.NodeFault {
+	const program = "unibusctl "
+	what, arguments, hasFix := strings.Cut(text, ": "+program)
+	if !hasFix {
+		return bus.NodeFault{What: text}
+	}
+	return bus.NodeFault{What: what, Next: program + arguments}
+}

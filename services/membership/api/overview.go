@@ -1,0 +1,38 @@
+package api
+
+import (
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/healthz"
+)
+
+// overviewTTL is how long /healthz repeats an overview. Anybody can request it, and a new one compares all replicas.
+const overviewTTL = 500 * time.Millisecond
+
+// overviewCache has the overview of the cluster for /healthz. It is safe for concurrent use.
+type overviewCache struct {
+	report func() bus.Cluster
+
+	mu       sync.Mutex
+	overview *healthz.Overview
+	madeAt   time.Time
+}
+
+func (c *overviewCache) get(now time.Time) *healthz.Overview {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now.Sub(c.madeAt).Abs() >= overviewTTL {
+		c.overview = healthz.OverviewOf(c.report(), now)
+		c.madeAt = now
+	}
+	return c.overview
+}
+
+// knownCluster returns the nodes and the limits. Unlike getCluster, it causes no new measurement.
+func (a *api) knownCluster() bus.Cluster {
+	out := a.cluster()
+	out.Limits = a.forecaster.lastLimits()
+	return out
+}

@@ -1,0 +1,130 @@
+// Package loadedconf compares the configurations that the servers have loaded, with each other and with their disks.
+//
+// It compares what decides whether a program works at a node. Limits that describe a machine, such as its storage and its number
+// of connections, may differ.
+package loadedconf
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/monitoring"
+)
+
+const (
+	// settleTime is how long no server may have loaded a change before a difference counts. Servers reload one after the other.
+	settleTime = 25 * time.Second
+	// maxNamed is the number of differences that a warning names.
+	maxNamed = 3
+)
+
+// Config is what a node tells the others about its server's configuration.
+type Config struct {
+	// Settings has values by kind and name. Nodes of different releases compare them, so their form must not change.
+	Settings     map[string]string `json:"settings"`
+	IsSettled    bool              `json:"settled"` // Settings have not changed for settleTime
+	RoutePort    int               `json:"route_port"`
+	AccountsDisk int64             `json:"-"` // the sum of the accounts' limits, in bytes
+}
+
+type varz struct {
+	Metadata   map[string]string `json:"metadata"`
+	MaxPayload int               `json:"max_payload"`
+	Cluster    struct {
+		Port int `json:"cluster_port"`
+	} `json:"cluster"`
+}
+
+// Reader follows the configuration of one server. The zero value is ready for use.
+type Reader struct {
+	last      Config
+	changedAt time.Time
+}
+
+// Read returns the server's configuration, or the last known one if the server does not respond.
+func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
+	var v varz
+	if err := monitoring.Get(ctx, server, "/varz", &v); err == nil {
+		r.update(v, now)
+	}
+	return r.last
+}
+
+func (r *Reader) update(v varz, now time.Time) {
+	c := Config{Settings: map[string]string{"max_payload": strconv.Itoa(v.MaxPayload)}, RoutePort: v.Cluster.Port}
+	for name, limits := range sys.AppAccountsIn(v.Metadata) {
+		c.Settings["account "+string(name)] = sys.AppAccounts{name: limits}.String()
+		c.AccountsDisk += limits.Disk
+	}
+	for _, share := range sys.AppSharesIn(v.Metadata) {
+		c.Settings["share "+strconv.Quote(share.String())] = "on"
+	}
+	if !maps.Equal(c.Settings, r.last.Settings) {
+		r.changedAt = now
+	}
+	c.IsSettled = now.Sub(r.changedAt) >= settleTime
+	r.last = c
+}
+
+// CheckDisk warns if the accounts may store more than the bytes that the node's disk has for them. Streams with one replica can all
+// be on one node, so the whole limits count.
+func (c Config) CheckDisk(available int64) []bus.NodeFault {
+	if c.AccountsDisk <= available {
+		return nil
+	}
+	return []bus.NodeFault{{
+		Code: bus.FaultDiskOvercommitted,
+		What: fmt.Sprintf("the accounts may store %d MiB, more than the %d MiB that its disk has for them", c.AccountsDisk>>20, available>>20),
+		Next: "unibusctl account list",
+	}}
+}
+
+// Compare warns if a node has a setting that is not that of most nodes. all has the known configurations, by node.
+func Compare(node string, all map[string]Config) []bus.NodeFault {
+	own, isKnown := all[node]
+	if !isKnown {
+		return nil
+	}
+	anywhere := map[string]string{}
+	for _, c := range all {
+		if !c.IsSettled {
+			return nil
+		}
+		maps.Copy(anywhere, c.Settings)
+	}
+	var differences []string
+	for _, name := range slices.Sorted(maps.Keys(anywhere)) {
+		value := own.Settings[name]
+		nodesWith := map[string]int{}
+		for _, c := range all {
+			nodesWith[c.Settings[name]]++
+		}
+		switch {
+		case 2*nodesWith[value] > len(all):
+		case value == "":
+			differences = append(differences, "lacks "+name)
+		case nodesWith[value]+nodesWith[""] == len(all):
+			differences = append(differences, "also has "+name)
+		default:
+			differences = append(differences, "has another limit for "+name)
+		}
+	}
+	if len(differences) == 0 {
+		return nil
+	}
+	if more := len(differences) - maxNamed; more > 0 {
+		differences = append(differences[:maxNamed], fmt.Sprintf("and %d more", more))
+	}
+	return []bus.NodeFault{{
+		Code: bus.FaultConfigDiffers,
+		What: "its configuration differs from the others: it " + strings.Join(differences, ", "),
+		Next: "unibusctl cluster rollout reload",
+	}}
+}

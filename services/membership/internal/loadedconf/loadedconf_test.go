@@ -1,0 +1,65 @@
+package loadedconf
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus/sys"
+)
+
+const (
+	shop  = "shop:1024:128:20:250:500"
+	both  = shop + " ci:1024:128:20:250:500"
+	share = "from=shop to=ci subjects=sales.> as=shop.sales.>"
+)
+
+func loadedFor(age time.Duration, accounts, shares string, maxPayload int) Config {
+	v := varz{Metadata: map[string]string{sys.AppAccountsKey: accounts, sys.AppSharesKey: shares}, MaxPayload: maxPayload}
+	var r Reader
+	start := time.Now()
+	r.update(varz{}, start.Add(-time.Hour))
+	r.update(v, start)
+	r.update(v, start.Add(age))
+	return r.last
+}
+
+// Only the node that differs has a warning, and only once the difference has lasted.
+func TestCompare(t *testing.T) {
+	usual := loadedFor(time.Hour, both, share, 1)
+	for _, c := range []struct {
+		n1   Config
+		want string
+	}{
+		{usual, ""},
+		{loadedFor(20*time.Second, shop, share, 1), ""},
+		{loadedFor(30*time.Second, shop, share, 1), "it lacks account ci"},
+		{loadedFor(time.Hour, both+" new:1:1:1:1:1", share, 1), "it also has account new"},
+		{loadedFor(time.Hour, shop+" ci:1024:128:20:250:9", share, 1), "it has another limit for account ci"},
+		{loadedFor(time.Hour, both, "", 1), "it lacks share "},
+		{loadedFor(time.Hour, both, share, 2), "it has another limit for max_payload"},
+		{loadedFor(time.Hour, "", "", 2), "and 1 more"},
+	} {
+		all := map[string]Config{"n1": c.n1, "n2": usual, "n3": usual}
+		got := ""
+		for _, w := range Compare("n1", all) {
+			got += w.What
+		}
+		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%q, want %q", got, c.want)
+		}
+		if Compare("n2", all) != nil || Compare("older", all) != nil {
+			t.Errorf("%s: another node is blamed", c.want)
+		}
+	}
+}
+
+func TestCheckDisk(t *testing.T) {
+	c := loadedFor(0, both, "", 1)
+	if got := c.CheckDisk(2 << 30); got != nil {
+		t.Errorf("the accounts fit: %v", got)
+	}
+	if got := c.CheckDisk(1 << 30); len(got) != 1 || !strings.Contains(got[0].What, "2048 MiB, more than the 1024 MiB") {
+		t.Errorf("the accounts do not fit: %v", got)
+	}
+}
