@@ -146,14 +146,15 @@ func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error
 // because they have no quorum.
 func explainUnreachable(ctx context.Context, a *app) *bus.Error {
 	health, err := a.endpoints().Health(ctx)
-	if err != nil || !tooFewNodesRunning(health) {
+	verdict := nodes.Assess(nodes.Evidence{Health: health}, a.Now())
+	if err != nil || !verdict.TooFewRun() {
 		return nil
 	}
-	return quorumError(health)
+	return quorumError(verdict)
 }
 
-func quorumError(health []nodes.Health) *bus.Error {
-	return bus.E(bus.Unavailable, "%s", noQuorumMessage(health)).WithHint("unibusctl status")
+func quorumError(v nodes.Verdict) *bus.Error {
+	return bus.E(bus.Unavailable, "%s", v.DescribeQuorum()).WithHint("unibusctl status")
 }
 
 // durableHint returns advice on how to get a durable room. It suggests `room set ROOM --durable` unless that would be refused,

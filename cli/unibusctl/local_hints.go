@@ -71,6 +71,7 @@ func (rewrite hintRewriter) applyToHealth(health []nodes.Health) {
 	for i, h := range health {
 		health[i].Error = rewrite(h.Node, h.Error)
 		health[i].Hint = rewrite(h.Node, h.Hint)
+		health[i].Fix = rewrite(h.Node, h.Fix)
 	}
 }
 

@@ -127,7 +127,7 @@ func parseArgs(parsers ...valueParser) cli.BeforeFunc {
 	return func(c *cli.Context) error {
 		usage := strings.Fields(c.Command.ArgsUsage)
 		if n := c.NArg(); n < len(usage) && !strings.HasPrefix(usage[n], "[") {
-			return term.Usagef("%s is missing", strings.TrimSuffix(usage[n], "..."))
+			return term.MissingError(strings.TrimSuffix(usage[n], "..."))
 		}
 		for i, s := range c.Args().Slice() {
 			if err := parsers[min(i, len(parsers)-1)](c, s); err != nil {

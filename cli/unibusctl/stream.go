@@ -108,7 +108,7 @@ func watchFigures(ctx context.Context, a *app, show func(context.Context, *clien
 }
 
 func explainOlderNode(err error) error {
-	if bus.CodeOf(err) == bus.NotFound && strings.Contains(err.Error(), "no such route") {
+	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
 		return bus.E(bus.Unavailable, "the node runs an earlier release, which has no figures of streams and consumers").
 			WithHint("unibusctl cluster rollout upgrade")
 	}

@@ -162,7 +162,7 @@ func terminalScreens() map[string]func(a *app) error {
 		"pub": func(a *app) error { return a.Printf("%s", messaging.Receipt("alerts", 42)) },
 		"pub, two down": func(*app) error {
 			health, _ := fixtureCluster(2)
-			return quorumError(health)
+			return quorumError(nodes.Assess(nodes.Evidence{Health: health}, fixtureNow))
 		},
 		"history": func(a *app) error {
 			return errors.Join(a.PrintMessage(messaging.Heading(fixtureNow, 41, "ann", "text"), "deploy begins"),
@@ -372,7 +372,7 @@ func TestNextStepIsNotCircular(t *testing.T) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
-	steps := nextSteps(a, []nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
+	steps := nextSteps(a, nodes.Verdict{Problems: []nodes.Problem{{Next: "unibusctl cluster status"}}}, oneDown)
 	if slices.Contains(steps, "unibusctl cluster status") {
 		t.Errorf("cluster status proposes itself: %q", steps)
 	}
@@ -381,9 +381,8 @@ func TestNextStepIsNotCircular(t *testing.T) {
 // A node that answers, but no longer reports to the others, shows no free space: its disk may have filled since.
 func TestDiskFreeOfASilentNode(t *testing.T) {
 	for status, want := range map[bus.NodeStatus]string{bus.NodeServing: "2.0 GiB", bus.NodeUnresponsive: ""} {
-		n := nodeView{report: &bus.ClusterNode{Status: status, Space: bus.NodeSpace{Free: 2 << 30}}}
-		n.health.Reached = true
-		if got := n.diskFree(); got != want {
+		n := nodes.NodeVerdict{State: nodes.NotReady, Report: &bus.ClusterNode{Status: status, Space: bus.NodeSpace{Free: 2 << 30}}}
+		if got := diskFree(n); got != want {
 			t.Errorf("%s: %q, want %q", status, got, want)
 		}
 	}

@@ -146,6 +146,7 @@ func (s *Session) CheckCA() error {
 			return &term.UsageError{
 				Problem: "the CA is not known: set --ca FILE, or --ca-pin HEX as unibusctl invite create prints it",
 				Next:    "ask the person who invited you for the whole command",
+				Kind:    term.MissingProfile,
 			}
 		}
 		if s.CA == bus.SystemCA {

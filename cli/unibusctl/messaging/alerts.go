@@ -84,7 +84,8 @@ func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() tim
 func requireAlertRoom(r *client.Room) error {
 	switch {
 	case r.IsState():
-		return bus.E(bus.Conflict, "room %s keeps only the latest state, so it has no alerts", r.ID())
+		return bus.E(bus.Conflict, "room %s keeps only the latest state, so it has no alerts", r.ID()).
+			WithRoomReason(bus.ReasonNotDurable, r.ID())
 	case r.Durable():
 		return nil
 	}

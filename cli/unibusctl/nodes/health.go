@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"encoding/json"
@@ -16,7 +17,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/healthz"
 )
 
 // Health is one node's response at /healthz.
@@ -49,6 +50,33 @@ type Health struct {
 	NoAuthService bool `json:"no_auth_service,omitempty"`
 	// EmptyStart is set until a node that has begun with an empty store knows that its interest streams are whole.
 	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
+
+	// Releases up to level 10 send none of these.
+	Reason   string            `json:"reason,omitempty"` // the code of Error
+	Fix      string            `json:"fix,omitempty"`    // the command with which Error ends
+	Overview *healthz.Overview `json:"overview,omitempty"`
+
+	HasTimedOut bool `json:"-"`
+}
+
+// Name returns the name of the node, or else its address.
+func (h Health) Name() string { return cmp.Or(h.Node, strings.TrimPrefix(h.URL, "https://")) }
+
+// fault returns the node's error, and apart from it the command that helps.
+func (h Health) fault() bus.NodeFault {
+	f := bus.NodeFault{What: strings.TrimSuffix(h.Error, ": "+h.Fix), Next: h.Fix}
+	if h.Reason == "" {
+		f = healthz.SplitFix(h.Error)
+	}
+	f.Next = cmp.Or(f.Next, h.Hint)
+	return f
+}
+
+func (h Health) lacksServer() bool {
+	if h.Reason == "" {
+		return h.Error == "not connected to the own nats-server"
+	}
+	return h.Reason == healthz.ReasonNoServer
 }
 
 // renewThreshold is the remaining lifetime at which a certificate is due for
@@ -57,31 +85,22 @@ const renewThreshold = 30 * 24 * time.Hour
 
 // Problem returns the node's current error, or else a warning that its certificate expires soon, or "".
 func (h Health) Problem(now time.Time) string {
-	if h.Error == "" && h.Until != nil && h.Until.Sub(now) < renewThreshold {
-		return fmt.Sprintf("its certificate expires on %s: %s", h.Until.Format(time.DateOnly), RenewCommand(h.Node))
+	if w := h.certificateWarning(now); h.Error == "" && w.What != "" {
+		return w.What + ": " + w.Next
 	}
 	return h.Error
+}
+
+func (h Health) certificateWarning(now time.Time) bus.NodeFault {
+	if h.Until == nil || h.Until.Sub(now) >= renewThreshold {
+		return bus.NodeFault{}
+	}
+	return bus.NodeFault{What: "its certificate expires on " + h.Until.Format(time.DateOnly), Next: RenewCommand(h.Node)}
 }
 
 // RenewCommand returns the command that renews the certificates of a node.
 func RenewCommand(node string) string {
 	return bus.Command("unibusctl pki renew --node %s --dir pki --inventory nodes.env", node)
-}
-
-// QuorumHint returns advice for the case that exactly two of three nodes are reachable and neither is ready. Otherwise it
-// returns "". One of the two may have an empty store: such a server does not count toward a quorum until it has recovered its
-// data, which itself needs a quorum.
-func QuorumHint(nodes []Health) string {
-	reached := 0
-	for _, n := range nodes {
-		if n.Reached {
-			reached++
-		}
-	}
-	if CountReady(nodes) > 0 || reached != 2 || len(nodes) != 3 {
-		return ""
-	}
-	return " (if one of the two has an empty store, start the third node too, even an empty one)"
 }
 
 // NextCommand returns a suggested command for the first node that is not ready.
@@ -90,8 +109,8 @@ func NextCommand(nodes []Health) string {
 		if h.Hint != "" {
 			return h.Hint
 		}
-		if _, command, named := strings.Cut(h.Error, ": unibusctl "); named && !h.Ready {
-			return "unibusctl " + command
+		if next := h.fault().Next; next != "" && !h.Ready {
+			return next
 		}
 	}
 	return "unibusctl cluster wait"
@@ -138,6 +157,10 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	resp, err := client.Do(req)
 	if err != nil {
 		h.Error = err.Error()
+		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+			h.HasTimedOut = true
+			h.Error = fmt.Sprintf("no answer within %s", client.Timeout)
+		}
 		if why := bus.CertificateError(url, err); why != nil {
 			h.Error = why.Msg
 			h.Hint = why.Hint
@@ -209,6 +232,11 @@ type StreamHealth struct {
 	Error string `json:"error"`
 }
 
+// IsCurrent reports whether the stream works, and all its replicas are current.
+func (s StreamHealth) IsCurrent() bool {
+	return s.Error == "" && s.Leader != "" && s.FollowersCurrent >= stream.Replicas-1
+}
+
 // Streams reads the health of every stream. It connects with the key ops.
 func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(streamsTimeout))
@@ -242,93 +270,4 @@ func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 	}
 	defer nc.Close()
 	return stream.ProbeAll(ctx, nc)
-}
-
-// EvaluateHealth summarizes the health of nodes and streams as a Nagios exit code and status line. writes holds the errors
-// from ProbeWrites.
-func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
-	ready := CountReady(nodes)
-	reached := 0
-	var down []string
-	for _, n := range nodes {
-		if n.Reached {
-			reached++
-		}
-		if !n.Ready {
-			name := n.Node
-			if name == "" {
-				name = n.URL
-			}
-			down = append(down, name+": "+n.Error)
-		}
-	}
-	switch {
-	case reached == 0:
-		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
-	case ready == 0:
-		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
-	}
-	for _, s := range streams {
-		if s.Error != "" {
-			return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + s.Error}
-		}
-	}
-	for name, err := range writes {
-		return term.CheckResult{
-			Code: int(term.Critical),
-			Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name,
-				bus.ShellLiteral(err.Error())),
-		}
-	}
-	if ready < len(nodes) {
-		return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
-			strings.Join(down, "; "))}
-	}
-	for _, s := range streams {
-		if s.FollowersCurrent < stream.Replicas-1 || s.Leader == "" {
-			return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
-				s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)}
-		}
-	}
-	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
-}
-
-// EvaluateServing returns a warning if a ready node reports a problem. [EvaluateHealth] ignores such problems, because they must
-// not stop a rollout.
-func EvaluateServing(nodes []Health) term.CheckResult {
-	var troubled []string
-	for _, n := range nodes {
-		if n.Ready && n.Error != "" {
-			troubled = append(troubled, n.Node+": "+n.Error)
-		}
-	}
-	if len(troubled) == 0 {
-		return term.CheckResult{}
-	}
-	return term.CheckResult{Code: int(term.Warning), Line: "WARNING: " + strings.Join(troubled, "; ")}
-}
-
-// LoginsFail reports whether all ready nodes agree that no auth service works. A single node's word is not enough, because it
-// may not yet have seen an auth service that has just started.
-func LoginsFail(nodes []Health) bool {
-	knowsAuthService := func(n Health) bool { return n.Ready && !n.NoAuthService }
-	return CountReady(nodes) > 0 && !slices.ContainsFunc(nodes, knowsAuthService)
-}
-
-// Outage describes what does not work for users although nodes may serve, or returns "".
-func Outage(nodes []Health) string {
-	if LoginsFail(nodes) {
-		return "no auth service works, so nobody can connect"
-	}
-	most := 0
-	for _, n := range nodes {
-		most = max(most, n.UnavailableStreams)
-	}
-	switch most {
-	case 0:
-		return ""
-	case 1:
-		return "1 stream of rooms or files does not work"
-	}
-	return fmt.Sprintf("%d streams of rooms or files do not work", most)
 }

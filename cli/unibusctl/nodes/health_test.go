@@ -121,16 +121,16 @@ func TestUnlessPurged(t *testing.T) {
 }
 
 // A problem on a ready node is a warning, but does not stop a rollout.
-func TestEvaluateServing(t *testing.T) {
+func TestWarningStopsNoRollout(t *testing.T) {
 	up := Health{Node: "n1", Reached: true, Ready: true}
 	troubled := Health{
 		Node: "n2", Reached: true, Ready: true,
 		Error: "no auth service",
 	}
-	if got := EvaluateServing([]Health{up, troubled}); got.Code != 1 || got.Line != "WARNING: n2: no auth service" {
+	if got := Assess(Evidence{Health: []Health{up, troubled}}, time.Now()).Check(); got.Code != 1 || got.Line != "WARNING: n2: no auth service" {
 		t.Errorf("%+v", got)
 	}
-	if got := EvaluateServing([]Health{up, up}); got.Code != 0 {
+	if got := Assess(Evidence{Health: []Health{up, up}}, time.Now()).Check(); got.Code != 0 {
 		t.Errorf("without a problem: %+v", got)
 	}
 	if got := EvaluateHealth([]Health{up, troubled}, nil, nil); got.Code != 0 {

@@ -215,7 +215,7 @@ func (l *commandLine) validate() error {
 	}
 	for _, f := range leaf.Flags {
 		if isRequired(f) && !l.seenFlags[f] {
-			return Usagef("--%s is missing", f.Names()[0])
+			return MissingError("--" + f.Names()[0])
 		}
 	}
 	if leaf.ArgsUsage == "" && len(l.args) > 0 {
@@ -223,14 +223,16 @@ func (l *commandLine) validate() error {
 		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {
 			why = ""
 		}
-		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasteErrorHint(l.args...), why))
+		return &UsageError{Problem: "unexpected argument " + Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), why), Kind: ExtraArgument}
 	}
 	if most := len(strings.Fields(leaf.ArgsUsage)); len(l.args) > most && !strings.Contains(leaf.ArgsUsage, "...") {
+		kind := ExtraArgument
 		why := l.pasteErrorHint(l.args...)
 		if why == "" && strings.Contains(leaf.ArgsUsage, "TEXT") {
 			why = ": put TEXT in quotes"
+			kind = UnquotedText
 		}
-		return Usagef("unexpected argument %s%s", Quote(l.args[most]), why)
+		return &UsageError{Problem: "unexpected argument " + Quote(l.args[most]) + why, Kind: kind}
 	}
 	return nil
 }

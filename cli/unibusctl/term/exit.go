@@ -28,7 +28,29 @@ var exitMeanings = map[int]string{
 }
 
 // UsageError is a command line that cannot be run as written.
-type UsageError struct{ Problem, Next string }
+type UsageError struct {
+	Problem, Next string
+
+	Kind UsageKind // zero for most errors
+	Name string    // what is missing, such as USER or --sign-pub
+}
+
+// UsageKind is the code of a UsageError for which a caller may know better advice.
+type UsageKind int
+
+// The kinds of usage errors.
+const (
+	MissingArgument UsageKind = iota + 1 // or a required flag
+	MissingProfile                       // the CA or the identity, which a profile would supply
+	ExtraArgument
+	UnquotedText   // an extra argument that is probably a part of TEXT
+	UnknownCommand // without a suggestion
+)
+
+// MissingError returns the error for a missing argument or required flag.
+func MissingError(name string) error {
+	return &UsageError{Problem: name + " is missing", Kind: MissingArgument, Name: name}
+}
 
 func (e *UsageError) Error() string { return e.Problem }
 
@@ -78,10 +100,10 @@ func ExitCode(err error) int {
 func Args(c *cli.Context, names ...string) ([]string, error) {
 	args := c.Args().Slice()
 	if len(args) < len(names) {
-		return nil, Usagef("%s is missing", names[len(args)])
+		return nil, MissingError(names[len(args)])
 	}
 	if len(args) > len(names) {
-		return nil, Usagef("unexpected argument %q", args[len(names)])
+		return nil, &UsageError{Problem: fmt.Sprintf("unexpected argument %q", args[len(names)]), Kind: ExtraArgument}
 	}
 	return args, nil
 }

@@ -182,7 +182,10 @@ func (l *commandLine) unknownCommand(word string) error {
 		}
 	}
 	slices.Sort(names)
-	return &UsageError{Problem: problem + cmp.Or(l.pasteErrorHint(word), suggestTypo(word, names))}
+	if suggestion := cmp.Or(l.pasteErrorHint(word), suggestTypo(word, names)); suggestion != "" {
+		return &UsageError{Problem: problem + suggestion}
+	}
+	return &UsageError{Problem: problem, Kind: UnknownCommand}
 }
 
 // findNestedCommands returns the commands one level further down that match verb. For example, it finds "room ack" for "ack".

@@ -23,6 +23,7 @@ const (
 
 // clusterView is the data of the cluster page.
 type clusterView struct {
+	State          nodes.ClusterState  `json:"state"`
 	Summary        string              `json:"say"`   // the summary in one sentence
 	ShortSummary   string              `json:"short"` // the summary in two words; empty: no problem
 	Down           bool                `json:"off"`   // no node serves
@@ -56,8 +57,6 @@ type nodeStatus struct {
 	Label  string     `json:"word"`
 	Detail string     `json:"more"`
 	Since  *time.Time `json:"since,omitempty"`
-
-	serving bool // a degraded node may still serve
 }
 
 // problem is a cluster problem shown in the web UI, with the commands that repair it.
@@ -101,41 +100,42 @@ func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
 }
 
-// nodeReports combines what one node reports about itself with what another node reports about it.
-type nodeReports struct {
-	name       string
-	health     *nodes.Health    // its own answer; nil: its address is not known
-	peerReport *bus.ClusterNode // what another node reports about it; nil: no report
-}
-
-// buildClusterView computes the cluster page from what the nodes report about themselves (health) and about each
-// other (cluster). local means that all nodes run on this machine.
+// buildClusterView shows the verdict on what the nodes report about themselves (health) and about each other (cluster, which may be
+// nil). local means that all nodes run on this machine.
 func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time, local bool) clusterView {
-	all := combineReports(health, cluster)
 	view := clusterView{
-		Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
+		Summary: "Loading…", Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
 		Disks: []diskUsage{}, Streams: []streamUsage{}, IsLocal: local,
 	}
-	var serving, reachable int
-	for _, n := range all {
-		status, fault := n.evaluate()
-		if status.serving {
-			serving++
-		}
-		if status.State != stateDown {
-			reachable++
-		}
-		view.Nodes = append(view.Nodes, status)
-		if fault != nil {
-			view.Problems = append(view.Problems, *fault)
+	if len(health) == 0 {
+		return view
+	}
+	verdict := nodes.Assess(nodes.Evidence{Health: health, Report: cluster}, now)
+	all := verdict.Nodes
+	for i, n := range all {
+		if n.Health != nil && n.Health.Node == "" {
+			all[i].Name = nameFromURL(n.Health.URL)
 		}
 	}
-	view.Down = serving == 0 && len(all) > 0
-	view.HasNoQuorum = view.Down || 2*reachable < len(all) // a node that still serves will lose its lease soon
-	view.setSummary(reachable)
+	view.State = verdict.State
+	view.Down = verdict.Serving() == 0
+	view.HasNoQuorum = view.Down || verdict.TooFewRun()
+	view.Summary, view.ShortSummary = summarize(verdict)
+	var warnings []problem
+	for _, n := range all {
+		view.Nodes = append(view.Nodes, showNode(n))
+		for i, p := range n.Problems {
+			if i == 0 && p.Kind != nodes.ProblemWarning {
+				view.Problems = append(view.Problems, showFailure(n, p))
+			} else {
+				warnings = append(warnings, showWarning(n.Name, p))
+			}
+		}
+	}
+	down := len(verdict.NodesIn(nodes.Down))
 	if view.HasNoQuorum {
-		view.mergeQuorumLoss(len(all) - reachable)
-	} else if nodes.LoginsFail(health) {
+		view.mergeQuorumLoss(down)
+	} else if verdict.State == nodes.NoLogins {
 		view.addLoginFailure(all)
 	}
 	switch {
@@ -144,50 +144,26 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 			view.Problems[i].RunOn = ""
 			view.Problems[i].Commands = []string{"unibusctl local up"}
 		}
-	case reachable == 0 && len(all) > 0:
+	case verdict.State == nodes.NoAnswer:
 		view.setUnreachable(all)
 	}
-	view.addWarnings(all, cluster, now)
+	view.addClusterProblems(verdict)
+	view.Problems = append(view.Problems, warnings...)
 	view.setMetrics(all, now)
 	return view
 }
 
 // addLoginFailure puts the loss of all auth services first. By itself, each node reports only a warning
 // about its own auth service.
-func (v *clusterView) addLoginFailure(all []nodeReports) {
-	v.Summary = "Nobody can connect."
-	v.ShortSummary = "no logins"
+func (v *clusterView) addLoginFailure(all []nodes.NodeVerdict) {
 	v.Problems = slices.Insert(v.Problems, 0, problem{
 		Nodes: nodeNames(all), Title: "No auth service works", Impact: "Open connections continue, and new ones time out.",
 		Commands: []string{"systemctl status unibus-authcallout"}, RunOn: strings.Join(nodeNames(all), " and "),
 	})
 }
 
-// combineReports pairs the two reports about each node. cluster may be nil.
-func combineReports(health []nodes.Health, cluster *bus.Cluster) (all []nodeReports) {
-	allNamed := true
-	for i, h := range health {
-		all = append(all, nodeReports{name: cmp.Or(h.Node, nameFromURL(h.URL)), health: &health[i]})
-		allNamed = allNamed && h.Node != ""
-	}
-	if cluster != nil {
-		for i, node := range cluster.Nodes {
-			at := slices.IndexFunc(all, func(n nodeReports) bool { return n.name == node.Node })
-			if at < 0 {
-				at = len(all)
-				all = append(all, nodeReports{name: node.Node})
-			}
-			all[at].peerReport = &cluster.Nodes[i]
-		}
-	}
-	if allNamed { // otherwise they stay in the order of the settings
-		slices.SortFunc(all, func(a, b nodeReports) int { return cmp.Compare(a.name, b.name) })
-	}
-	return all
-}
-
 // setUnreachable says that no node answers without blaming the nodes, because the fault may be in the local network.
-func (v *clusterView) setUnreachable(all []nodeReports) {
+func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
 	v.Summary = "This machine reaches no node."
 	v.ShortSummary = "no connection"
 	for i := range v.Nodes {
@@ -200,35 +176,34 @@ func (v *clusterView) setUnreachable(all []nodeReports) {
 	}}
 }
 
-// addWarnings adds the warnings of the nodes, and the limits that will soon be reached. cluster may be nil.
-func (v *clusterView) addWarnings(all []nodeReports, cluster *bus.Cluster, now time.Time) {
-	if cluster == nil {
-		return
-	}
-	for _, n := range all {
-		if n.peerReport == nil {
-			continue
+// addClusterProblems adds the problems that are not those of one node.
+func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
+	for _, p := range verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit) {
+		shown := problem{Nodes: p.Nodes, Warn: true, Title: beginSentence(p.What, verdict), Commands: []string{term.Printable(p.Next)}}
+		if len(p.Nodes) == 0 {
+			shown.Nodes = nodeNames(verdict.Nodes)
 		}
-		for _, warning := range n.peerReport.Warnings {
-			v.Problems = append(v.Problems, problemFromFault(n.name, warning))
+		if p.Kind == nodes.ProblemCut { // no command repairs it
+			shown.Impact = "Messages between their clients can be lost. " + beginSentence(p.Next, verdict) + "."
+			shown.Commands = []string{}
 		}
-	}
-	for _, limit := range cluster.Limits {
-		if !limit.IsFullSoon(now) {
-			continue
-		}
-		what := term.Printable(limit.String())
-		v.Problems = append(v.Problems, problem{
-			Nodes: nodeNames(all), Warn: true, Title: strings.ToUpper(what[:1]) + what[1:],
-			Commands: []string{term.Printable(limit.Next)},
-		})
+		v.Problems = append(v.Problems, shown)
 	}
 }
 
-func nodeNames(all []nodeReports) []string {
+// beginSentence makes a text printable, and gives it a capital unless it begins with the name of a node.
+func beginSentence(text string, verdict nodes.Verdict) string {
+	text = term.Printable(text)
+	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), first) {
+		return text
+	}
+	return strings.ToUpper(text[:1]) + text[1:]
+}
+
+func nodeNames(all []nodes.NodeVerdict) []string {
 	out := make([]string, len(all))
 	for i, n := range all {
-		out[i] = n.name
+		out[i] = n.Name
 	}
 	return out
 }
@@ -248,6 +223,7 @@ func nameFromURL(url string) string {
 // is the number of nodes that are down.
 func (v *clusterView) mergeQuorumLoss(downCount int) {
 	merged := problem{
+		Nodes: []string{}, Commands: []string{},
 		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
 	}
 	if downCount > 0 {
@@ -276,64 +252,55 @@ const oneNodeDownImpact = "Clients fail over to the other nodes. One more failur
 
 func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
 
-// evaluate returns the node's status and its problem, if any. The node's own health response takes precedence over other
-// nodes' reports, because those take a few seconds to mark a node as unresponsive.
-func (n nodeReports) evaluate() (nodeStatus, *problem) {
-	unhealthy := func(state, label, title, impact, command string) (nodeStatus, *problem) {
-		return nodeStatus{Name: n.name, State: state, Label: label}, &problem{
-			Nodes: []string{n.name}, Warn: state == stateDegraded, Title: title, Impact: impact, RunOn: n.name,
-			Commands: []string{command},
+func showNode(n nodes.NodeVerdict) nodeStatus {
+	status := nodeStatus{Name: n.Name, State: stateDegraded, Label: n.State.String()}
+	switch {
+	case n.State == nodes.Down:
+		status.State = stateDown
+	case len(n.Problems) > 0 && n.Problems[0].Kind == nodes.ProblemFault:
+		status.Label = "degraded"
+		status.Detail = n.Problems[0].What
+	case n.State != nodes.Serving:
+	case n.Report == nil:
+		status.State, status.Label = stateHealthy, "healthy"
+	case n.Report.MetaLeader:
+		status.State, status.Label = stateLeader, "leader"
+	default:
+		status.State, status.Label = stateHealthy, "up to date"
+	}
+	return status
+}
+
+// showFailure shows the problem for which a node does not serve, or should not.
+func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
+	onNode := func(title, impact, command string) problem {
+		return problem{
+			Nodes: []string{n.Name}, Warn: n.State != nodes.Down, Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
 		}
 	}
-	const (
-		startNode   = "sudo systemctl start unibus.target"
-		startServer = "sudo systemctl start unibus-nats"
-		showLog     = "journalctl -u unibus-membership -n 50"
-	)
-	own := n.health
-	peer := n.peerReport
+	shown := showWarning(n.Name, p)
 	switch {
-	case own != nil && !own.Reached:
-		return unhealthy(stateDown, "down", n.name+" does not answer", oneNodeDownImpact, startNode)
-	case own != nil && !own.Ready && strings.Contains(own.Error, "own nats-server"):
-		return unhealthy(stateDown, "down", "The server on "+n.name+" does not answer", oneNodeDownImpact, startServer)
-	case peer != nil && len(peer.Faults) > 0:
-		return n.evaluateFault(peer.Faults[0])
-	case own != nil && !own.Ready:
-		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(own.Error), showLog)
-	case own == nil && peer.Status == bus.NodeUnresponsive:
-		return unhealthy(stateDown, "unreachable", "No heartbeat from "+n.name, oneNodeDownImpact, startNode)
-	case own == nil && peer.Status != bus.NodeServing:
-		return unhealthy(stateDegraded, "not ready", n.name+" is not ready", term.Printable(peer.Why), showLog)
-	case peer == nil:
-		return nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}, nil
-	case peer.MetaLeader:
-		return nodeStatus{Name: n.name, State: stateLeader, Label: "leader", serving: true}, nil
+	case p.Kind == nodes.ProblemNoServer:
+		return onNode("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
+	case n.State == nodes.Down:
+		return onNode(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
+	case p.Kind == nodes.ProblemSilent:
+		shown.Impact = "Other nodes still hear it."
+	case p.Kind == nodes.ProblemNotReady && p.Next == "":
+		return onNode(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
+	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving:
+		shown.Impact = "It stays in service, because the others could not do without it."
+	case p.Kind == nodes.ProblemFault:
+		shown.Impact = "It has left service, and returns by itself after the repair."
 	}
-	return nodeStatus{Name: n.name, State: stateHealthy, Label: "up to date", serving: true}, nil
+	return shown
 }
 
-// evaluateFault is evaluate for a node that has reported a fault.
-func (n nodeReports) evaluateFault(fault bus.NodeFault) (nodeStatus, *problem) {
-	isReady := n.health == nil || n.health.Ready
-	status := nodeStatus{
-		Name: n.name, State: stateDegraded, Label: "degraded", Detail: fault.What,
-		serving: isReady && n.peerReport.Status == bus.NodeServing,
-	}
-	p := problemFromFault(n.name, fault)
-	p.Impact = "It has left service, and returns by itself after the repair."
-	if status.serving {
-		p.Impact = "It stays in service, because the others could not do without it."
-	}
-	return status, &p
-}
-
-// problemFromFault converts a fault that a node reports about itself into a warning. The command in f.Next
-// ends with ", on NODE" unless it can run anywhere.
-func problemFromFault(node string, f bus.NodeFault) problem {
-	command, runOn, _ := strings.Cut(term.Printable(f.Next), ", on ")
+// showWarning shows a problem in the node's words. The command in p.Next ends with ", on NODE" unless it can run anywhere.
+func showWarning(node string, p nodes.Problem) problem {
+	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
 	return problem{
-		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(f.What), RunOn: runOn, Commands: []string{command},
+		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
 	}
 }
 
@@ -345,44 +312,29 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// setSummary sets Summary and ShortSummary. reachable is the number of nodes that are not down.
-func (v *clusterView) setSummary(reachable int) {
-	var bad []nodeStatus
-	for _, s := range v.Nodes {
-		if !s.isHealthy() {
-			bad = append(bad, s)
-		}
-	}
-	names := make([]string, len(bad))
-	for i, s := range bad {
-		names[i] = s.Name
-	}
-	list := strings.Join(names, " and ")
-	switch {
-	case len(v.Nodes) == 0:
-		v.Summary = "Loading…"
-	case len(bad) == 0 && len(v.Nodes) == 1:
-		v.Summary = v.Nodes[0].Name + " is healthy."
-	case len(bad) == 0:
-		v.Summary = fmt.Sprintf("All %d nodes are healthy.", len(v.Nodes))
-	case reachable == 0:
-		v.Summary = "No node answers."
-		v.ShortSummary = "no answer"
-	case v.Down:
-		v.Summary = "No quorum. The cluster fails closed."
-		v.ShortSummary = "no quorum"
-	case len(bad) > 1 && slices.ContainsFunc(bad, func(s nodeStatus) bool { return s.serving }):
-		v.Summary = list + " have problems."
-		v.ShortSummary = fmt.Sprint(len(bad), " faulty")
-	case len(bad) > 1:
-		v.Summary = list + " are out of service."
-		v.ShortSummary = fmt.Sprint(len(bad), " down")
-	case bad[0].State == stateDown:
-		v.Summary = list + " is down. The cluster is still available."
-		v.ShortSummary = list + " down"
+// summarize returns the verdict in a sentence, and in two words unless all is well.
+func summarize(v nodes.Verdict) (summary, short string) {
+	headline := beginSentence(v.Headline(), v) + "."
+	missing := v.Missing()
+	switch v.State {
+	case nodes.NoAnswer:
+		return headline, "no answer"
+	case nodes.NoQuorum, nodes.NoneReady:
+		return "No quorum. The cluster fails closed.", "no quorum"
+	case nodes.MinorityReady:
+		return strings.Join(nodeNames(missing), " and ") + " are out of service.", fmt.Sprint(len(missing), " down")
+	case nodes.NoLogins:
+		return "Nobody can connect.", "no logins"
+	case nodes.StreamsFail:
+		return headline, "streams fail"
+	case nodes.LinkFails:
+		return headline, "faulty link"
+	case nodes.NodeMissing:
+		return headline + " The cluster is still available.", missing[0].Name + " " + missing[0].State.String()
+	case nodes.HasWarnings:
+		return headline, plural(len(v.Problems), "problem")
 	default:
-		v.Summary = list + " is degraded."
-		v.ShortSummary = list + " " + bad[0].Label
+		return headline, ""
 	}
 }
 
@@ -403,7 +355,7 @@ var certificatePurposes = map[string]string{"server": "users", "api": "API clien
 
 // setMetrics sets the certificates, disks and streams. It skips nodes that
 // are down, because nothing is known about them.
-func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
+func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
 	daysLeft := map[string]map[string]int{} // by the role of the certificate, and by node
 	addExpiry := func(role, node string, at time.Time) {
 		if daysLeft[role] == nil {
@@ -415,18 +367,18 @@ func (v *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		if v.Nodes[i].State == stateDown {
 			continue
 		}
-		if n.health != nil && n.health.Until != nil {
-			addExpiry("api", n.name, *n.health.Until)
+		if n.Health != nil && n.Health.Until != nil {
+			addExpiry("api", n.Name, *n.Health.Until)
 		}
-		if n.peerReport == nil {
+		if n.Report == nil {
 			continue
 		}
-		for _, c := range n.peerReport.Certificates {
-			addExpiry(c.Role, n.name, c.NotAfter)
+		for _, c := range n.Report.Certificates {
+			addExpiry(c.Role, n.Name, c.NotAfter)
 		}
-		v.Disks = append(v.Disks, diskUsage{n.name, n.peerReport.Space})
-		for _, s := range n.peerReport.Streams {
-			v.Streams = append(v.Streams, describeStream(s, n.name))
+		v.Disks = append(v.Disks, diskUsage{n.Name, n.Report.Space})
+		for _, s := range n.Report.Streams {
+			v.Streams = append(v.Streams, describeStream(s, n.Name))
 		}
 	}
 	slices.SortFunc(v.Streams, func(a, b streamUsage) int {

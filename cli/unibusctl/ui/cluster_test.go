@@ -82,14 +82,14 @@ func TestBuildClusterView(t *testing.T) {
 		"a disk": {health: []nodes.Health{
 			healthy("n1"), healthy("n2"),
 			notReady("n3", "this node has left service: its disk takes no writes"),
-		}, known: sickDisk, say: "n3 is degraded.", is: "leads ok sick", on: "n3", next: "dmesg --level=err"},
+		}, known: sickDisk, say: "n3 is not ready. The cluster is still available.", is: "leads ok sick", on: "n3", next: "dmesg --level=err"},
 		"full in weeks": {
 			health: []nodes.Health{healthy("n1"), healthy("n2"), healthy("n3")}, known: fills,
-			say: "All 3 nodes are healthy.", is: "ok ok ok", next: "unibusctl room list",
+			say: "All 3 nodes are serving, with 1 problem.", is: "ok ok ok", next: "unibusctl room list",
 		},
 		"full disks": {
 			health: []nodes.Health{healthy("n1"), healthy("n2"), healthy("n3")}, known: allFull,
-			say: "n1 and n2 and n3 have problems.", is: "sick sick sick", on: "the node", next: "df",
+			say: "All 3 nodes are serving, with 3 problems.", is: "sick sick sick", on: "the node", next: "df",
 		},
 		"no quorum": {
 			health: []nodes.Health{notReady("n1", "no lease: no quorum"), dead("n2"), dead("n3")},

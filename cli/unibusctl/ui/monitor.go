@@ -123,9 +123,6 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	for i, h := range health {
 		health[i].Node = m.server.prefs.nodeName(h.URL, h.Node)
 	}
-	if cluster != nil {
-		nodes.NameSilent(health, cluster.Nodes)
-	}
 	now := m.server.now()
 	view := buildClusterView(health, cluster, now, m.local)
 	m.trackChanges(view.Nodes, now)

@@ -1,0 +1,52 @@
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/nodes/nodestest"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// status and cluster check give the verdicts of the table. The test of this name in package ui does that for the web UI.
+func TestOneVerdict(t *testing.T) {
+	headlines := map[string]int{"OK": 0, "WARNING": 1, "DEGRADED": 1, "CRITICAL": 2, "DOWN": 2, "UNKNOWN": 3}
+	nodestest.Run(t, func(t *testing.T, c nodestest.Case) {
+		env := map[string]string{"UNIBUS_API_URL": strings.Join(c.Reach.API, ","), "UNIBUS_CA": c.Reach.CA, "UNIBUS_IDENTITY": c.SeedFile}
+		run := func(a *app, want int, args ...string) {
+			a.Getenv, a.Now, a.rand = func(name string) string { return env[name] }, time.Now, rand.Reader
+			if code := a.run(t.Context(), args); code != want {
+				t.Errorf("%s exits with %d, want %d", args, code, want)
+			}
+		}
+
+		a, screen := terminalApp()
+		a.Err = term.NewScreen(io.Discard)
+		run(a, c.StatusCode, "status")
+		shown := strings.Join(strings.Fields(screen.String()), " ")
+		word, _, _ := strings.Cut(shown, ":")
+		if code, isKnown := headlines[word]; !isKnown || code != c.CheckCode || !strings.Contains(shown, c.Words) {
+			t.Errorf("status lacks severity %d or %q:\n%s", c.CheckCode, c.Words, screen)
+		}
+
+		a, out, _ := testApp()
+		run(a, c.CheckCode, "cluster", "check", "--json")
+		var doc struct {
+			Line    string
+			Verdict nodes.Verdict
+		}
+		if err := json.Unmarshal(out.Bytes(), &doc); err != nil || doc.Verdict.State != c.State || !strings.Contains(doc.Line, c.Words) {
+			t.Errorf("cluster check lacks %s or %q: %+v, %v", c.State, c.Words, doc, err)
+		}
+
+		if c.StatusCode == 0 { // no warning holds it
+			a, _, _ = testApp()
+			run(a, 0, "cluster", "wait")
+		}
+	})
+}
