@@ -235,7 +235,7 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 		return bus.E(bus.Internal, "the response is not from unibus%s, with status %d", what, status).
 			WithHint("unibusctl env shows the address in use")
 	}
-	e := &bus.Error{Code: bus.Code(name), Msg: p.Detail, Hint: p.Hint, Err: why}
+	e := &bus.Error{Code: bus.Code(name), Msg: p.Detail, Hint: p.Hint, Err: why, Reason: p.Reason, Room: p.Room}
 	if !slices.Contains([]bus.Code{
 		bus.Invalid, bus.Unauthenticated, bus.Forbidden, bus.NotFound, bus.Conflict,
 		bus.Unavailable,

@@ -355,7 +355,8 @@ func errRevoked(k bus.UserKey) error {
 }
 
 func errSuspended(k bus.UserKey) error {
-	return bus.E(bus.Unauthenticated, "%s is suspended", k).WithHint("ask an admin: unibusctl user resume %s", k)
+	return bus.E(bus.Unauthenticated, "%s is suspended", k).
+		WithReason(bus.ReasonSuspended).WithHint("ask an admin: unibusctl user resume %s", k)
 }
 
 // checkConnected returns an error if the Conn is not connected. If the Conn is moving to a new NATS connection, it
@@ -390,7 +391,7 @@ func (c *Conn) retryWhileDisconnected(ctx context.Context, do func() error) erro
 		case state.status == Revoked:
 			return errRevoked(c.key)
 		case ctx.Err() != nil:
-			return bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).
+			return bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).WithReason(bus.ReasonUnreachable).
 				WithHint("unibusctl cluster status")
 		case errors.Is(err, nats.ErrMaxPayload):
 			return bus.E(bus.Invalid, "the message is larger than the servers accept: %w", err)

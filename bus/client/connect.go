@@ -146,7 +146,7 @@ func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serve
 		return nil, bus.E(bus.Unauthenticated, "the servers refuse to authenticate %s: %w", c.key, err).
 			WithHint("unibusctl user show %s", c.key)
 	}
-	return nil, bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).
+	return nil, bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).WithReason(bus.ReasonUnreachable).
 		WithHint("unibusctl cluster status")
 }
 

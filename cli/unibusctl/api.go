@@ -27,6 +27,7 @@ func (a *app) openAPI() (*client.Client, error) {
 		return nil, &term.UsageError{
 			Problem: "there is no identity: join a cluster, or set --identity FILE",
 			Next:    "the line of your invite: unibusctl join ...",
+			Kind:    term.MissingProfile,
 		}
 	}
 	identity, err := a.signer()
@@ -37,7 +38,7 @@ func (a *app) openAPI() (*client.Client, error) {
 }
 
 func missingCAError() error {
-	return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env"}
+	return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env", Kind: term.MissingProfile}
 }
 
 // apiClient returns a client of the membership APIs. If a setting is missing, the

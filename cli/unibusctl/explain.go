@@ -18,12 +18,7 @@ import (
 // explainTimeout limits the queries that find the cause of an error.
 const explainTimeout = 3 * time.Second
 
-var (
-	noRoomPattern      = regexp.MustCompile(`^(?:no|you may not write into|you are not a member of) room (\S+)$`)
-	refusedKeyPattern  = regexp.MustCompile(`^(this node cannot decide now|no quorum: the nonce was not recorded)`)
-	roomSubjectPattern = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
-	durableHintPattern = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
-)
+var roomSubjectPattern = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
 
 // explainError replaces a vague server error, or a hint that does not fit the command, with a more specific one. The
 // exit code stays the same. If no cause is found, it returns err.
@@ -38,24 +33,24 @@ func explainError(ctx context.Context, a *app, err error) error {
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
 	var better *bus.Error
-	switch {
-	case e.Code == bus.Unauthenticated && strings.Contains(e.Msg, "a signed request of an active user is needed"):
+	switch reason, room := bus.ReasonOf(e); {
+	case reason == bus.ReasonKeyRefused:
 		better = explainRefusedKey(ctx, a)
-	case noRoomPattern.MatchString(e.Msg):
-		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomPattern.FindStringSubmatch(e.Msg)[1]))
-	case e.Code == bus.Unavailable && strings.HasPrefix(e.Msg, "no server can be reached"):
+	case reason == bus.ReasonNoRoom:
+		better = explainMissingRoom(ctx, a, room)
+	case e.Code == bus.Unavailable && reason == bus.ReasonUnreachable:
 		better = explainUnreachable(ctx, a)
-	case e.Code == bus.Unavailable && a.IsStderrBrief() && refusedKeyPattern.MatchString(e.Msg): // skip the extra queries for scripts
+	case reason == bus.ReasonNoQuorum && a.IsStderrBrief(): // skip the extra queries for scripts
 		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
-	case e.Code == bus.Invalid && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
+	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
-	case e.Code == bus.Conflict && e.Hint == "" && strings.HasSuffix(e.Msg, "was archived; an id is never used again"):
+	case reason == bus.ReasonRoomArchived && e.Hint == "":
 		return bus.E(e.Code, "%w", err).WithHint("choose another name: old subjects, cursors and audit entries keep meaning the archived room")
-	case durableHintPattern.MatchString(e.Hint):
-		if hint := durableHint(ctx, a, durableHintPattern.FindStringSubmatch(e.Hint)[1]); hint != "" {
+	case reason == bus.ReasonNotDurable:
+		if hint := durableHint(ctx, a, string(room)); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}
@@ -74,28 +69,28 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	with := func(why, next string) error {
 		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
 	}
-	lacksSetting := strings.HasPrefix(usage.Problem, "the CA is not known") || strings.HasPrefix(usage.Problem, "there is no identity")
+	lacks := func(name string) bool { return usage.Kind == term.MissingArgument && usage.Name == name }
 	switch command := strings.TrimPrefix(a.Command, term.Program+" "); {
-	case lacksSetting && a.settings.profile.Name == "" && !a.hasIdentity() && a.settings.opsSeed == "":
+	case usage.Kind == term.MissingProfile && a.settings.profile.Name == "" && !a.hasIdentity() && a.settings.opsSeed == "":
 		return explainMissingProfile(a, usage)
-	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && strings.HasSuffix(usage.Problem, "put TEXT in quotes"):
+	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && usage.Kind == term.UnquotedText:
 		return &term.UsageError{
 			Problem: usage.Problem + ", or name a topic with --topic",
 			Next:    bus.Command("unibusctl pub %s --topic %s %s", a.Args[0], a.Args[1], a.Args[2]),
 		}
 	case command == "room delete-message" && len(a.Args) > 2:
 		return with("it deletes one message at a time, and queue discard gives up several dead letters", "unibusctl queue discard --help")
-	case command == "room add" && usage.Problem == "USER is missing":
+	case command == "room add" && lacks("USER"):
 		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
-	case command == "room get" && usage.Problem == "NAME is missing":
+	case command == "room get" && lacks("NAME"):
 		return with("room get downloads a file, and room show describes the room", bus.Command("unibusctl room show %s", a.Args[0]))
-	case command == "room list" && len(a.Args) == 1 && strings.HasPrefix(usage.Problem, "unexpected argument"):
+	case command == "room list" && len(a.Args) == 1 && usage.Kind == term.ExtraArgument:
 		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
 	case command == "room members" && len(a.Args) > 1:
 		return with("room members lists them; room add and room remove change them", "unibusctl room --help")
-	case command == "invite" && strings.HasPrefix(usage.Problem, "unknown command") && !strings.Contains(usage.Problem, "did you mean"):
+	case command == "invite" && usage.Kind == term.UnknownCommand:
 		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
-	case command == "user add" && usage.Problem == "--sign-pub is missing":
+	case command == "user add" && lacks("--sign-pub"):
 		return with("user add registers an existing key; with an invite, the user makes their own", "unibusctl invite create --help")
 	}
 	return err
@@ -124,7 +119,7 @@ func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	})
 	if err == nil {
 		conn.Close()
-	} else if strings.HasSuffix(err.Error(), " is suspended") {
+	} else if reason, _ := bus.ReasonOf(err); reason == bus.ReasonSuspended {
 		return bus.E(bus.Unauthenticated, "you are suspended").WithHint("ask an admin to run: unibusctl user resume %s", id.Key())
 	}
 	return refused
@@ -163,7 +158,7 @@ func durableHint(ctx context.Context, a *app, room string) string {
 	switch {
 	case a.Command == term.Program+" room create":
 		return "the same command with --durable"
-	case room == "ROOM" && len(a.Args) > 0:
+	case room == "" && len(a.Args) > 0:
 		room = a.Args[0]
 	}
 	r, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, bus.RoomID(room)) })

@@ -55,7 +55,7 @@ func (r Reach) ForInventory(inv *Inventory) Reach {
 // requireCA returns a usage error if no CA is set.
 func (r Reach) requireCA() error {
 	if r.CA == "" {
-		return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env"}
+		return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env", Kind: term.MissingProfile}
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ type Config struct {
 	NATSAddress   string                         // host:port under which clients reach the nats-server of this node
 	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
 	IsOperational func() bool                    // reports whether the services of this node run and are connected
-	Ready         func() (bool, string)          // reports whether the node may serve, and else the reason
+	Ready         func() (bool, string)          // reports whether the node may serve, with its warning, or else the reason
 	CertExpiry    func() time.Time               // returns the expiry of the API certificate
 	// IsArchived reports whether a stream belongs to an archived room. Such a stream always looks full, because its
 	// size limit is set to its size.
@@ -327,6 +327,7 @@ func (n *Node) newReport(in healthInput, d decision) bus.NodeReport {
 		r.Why = why
 	}
 	for _, fault := range d.faults {
+		fault.Code = codeOf(fault.NodeFault)
 		r.Faults = append(r.Faults, fault.NodeFault)
 	}
 	return r
