@@ -363,7 +363,7 @@ func (c *checker) checkNonMember(ctx context.Context, n *targetNode, p *probeSet
 }
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
-// returns the connection, or nil if connecting failed.
+// returns the connection, or nil if it cannot use the room.
 func (c *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
 	next := "unibusctl --direct acl explain " + p.member.key.NKey()
 	nc, err := c.connectAs(n.natsURL, p.member)
@@ -376,6 +376,10 @@ func (c *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *
 	}
 	c.addResult(n.name, "deny.beyond", next, "all else is refused",
 		c.tryPermissions(ctx, nc, nil, forbiddenOperations(p, p.member.key, p.nonMember.key)))
+	if errors.As(err, new(violationError)) { // its missing messages would be blamed on the network
+		nc.Close()
+		return nil
+	}
 	return nc
 }
 
