@@ -110,7 +110,7 @@ func (w loginWorld) waitForCongestion(want bool) {
 	w.t.Helper()
 	congested := regexp.MustCompile(`the link from n\d to n\d is congested`)
 	said := ""
-	cluster.WaitFor(w.t, 2*time.Minute, fmt.Sprint("status to name a congested link: ", want), func() error {
+	cluster.WaitFor(w.t, time.Minute, fmt.Sprint("status to name a congested link: ", want), func() error {
 		r := w.CLI("status")
 		said = r.Stdout + r.Stderr
 		if strings.Contains(said, "clock") || strings.Contains(said, "refill") {

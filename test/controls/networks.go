@@ -54,4 +54,9 @@ var networks = []Control{
 		[]Edit{{"bus/client/client.go", "cfg.Profile = Profile{} //", "_ = Profile{} //"}},
 		[]Test{{Dir: "bus/client", Name: "TestWhichClientsLearnAddresses"}},
 	},
+	{
+		"delay-is-no-clock", "a full link is taken for a wrong clock, and a healthy node stops its server",
+		[]Edit{{"services/membership/node/clock.go", "min(max(0, lowest), highest)", "(lowest + highest) / 2"}},
+		[]Test{{Dir: "services/membership/node", Name: "TestNoDelayIsAWrongClock"}},
+	},
 }
