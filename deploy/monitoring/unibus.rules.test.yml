@@ -156,18 +156,7 @@ tests:
         values: '2x40'
       - series: 'unibus_kv_replicas_configured{cluster="c1",node="n1",stream="KV_UNIBUS_handles"}'
         values: '3x40'
-      - series: 'unibus_link_congested{cluster="c1",node="n3",from="n1",to="n2"}'
-        values: '1x40'
-      - series: 'unibus_link_congested{cluster="c1",node="n3",from="n1",to="n3"}'
-        values: '1x4 0x36'
     alert_rule_test:
-      - eval_time: 4m
-        alertname: UnibusLinkCongested
-        exp_alerts:
-          - exp_labels: {cluster: c1, from: n1, to: n2, severity: warning}
-            exp_annotations:
-              summary: "The link from n1 to n2 is congested"
-              runbook_url: docs/operate/when-something-is-wrong.md#a-link-is-congested
       - {eval_time: 45s, alertname: UnibusNATSDown, exp_alerts: []}
       - eval_time: 3m
         alertname: UnibusNATSDown

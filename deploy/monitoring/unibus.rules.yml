@@ -141,15 +141,6 @@ groups:
           summary: "nats-server of {{ $labels.node }} has routes to {{ $value }} other servers only"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
-      - alert: UnibusLinkCongested
-        expr: max by (cluster, from, to) (max_over_time(unibus_link_congested[1m])) > 0
-        for: 3m
-        labels:
-          severity: warning
-        annotations:
-          summary: "The link from {{ $labels.from }} to {{ $labels.to }} is congested"
-          runbook_url: docs/operate/when-something-is-wrong.md#a-link-is-congested
-
       - alert: UnibusReplicaBehind
         expr: unibus_kv_followers_current < unibus_kv_replicas_configured - 1
         for: 2m

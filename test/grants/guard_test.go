@@ -24,6 +24,7 @@ func TestNoCommandWidensUnnamed(t *testing.T) {
 		check func(team.GrantWorld)
 	}{
 		{"two exceptions", checkTwoExceptions},
+		{"a prolonged exception", checkProlongedException},
 		{"a renamed program", checkRenamedProgram},
 		{"a stopped program", checkStoppedProgram},
 		{"a former member", checkFormerMember},
@@ -66,6 +67,15 @@ func checkTwoExceptions(w team.GrantWorld) {
 	w.WaitForRights(key, "orders.new orders.cancel")
 	expireGrant(w, "twice", "")
 	w.WaitForRights(key, "refused")
+}
+
+func checkProlongedException(w team.GrantWorld) {
+	w.Want(0, "credential create longer --account shop --allow-publish orders.new")
+	w.Want(0, "account grant shop longer --full --expires 1h")
+	w.Want(0, "account grant shop longer --deny-publish secret --expires 5h", "the exception of longer (full) was to end at")
+	if r := w.CLI("account", "grant", "shop", "longer", "--deny-publish", "other", "--expires", "2h"); r.Code != 0 || strings.Contains(r.Stderr, "lasts longer") {
+		w.T.Errorf("a shorter exception: %+v", r)
+	}
 }
 
 func checkRenamedProgram(w team.GrantWorld) {
