@@ -17,9 +17,9 @@ import (
 // newServerNames has each name that a server package of the module bus exports since level 10, and why it cannot
 // be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
-	"bus/files.Store.Restore":      "only package files writes a room's directory, and a restore adds many files with one write",
-	"bus/change.CheckMachineSetup": "it makes the Store's unexported decisions, for the API and for --direct",
-	"bus/sys.ListNode":             "it shares the paging of sys.List, and spares the other servers a list",
+	"bus/files.Store.Restore":                  "only package files writes a room's directory, and a restore adds many files with one write",
+	"bus/change.CheckMachineSetup":             "it makes the Store's unexported decisions, for the API and for --direct",
+	"bus/sys.ListNode":                         "it shares the paging of sys.List, and spares the other servers a list",
 	"bus/access/accesstest.GrantEvent":         "a test of unibusctl runs its plans through the transitions, which are internal to bus",
 	"bus/access/accesstest.GrantEvent.Account": "the same",
 	"bus/access/accesstest.GrantEvent.Apply":   "the same",
@@ -28,9 +28,6 @@ var newServerNames = map[string]string{
 	"bus/access/accesstest.GrantEvent.Rename":  "the same",
 	"bus/access/accesstest.GrantEvent.Revoke":  "the same",
 	"bus/access/accesstest.GrantEvent.SignIn":  "the same",
-
-	"bus/files.Store.Restore": "only package files writes a room's directory, and a restore adds many files with one write",
-	"bus/sys.ListNode":        "it shares the paging of sys.List, and spares the other servers a list",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
