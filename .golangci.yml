@@ -316,6 +316,7 @@ linters:
           list-mode: lax
           allow:
             - unibus.internal/cli/unibusctl/term
+            - unibus.internal/cli/unibusctl/consequence
           deny:
             - pkg: unibus.internal/cli
               desc: an access file is applied through admin.Admin, with or without --direct

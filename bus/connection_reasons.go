@@ -95,7 +95,7 @@ func refusalReasons() map[string]Explanation {
 			"the account has as many connections as it allows", "Find the user that holds them, or raise the account's limit.",
 			"unibusctl conn list --account {account}",
 		},
-		"pace": {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
+		"pace":       {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
 		"overloaded": {"more clients came at once than the node could admit", "The client tries again. If this lasts, add processors.", nextStatus},
 		"server_stalled": {
 			"the login was allowed, but the node's server stalled or died before it admitted the client",

@@ -46,7 +46,7 @@ func (c *Cluster) SetPath(a, b int, p Path) {
 	c.network.paths[ends] = current
 	atA := c.divert(a, b)
 	atB := c.divert(b, a)
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(context.WithoutCancel(c.t.Context()))
 	c.t.Cleanup(cancel)
 	go relayPackets(ctx, atB, atA, current)
 	go relayPackets(ctx, atA, atB, current)

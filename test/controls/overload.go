@@ -9,7 +9,7 @@ var overloadControls = []Control{
 	},
 	{
 		"slow-list", "a slow list closes all logins, which keeps the server slow",
-		[]Edit{{calloutDir + "/sweep.go", "(d.isSilent && d.hasForbiddenConn)", "d.isSilent"}},
+		[]Edit{{calloutDir + "/sweep.go", "(f.isSilent && f.hasForbiddenConn)", "f.isSilent"}},
 		[]Test{{Dir: calloutDir, Name: "TestSlowListStopsNoLogins"}},
 	},
 	{

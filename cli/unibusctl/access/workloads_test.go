@@ -48,7 +48,9 @@ func TestPlanOfWorkloads(t *testing.T) {
 		"a person":      {nil, "users: {m: {key: @m}}", Options{}, "...ends for good: workload login k8s of m for account shop"},
 		"withdrawn key": {
 			func(s *shop) { s.Issuers[0].Keys = []bus.IssuerKey{{ID: "old"}} },
-			"issuers: {prod: {url: 'https://k.example', keys: '" + testKeySet + "'}}", Options{}, "...key old stop working for 1 workload login",
+			"issuers: {prod: {url: 'https://k.example', keys: '" + testKeySet + "'}}",
+			Options{},
+			"...key old stop working for 1 workload login",
 		},
 		"pull requests": {nil, login("sub: 'repo:a/b:ref:main', repository_id: 7"), Options{}, "...pull requests may log in too: name event_name"},
 		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...keeps its URL"},

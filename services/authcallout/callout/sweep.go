@@ -53,7 +53,7 @@ type serverFaults struct {
 
 // stopsLogins reports whether the server must admit nobody until it is swept. A slow kick or a slow list alone is no reason: the
 // closed clients would come again, and keep the server slow. It is a pure function.
-func (d serverFaults) stopsLogins() bool { return d.isCutOff || (d.isSilent && d.hasForbiddenConn) }
+func (f serverFaults) stopsLogins() bool { return f.isCutOff || (f.isSilent && f.hasForbiddenConn) }
 
 // Run checks the connections on all servers against current permissions until ctx ends. It does so periodically, and
 // whenever scheduleSweep requests it. It also enforces the per-user connection limit.
