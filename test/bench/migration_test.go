@@ -63,7 +63,7 @@ func BenchmarkGrants(b *testing.B) {
 				fmt.Fprintf(&users, "  user-%d: {key: %s}\n", u, team.NewPerson(b, "x").Key().NKey())
 				fmt.Fprintf(&grants, "      user-%d: full\n", u)
 			}
-			file := w.write("access.yaml", "users:\n"+users.String()+"accounts:\n  shop:\n    users:\n"+grants.String())
+			file := w.write("access.yaml", "version: 3\nusers:\n"+users.String()+"accounts:\n  shop:\n    users:\n"+grants.String())
 			revoked := make(chan string, 1)
 			revoke := time.AfterFunc(time.Duration(size)*5*time.Millisecond, func() { // about half way
 				began := time.Now()
