@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"iter"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -73,8 +74,11 @@ func (r release) schemas(t *testing.T) schemas {
 }
 
 // fieldNames returns the fields of a type, and of all types within it. Any other word is a
-// field itself.
-func (s schemas) fieldNames(word string) (names []string) {
+// field itself. outer are the types around it, because a type may contain itself.
+func (s schemas) fieldNames(word string, outer ...string) (names []string) {
+	if slices.Contains(outer, word) {
+		return nil
+	}
 	var schema struct{ Properties map[string]json.RawMessage }
 	if json.Unmarshal(s[word], &schema) != nil {
 		return []string{word}
@@ -82,7 +86,7 @@ func (s schemas) fieldNames(word string) (names []string) {
 	for name, property := range schema.Properties {
 		names = append(names, name)
 		for _, within := range regexp.MustCompile(`schemas/(\w+)`).FindAllSubmatch(property, -1) {
-			names = append(names, s.fieldNames(string(within[1]))...)
+			names = append(names, s.fieldNames(string(within[1]), append(outer, word)...)...)
 		}
 	}
 	return names

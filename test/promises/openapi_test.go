@@ -120,25 +120,29 @@ func (a *openAPI) addRequest(f facts, at string, s *schema) {
 }
 
 // addResponse adds what a client receives. The set of types is one fact, because a client may not handle
-// an additional type.
-func (a *openAPI) addResponse(f facts, at string, s *schema) {
+// an additional type. outer are the schemas around s, because a schema may contain itself.
+func (a *openAPI) addResponse(f facts, at string, s *schema, outer ...*schema) {
 	if s = a.resolve(s); s == nil {
 		return
 	}
 	if kinds := s.types(); len(kinds) > 0 {
 		f.promise("%s is %s", at, strings.Join(kinds, " or "))
 	}
+	if slices.Contains(outer, s) {
+		return
+	}
+	outer = append(outer, s)
 	for name, p := range s.Properties {
 		if slices.Contains(s.Required, name) {
 			f.promise("%s.%s is always there", at, name)
 		}
-		a.addResponse(f, f.promise("%s.%s", at, name), p)
+		a.addResponse(f, f.promise("%s.%s", at, name), p, outer...)
 	}
-	a.addResponse(f, at+"[]", s.Items)
+	a.addResponse(f, at+"[]", s.Items, outer...)
 	for _, one := range s.Any {
-		a.addResponse(f, at, one)
+		a.addResponse(f, at, one, outer...)
 	}
-	a.addResponse(f, at+".*", s.others())
+	a.addResponse(f, at+".*", s.others(), outer...)
 }
 
 func (a *openAPI) resolve(s *schema) *schema {
