@@ -106,12 +106,17 @@ func (p *planner) findMovedMachines(id string) map[bus.Handle]bool {
 	return moved
 }
 
-// checkOtherUsers refuses to let an installation's users into an account that somebody uses of whom the file knows nothing. Admins
-// do not count, because they copy the streams. Nor do other people, once the installation has moved in.
+// unnamedAccount is what migrate plan calls the account of every server that has none.
+const unnamedAccount bus.AppAccount = "app"
+
+// checkOtherUsers refuses to let an installation's users into the account of another one. A kept key looks like one that was added
+// by hand, and a move into an account that an admin has prepared must work, so without a sign of a move it only warns. Admins do not
+// count, because they copy the streams. Nor do other people, once the installation has moved in.
 func (p *planner) checkOtherUsers(account bus.AppAccount, moved map[bus.Handle]bool) {
 	hasMovedIn := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && moved[g.Handle] })
 	newcomers := maps.Clone(p.file.Accounts[account].Users)
 	var others []string
+	isFromMove := false
 	for _, g := range p.Grants {
 		if g.Account != account {
 			continue
@@ -121,11 +126,15 @@ func (p *planner) checkOtherUsers(account bus.AppAccount, moved map[bus.Handle]b
 		counts := u.Machine || (u.Role != bus.Admin && !hasMovedIn)
 		if exists && counts && !moved[g.Handle] && !p.file.hasGrant(account, g.Handle) {
 			others = append(others, string(g.Handle))
+			isFromMove = isFromMove || IsGeneratedKey(u.SignPub) || (u.Machine && account == unnamedAccount)
 		}
 	}
 	slices.Sort(others)
 	switch {
 	case len(others) == 0:
+	case len(newcomers) > 0 && !isFromMove:
+		p.addNote("the new users share account %s with %s, whom this installation lacks; to keep them apart, repeat migrate plan with "+
+			"--rename OLD=NEW", account, formatNameList(others))
 	case len(newcomers) > 0:
 		p.addProblem("account %s is in use by %s, whom this installation lacks: repeat migrate plan with --rename OLD=NEW "+
 			"(without accounts, OLD is '$G'), or to join them, list them under the account", account, formatNameList(others))
