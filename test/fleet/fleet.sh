@@ -14,6 +14,8 @@
 #              go back, finish and remove, instead of everything else
 # FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,
 #              instead of everything else
+# FLEET_SCENARIO  NAME: run the function scenario of NAME.sh on empty machines, instead of
+#              everything else; hold keeps the machines for commands by hand
 # FLEET_BIN    directory with the programs and their packages (default: bin)
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
@@ -58,7 +60,7 @@ for program in unibusctl unibus-membership unibus-authcallout unibus-load nats-s
 done
 
 package=$(find "$bin/package" -name 'unibus_*.deb' 2>/dev/null | head -n 1)
-[[ -n $package ]] || fail "bin/package has no .deb: make package"
+[[ -n $package || -n ${FLEET_SCENARIO:-} ]] || fail "bin/package has no .deb: make package"
 
 cleanup() {
 	local status=$?
@@ -71,10 +73,10 @@ cleanup() {
 	# Killing the first process of a system ends all others in it.
 	for pid in "${pids[@]}"; do kill -KILL "$(leader "$pid")" 2>/dev/null || true; done
 	for pid in "${pids[@]}"; do wait "$pid" 2>/dev/null || true; done
-	for ns in op n1 n2 n3; do ip netns pids "$id-$ns" 2>/dev/null | xargs -r kill -KILL 2>/dev/null || true; done
-	for ns in sw op n1 n2 n3; do ip netns del "$id-$ns" 2>/dev/null || true; done
+	for ns in op n1 n2 n3 n4; do ip netns pids "$id-$ns" 2>/dev/null | xargs -r kill -KILL 2>/dev/null || true; done
+	for ns in sw op n1 n2 n3 n4; do ip netns del "$id-$ns" 2>/dev/null || true; done
 	if [[ -n $work ]]; then
-		for host in op n1 n2 n3; do umount "$work/$host/root" 2>/dev/null || true; done
+		for host in op n1 n2 n3 n4; do umount "$work/$host/root" 2>/dev/null || true; done
 		if [[ ${keep:-} == yes ]]; then echo "kept: $work"; else rm -rf --one-file-system "$work"; fi
 	fi
 	exit "$status"
@@ -116,6 +118,14 @@ operator() { ip netns exec "$id-op" "$@"; }
 ctl() { operator env -i PATH="$bin:/usr/bin:/bin" HOME="$work" UNIBUS_CA="$work/pki/client-ca.crt" \
 	UNIBUS_API_URL="$api" UNIBUS_NATS_URL="$nats" UNIBUS_IDENTITY="$work/admin.nk" UNIBUS_OPS_SEED="$work/secrets/ops.nk" \
 	unibusctl "$@"; }
+# laptop NAME COMMAND...: runs a command as the operator NAME, in their directory $work/NAME/cluster.
+# They have the programs and their ssh configuration, and no setting of unibus.
+laptop() {
+	local home=$work/$1
+	shift
+	mkdir -p "$home/cluster"
+	operator env -i -C "$home/cluster" PATH="$work/path:$bin:/usr/bin:/bin" HOME="$home" "$@"
+}
 on() { operator ssh -F "$work/ssh_config" "n$1" "$2"; }
 deploy() {
 	local verb=$1
@@ -130,13 +140,21 @@ network() {
 	ip netns exec "$id-sw" ip link add br0 type bridge 2>/dev/null || skip "this kernel has no bridges"
 	ip netns exec "$id-sw" ip link set br0 up
 	local host
-	for host in op n1 n2 n3; do
+	for host in op n1 n2 n3 n4; do
 		ip netns add "$id-$host"
 		ip -n "$id-sw" link add "$host" type veth peer name host0 netns "$id-$host"
 		ip -n "$id-sw" link set "$host" master br0 up
 		ip -n "$id-$host" addr add "10.77.0.$([[ $host == op ]] && echo 9 || echo "${host#n}")/24" dev host0
 		ip -n "$id-$host" link set host0 up
 		ip -n "$id-$host" link set lo up
+	done
+	# The private network, 10.88.0.N, joins only the nodes.
+	ip -n "$id-sw" link add br1 up type bridge
+	for host in n1 n2 n3 n4; do
+		ip -n "$id-sw" link add "private-$host" type veth peer name host1 netns "$id-$host"
+		ip -n "$id-sw" link set "private-$host" master br1 up
+		ip -n "$id-$host" addr add "10.88.0.${host#n}/24" dev host1
+		ip -n "$id-$host" link set host1 up
 	done
 }
 
@@ -221,6 +239,9 @@ main() {
 		Host n3
 		  HostName 10.77.0.3
 		  User deploy
+		Host n4
+		  HostName 10.77.0.4
+		  User root
 		Host *
 		  IdentityFile $work/key
 		  IdentitiesOnly yes
@@ -228,11 +249,22 @@ main() {
 		  StrictHostKeyChecking yes
 		  LogLevel ERROR
 	END
+	# ssh looks for its configuration in the home of the user, whatever HOME says.
+	mkdir "$work/path"
+	printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$work/ssh_config" >"$work/path/ssh"
+	chmod +x "$work/path/ssh"
 	network
 	for n in 1 2 3; do machine "$n"; boot "$n"; done
 	# unibus is not installed yet, so a failed boot is a problem of this machine.
 	for n in 1 2 3; do comes_up "$n" || skip "a system does not boot here: $(tr -d '\r' <"$work/n$n.console" | grep . | tail -n 1)"; done
 	step "three systems are up, reached by ssh"
+	if [[ -n ${FLEET_SCENARIO:-} ]]; then
+		# shellcheck source=/dev/null
+		source "$repo/test/fleet/$FLEET_SCENARIO.sh"
+		scenario
+		step "done"
+		return
+	fi
 	if [[ -n ${FLEET_GROW:-} ]]; then
 		grow
 		return
