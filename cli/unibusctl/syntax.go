@@ -71,9 +71,9 @@ func commandGroups() map[string][]term.Group {
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
-			group("Existing NATS programs", "account", "stream", "consumer"),
+			group("Existing NATS programs", "account", "share", "stream", "consumer", "proxy"),
 			group("Users and access", "user", "invite", "token", "workload", "issuer", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
-			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
+			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore", "recovery", "monitoring"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import", "migrate"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
 		},
@@ -97,6 +97,7 @@ func commandGroups() map[string][]term.Group {
 			group("Keys", "rotate", "verify", "context"),
 		},
 		"cluster": {
+			group("Install and change", "init", "apply", "fetch", "replace"),
 			group("Health", "status", "check", "logs", "wait", "gate"),
 			group("Maintenance", "rollout", "reload", "balance", "replicas", "convert"),
 			group("Recovery", "refill", "recover", "forget", "repair", "accept"),
@@ -132,7 +133,7 @@ func guessHints() map[string]term.UsageError {
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
 	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
-	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
+	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup")
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
 	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
@@ -185,10 +186,7 @@ func guessHints() map[string]term.UsageError {
 	add("--durable stores messages", "", "room create --persistent", "room create --storage")
 	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for",
 		"account grant --for", "account grant --ttl", "token create --ttl")
-	add("the operator declares accounts: on one machine with local account, and else in the inventory", "unibusctl help declare-accounts",
-		"account add", "account create", "account remove", "account delete", "account rm")
-	add("the operator shares between accounts: on one machine with local share, and else in the inventory", "unibusctl help sharing",
-		"share", "account share", "account import", "account export")
+	add("share exports and imports between accounts", "unibusctl share --help", "account share", "account export")
 	add("credential create makes one machine, and --uses N an invite for many", "unibusctl credential create --help",
 		"invite create --machine", "user invite --machine")
 	add("a credential is in UNIBUS_CREDENTIAL, or --profile reads it from a pipe or file", "unibusctl help ci", "--credential", "--credentials")

@@ -91,6 +91,7 @@ func (node Node) Files() ([]nodes.File, error) {
 		return nil, err
 	}
 	files = append(files, tls...)
+	files = append(files, metricsFiles(inv, n)...)
 	for _, k := range Keys() {
 		if k.OnNode {
 			files = append(files, nodes.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})

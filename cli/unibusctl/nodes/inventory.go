@@ -43,6 +43,9 @@ type Inventory struct {
 	AccountsMemoryMB int       // memory of each node for their memory streams, in MiB
 
 	Shares []bus.AppShare // between the application accounts, sorted
+
+	Backup        BackupSettings
+	MetricsHashes []string // of the secrets with which Prometheus may scrape the nodes
 }
 
 // minStorageGB is the default and minimum value of Inventory.StorageGB. The control-plane account CTRL gets an eighth of the
@@ -285,6 +288,8 @@ func (p *inventoryParser) assign(a assignment) error {
 		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" must be a number of GB, not %q"),
 		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" must be a number of MB, not %q"),
 	}
+	settings[MetricsHashesKey] = p.setMetricsHashes
+	maps.Copy(settings, p.backupSetters())
 	for name, port := range p.defaults.byName() {
 		key := strings.ToUpper(name) + "_PORT"
 		settings[key] = intSetter(port, 1, maxPort, key+invalidPortFormat)
@@ -378,6 +383,9 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 		return nil, err
 	}
 	if err := p.finishShares(); err != nil {
+		return nil, err
+	}
+	if err := p.finishBackup(); err != nil {
 		return nil, err
 	}
 	p.inv.setSharedNames()

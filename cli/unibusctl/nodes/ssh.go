@@ -3,7 +3,6 @@ package nodes
 import (
 	"bytes"
 	"context"
-	_ "embed"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -17,12 +16,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
 )
-
-// nodeScript is node.sh, which runs on the node. Every call sends it again, so its
-// version is always that of unibusctl.
-//
-//go:embed node.sh
-var nodeScript string
 
 // sshTimeout limits one ssh command. Installing all files takes about a second.
 const sshTimeout = 2 * time.Minute

@@ -1,0 +1,64 @@
+package main
+
+import (
+	"cmp"
+	"path/filepath"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/deploy"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// clusterFiles names the files from which an operator manages a cluster. By default they are in one directory, the cluster
+// directory: nodes.env, nats.conf, secrets/ and pki/.
+type clusterFiles struct {
+	deploy.Options
+	deploy.Sources
+}
+
+const inventoryName = "nodes.env"
+
+// flags returns the flags for the inventory, the keys and ssh. Call applyDefaults after they are parsed.
+func (f *clusterFiles) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
+			Usage: "`FILE` with the nodes; default: nodes.env", Destination: &f.Inventory,
+		},
+		&cli.StringFlag{Name: "secrets", Usage: "`DIR` of the keys; default: secrets, beside the inventory", Destination: &f.Secrets},
+		&cli.StringFlag{Name: "pki", Usage: "`DIR` of the certificates; default: pki, beside the inventory", Destination: &f.PKI},
+		&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &f.SSHConfig},
+	}
+}
+
+// programFlags returns the flags of a command that installs programs.
+func (f *clusterFiles) programFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes; default: those of this release", Destination: &f.Bin},
+		&cli.StringFlag{Name: "units", Usage: "`DIR` of the systemd units; default: those of this release", Destination: &f.Units},
+	}
+}
+
+// applyDefaults fills in the paths that no flag has set.
+func (f *clusterFiles) applyDefaults(a *app) {
+	f.Inventory = cmp.Or(f.Inventory, defaultInventory(a))
+	f.Secrets = cmp.Or(f.Secrets, filepath.Join(f.dir(), "secrets"))
+	f.PKI = cmp.Or(f.PKI, filepath.Join(f.dir(), "pki"))
+}
+
+// dir returns the cluster directory.
+func (f *clusterFiles) dir() string { return filepath.Dir(f.Inventory) }
+
+// defaultInventory returns the inventory in the working directory. If there is none, it returns the one in the cluster directory
+// that holds the ops seed, so that a profile works from anywhere.
+func defaultInventory(a *app) string {
+	if term.Exists(inventoryName) || a.settings.opsSeed == "" {
+		return inventoryName
+	}
+	besideSecrets := filepath.Join(filepath.Dir(a.settings.opsSeed), "..", inventoryName)
+	if term.Exists(besideSecrets) {
+		return besideSecrets
+	}
+	return inventoryName
+}
