@@ -59,7 +59,7 @@ for program in unibusctl unibus-membership unibus-authcallout unibus-load nats-s
 	[[ -x $bin/$program ]] || fail "bin/$program is missing: make build"
 done
 
-package=$(find "$bin/package" -name 'unibus_*.deb' 2>/dev/null | head -n 1)
+package=$(find "$bin/package" -name 'unibus_*.deb' 2>/dev/null | head -n 1) || true
 [[ -n $package || -n ${FLEET_SCENARIO:-} ]] || fail "bin/package has no .deb: make package"
 
 cleanup() {
