@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
 
@@ -92,7 +93,7 @@ func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInf
 		m, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
 		switch {
 		case err != nil:
-			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "no quorum: read of forwarder %s: %w", f.Name, err)
+			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "%s: read of forwarder %s: %w", quorum.Fault(err), f.Name, err)
 		case m == nil:
 		case json.Unmarshal(m.Data, &stored) != nil || stored.Validate() != nil:
 			return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forwarder %s cannot be read", f.Name)

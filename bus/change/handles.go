@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
 
@@ -244,7 +245,7 @@ func (c *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation,
 func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservation, uint64, error) {
 	m, err := a.Last(ctx, stream.Handles, string(h))
 	if err != nil {
-		return Reservation{}, 0, bus.E(bus.Unavailable, "no quorum: read of handle %s: %w", h, err)
+		return Reservation{}, 0, bus.E(bus.Unavailable, "%s: read of handle %s: %w", quorum.Fault(err), h, err)
 	}
 	if m == nil {
 		return Reservation{}, 0, nil

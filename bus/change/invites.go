@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
 
@@ -360,7 +361,7 @@ var inviteIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 func (c *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, error) {
 	m, err := c.Last(ctx, stream.Invites, id)
 	if err != nil {
-		return invite{}, 0, bus.E(bus.Unavailable, "no quorum: read of invite %s: %w", id, err)
+		return invite{}, 0, bus.E(bus.Unavailable, "%s: read of invite %s: %w", quorum.Fault(err), id, err)
 	}
 	if m == nil {
 		return invite{}, 0, bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")

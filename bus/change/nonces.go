@@ -42,5 +42,6 @@ func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string)
 	case errors.As(err, &api):
 		return bus.E(bus.Unavailable, "the nonce cannot be recorded: %w", err)
 	}
-	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded: %w", err).WithReason(bus.ReasonNoQuorum)
+	// Clients up to level 10 know this error by its first words.
+	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded within the time limit: %w", err).WithReason(bus.ReasonNoQuorum)
 }

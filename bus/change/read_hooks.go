@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
 
@@ -23,7 +24,7 @@ type rewindRecord struct {
 func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) (bool, error) {
 	m, err := s.Last(ctx, stream.Rewinds, hook.Hex())
 	if err != nil {
-		return false, bus.E(bus.Unavailable, "no quorum: read of the cursor of a hook: %w", err)
+		return false, bus.E(bus.Unavailable, "%s: read of the cursor of a hook: %w", quorum.Fault(err), err)
 	}
 	var r rewindRecord
 	return m != nil && json.Unmarshal(m.Data, &r) == nil && r.Stream.Equal(streamCreated), nil

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 )
@@ -144,8 +145,8 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 	if errors.As(err, &api) {
 		return 0, bus.E(bus.Unavailable, "the cluster refused the write of %s: %w", key, err)
 	}
-	return 0, bus.E(bus.Unavailable, "no quorum: the write of %s was not confirmed and may or may not be stored: %w",
-		key, err).
+	return 0, bus.E(bus.Unavailable, "%s: the write of %s was not confirmed and may or may not be stored: %w",
+		quorum.Fault(err), key, err).
 		WithHint("repeat the command when unibusctl cluster status shows a quorum")
 }
 

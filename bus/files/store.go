@@ -20,6 +20,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
@@ -432,7 +433,7 @@ func (s *Store) tryUpdateDirectory(
 	case errors.As(err, &api):
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	e := bus.E(bus.Unavailable, "no quorum: the change to the files of room %s may or may not be stored", id).
+	e := bus.E(bus.Unavailable, "%s: the change to the files of room %s may or may not be stored", quorum.Fault(err), id).
 		WithHint("unibusctl room files %s", id)
 	e.Err = errors.Join(errUnconfirmed, err)
 	return e

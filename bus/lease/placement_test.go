@@ -121,7 +121,7 @@ func TestTheDeadlineMovesWhileRecordsArrive(t *testing.T) {
 		records int
 		after   time.Duration
 		says    string
-	}{{0, 2 * time.Second, "no quorum"}, {60, 65 * time.Second, "still loading, 60 of 100 records"}} {
+	}{{0, 2 * time.Second, "no quorum has answered within the time limit"}, {60, 65 * time.Second, "still loading, 60 of 100 records"}} {
 		synctest.Test(t, func(t *testing.T) {
 			v, _ := newTestView(t)
 			began := time.Now()

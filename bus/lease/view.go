@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
 
@@ -217,7 +218,7 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 			if what, next, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent { // no lack of a quorum, and waiting does not help
 				return bus.E(bus.Unavailable, "%s", what).WithHint("%s", bus.ShellLiteral(next))
 			}
-			return bus.E(bus.Unavailable, "no quorum: %s", fault).
+			return bus.E(bus.Unavailable, "%s: %s", quorum.TimedOut, fault).
 				WithHint("unibusctl cluster status")
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/stream"
 )
@@ -381,7 +382,7 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvEntry) error {
 	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
 	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
-		return bus.E(bus.Unavailable, "no quorum: an envelope of room %s was not stored: %w", room, err)
+		return bus.E(bus.Unavailable, "%s: an envelope of room %s was not stored: %w", quorum.Fault(err), room, err)
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/stream"
 )
@@ -156,7 +157,7 @@ func newEpochStore(from recordReader, room bus.RoomID) *epochStore {
 func (s *epochStore) lastRecord(ctx context.Context, key string) (*stream.Message, error) {
 	m, err := s.reader.Last(ctx, stream.RoomKeys, key)
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "no quorum: read of the keys of room %s: %w", s.room, err)
+		return nil, bus.E(bus.Unavailable, "%s: read of the keys of room %s: %w", quorum.Fault(err), s.room, err)
 	}
 	if m == nil || change.IsTombstone(m) {
 		return nil, nil
