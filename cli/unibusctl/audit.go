@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -20,6 +21,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/journal"
+	"unibus.internal/cli/unibusctl/selftest"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -32,8 +34,20 @@ func auditCommand(a *app) *cli.Command {
 	}
 }
 
+// auditQuery selects the entries to show.
+type auditQuery struct {
+	bus.AuditQuery
+	omitsTests bool
+}
+
+// hides reports whether r is one of unibus's own tests, and is to be left out. A terminal gets them only on request.
+func (q auditQuery) hides(a *app, r bus.AuditRecord, handleOf func(nkey string) string) bool {
+	isOverview := a.IsBrief() && q.User == "" && q.Room == ""
+	return (q.omitsTests || isOverview) && selftest.IsRoutine(r.AuditEntry, handleOf(r.User))
+}
+
 // auditFilters returns the flags that filter audit log entries. They store their values in q.
-func auditFilters(q *bus.AuditQuery) []cli.Flag {
+func auditFilters(q *auditQuery) []cli.Flag {
 	q.Limit = 500 // page size
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -66,6 +80,7 @@ func auditFilters(q *bus.AuditQuery) []cli.Flag {
 			Action: skipIfEmpty(parseInto(&q.Actor, parseAuditActor)),
 		},
 		&cli.BoolFlag{Name: "access", Usage: "only changes of access, which are kept for at least 90 days", Destination: &q.Access},
+		&cli.BoolFlag{Name: "no-tests", Usage: "leave out the tests of doctor, as a terminal does without --verbose", Destination: &q.omitsTests},
 	}
 }
 
@@ -77,7 +92,7 @@ func parseAuditActor(s string) (string, error) {
 }
 
 func auditListCommand(a *app) *cli.Command {
-	var q bus.AuditQuery
+	var q auditQuery
 	var limit int
 	return &cli.Command{
 		Name: "list", Usage: "list the entries, oldest first",
@@ -101,13 +116,15 @@ func auditListCommand(a *app) *cli.Command {
 	}
 }
 
-func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) error {
+func runAuditList(ctx context.Context, a *app, q auditQuery, limit int) error {
 	return a.withBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b backend) error {
+		handleOf := newHandleResolver(ctx, b)
+		isHidden := func(r bus.AuditRecord) bool { return q.hides(a, r, handleOf) }
 		q.Newest = limit > 0
-		records, err := fetchAuditRecords(ctx, b, q, limit)
+		records, err := fetchAuditRecords(ctx, b, q.AuditQuery, limit, isHidden)
 		if q.Newest && bus.CodeOf(err) == bus.Invalid { // nodes of an earlier release reject Newest
 			q.Newest = false
-			records, err = fetchAuditRecords(ctx, b, q, limit)
+			records, err = fetchAuditRecords(ctx, b, q.AuditQuery, limit, isHidden)
 		}
 		if err != nil {
 			return err
@@ -115,7 +132,6 @@ func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) erro
 		if len(records) == 0 {
 			a.Infof("no entries since %s", term.FormatTime(&q.Since))
 		}
-		handleOf := newHandleResolver(ctx, a, b)
 		if a.IsBrief() {
 			return showAudit(a, records, handleOf)
 		}
@@ -131,7 +147,10 @@ func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) erro
 }
 
 // fetchAuditRecords reads all pages, and returns the newest records, at most limit. A limit of 0 returns all.
-func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit int) ([]bus.AuditRecord, error) {
+func fetchAuditRecords(
+	ctx context.Context, b backend, q bus.AuditQuery, limit int, isHidden func(bus.AuditRecord) bool,
+) ([]bus.AuditRecord, error) {
+	fullPage := q.Limit
 	if q.Newest {
 		q.Limit = min(q.Limit, limit)
 	}
@@ -140,6 +159,10 @@ func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit i
 		page, next, err := b.Audit(ctx, q)
 		if err != nil {
 			return nil, err
+		}
+		if slices.ContainsFunc(page, isHidden) {
+			page = slices.DeleteFunc(page, isHidden)
+			q.Limit = fullPage // a rollout leaves dozens in a row
 		}
 		if q.Newest {
 			records = append(page, records...)
@@ -159,19 +182,18 @@ func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit i
 
 // newHandleResolver returns a function that maps a user's key to their handle, for display in tables. The function returns the
 // key unchanged if it is unknown, or if its handle is ambiguous because another key, such as its replacement, shares it.
-func newHandleResolver(ctx context.Context, a *app, b backend) func(nkey string) string {
-	if a.JSON { // JSON output keeps the keys
-		return func(nkey string) string { return nkey }
-	}
+func newHandleResolver(ctx context.Context, b backend) func(nkey string) string {
 	handles := map[string]bus.Handle{}
 	holders := map[bus.Handle]int{}
-	if users, err := b.AllUsers(ctx, bus.UserQuery{}); err == nil {
+	load := sync.OnceFunc(func() { // JSON output keeps the keys, and mostly needs no list
+		users, _ := b.AllUsers(ctx, bus.UserQuery{})
 		for _, u := range users {
 			handles[u.NKey] = u.Handle
 			holders[u.Handle]++
 		}
-	}
+	})
 	return func(nkey string) string {
+		load()
 		if h := handles[nkey]; h != "" && holders[h] == 1 {
 			return string(h)
 		}
@@ -188,7 +210,7 @@ func formatAuditResult(r bus.AuditRecord) string {
 }
 
 func auditTailCommand(a *app) *cli.Command {
-	var q bus.AuditQuery
+	var q auditQuery
 	return &cli.Command{
 		Name: "tail", Usage: "print new entries until interrupted",
 		Description: "With --json one object a line.\n\n   unibusctl audit tail --action 'user.*'",
@@ -201,7 +223,7 @@ func auditTailCommand(a *app) *cli.Command {
 	}
 }
 
-func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
+func runAuditTail(ctx context.Context, a *app, q auditQuery) error {
 	if q.Since.IsZero() {
 		q.Since = a.Now()
 	}
@@ -210,13 +232,13 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 		return err
 	}
 	defer b.Close()
-	handleOf := newHandleResolver(ctx, a, b)
+	handleOf := newHandleResolver(ctx, b)
 	var last bus.AuditRecord // the last record that was printed
 	for failed := ""; ; {
 		var next bool
 		var err error
 		if last.Seq > 0 { // before each request, because a short outage makes none of them fail
-			err = rewindIfReplaced(ctx, a, b, &q, &last)
+			err = rewindIfReplaced(ctx, a, b, &q.AuditQuery, &last)
 		}
 		if err == nil {
 			next, err = printTail(ctx, a, b, &q, &last, handleOf)
@@ -268,16 +290,19 @@ func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery,
 // printTail prints the next page of audit log entries and advances the cursor in q past it. more reports whether another page
 // is available.
 func printTail(
-	ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, handleOf func(string) string,
+	ctx context.Context, a *app, b backend, q *auditQuery, last *bus.AuditRecord, handleOf func(string) string,
 ) (more bool, err error) {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	page, next, err := b.Audit(ctx, *q)
+	page, next, err := b.Audit(ctx, q.AuditQuery)
 	if err != nil {
 		return false, err
 	}
 	for _, r := range page {
 		*last = r
+		if q.hides(a, r, handleOf) {
+			continue
+		}
 		if a.JSON {
 			if err := a.PrintJSONLine(r); err != nil {
 				return false, err
