@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/storefault"
 )
 
 // This file has what an operator can do to one replica.
@@ -71,7 +72,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
 		if !n.HasCopy() {
-			return fmt.Errorf("this node's replica of %s does not wait for another node", name)
+			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name)
 		}
 		n.Overridden = s.now().UTC()
 		return s.saveNotice(n)
@@ -83,7 +84,7 @@ func (s *Store) Override(ctx context.Context, name string) error {
 func (s *Store) Clear(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		if n.State == StateInUse && r != nil {
-			return fmt.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)
+			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)
 		}
 		if r != nil {
 			if err := r.release(); err != nil {
