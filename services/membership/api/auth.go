@@ -121,6 +121,7 @@ type authMiddleware struct {
 	nonces *nonceCache // nonces of requests that are bound to this process
 
 	ssoVerifier *sso.Verifier
+	overview    overviewCache
 
 	addressLimiter *rateLimiter[netip.Prefix]
 	adminLimiter   *rateLimiter[bus.UserKey] // admins and auditors

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 
 	"unibus.internal/bus"
@@ -11,7 +12,7 @@ func (e *exchange) describeCongestion() string {
 	if e.auth.cfg.Cluster == nil {
 		return ""
 	}
-	for _, l := range e.auth.cfg.Cluster().Links {
+	for _, l := range e.auth.overview.get(e.auth.cfg.Cluster, e.auth.cfg.Now()).Links {
 		if l.State == bus.LinkCongested {
 			return fmt.Sprintf("the link from %s to %s is congested", l.From, l.To)
 		}
@@ -23,5 +24,6 @@ func (e *exchange) describeCongestion() string {
 func (e *exchange) blameCongestion(p *bus.Problem) {
 	if congestion := e.describeCongestion(); congestion != "" {
 		p.Detail += "; " + congestion
+		p.Hint = cmp.Or(p.Hint, "an admin sees what fills it: unibusctl conn list --busiest")
 	}
 }

@@ -562,11 +562,11 @@ func (h *Health) report() (Report, bool) {
 
 // healthzHandler returns the handler of /healthz. cluster returns what this node knows about all nodes.
 func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
-	overview := overviewCache{report: cluster}
+	var overview overviewCache
 	return func(w http.ResponseWriter, _ *http.Request) {
 		r, ok := h.report()
 		if h.isConnected() {
-			r.Overview = overview.get(h.cfg.Now())
+			r.Overview = overview.get(cluster, h.cfg.Now())
 		}
 		writeJSON(w, healthStatusCode(ok), r)
 	}

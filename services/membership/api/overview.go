@@ -11,20 +11,18 @@ import (
 // overviewTTL is how long /healthz repeats an overview. Anybody can request it, and a new one compares all replicas.
 const overviewTTL = 500 * time.Millisecond
 
-// overviewCache has the overview of the cluster for /healthz. It is safe for concurrent use.
+// overviewCache has the overview of the cluster for /healthz and for errors. It is safe for concurrent use.
 type overviewCache struct {
-	report func() bus.Cluster
-
 	mu       sync.Mutex
 	overview *healthz.Overview
 	madeAt   time.Time
 }
 
-func (c *overviewCache) get(now time.Time) *healthz.Overview {
+func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.Overview {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now.Sub(c.madeAt).Abs() >= overviewTTL {
-		c.overview = healthz.OverviewOf(c.report(), now)
+		c.overview = healthz.OverviewOf(report(), now)
 		c.madeAt = now
 	}
 	return c.overview
