@@ -77,7 +77,11 @@ func replicaStatusLine(ctx context.Context, b backend) string {
 func checkConfirmed(c bus.Change, next string) error {
 	switch {
 	case c.Congestion != "":
-		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d; %s", c.What, c.Revision, c.Congestion).
+		where := ""
+		if len(c.Unproven) > 0 {
+			where = " on " + strings.Join(c.Unproven, ", ")
+		}
+		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven%s: revision %d; %s", c.What, where, c.Revision, c.Congestion).
 			WithHint("unibusctl conn list --busiest shows what fills it; %s", bus.ShellLiteral(next))}
 	case len(c.Unproven) > 0:
 		if node := c.Unproven[0]; node != bus.UnknownNodes {

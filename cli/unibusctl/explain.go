@@ -30,7 +30,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+	ctx, cancel := context.WithTimeout(ctx, a.endpoints().StepTimeout(explainTimeout))
 	defer cancel()
 	var better *bus.Error
 	switch reason, room := bus.ReasonOf(e); {
@@ -41,7 +41,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 	case e.Code == bus.Unavailable && reason == bus.ReasonUnreachable:
 		better = explainUnreachable(ctx, a)
 	case reason == bus.ReasonNoQuorum && a.IsStderrBrief(): // skip the extra queries for scripts
-		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
+		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "no quorum has answered the node in time, so it fails closed").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
