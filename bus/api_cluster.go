@@ -57,6 +57,8 @@ type Cluster struct {
 	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
 
 	Links []LinkFault `json:"links,omitempty"` // the links between nodes that have been cut or congested for a while
+
+	Backups *BackupStatus `json:"backups,omitempty"` // nil while the node does not know
 }
 
 // LinkState is what is wrong with a link.

@@ -20,7 +20,7 @@ const (
 
 	// forOthers are set by unibus for scripts and for the commands that it runs, which may start one of its programs again.
 	forOthers = "CLUSTER INBOX_PREFIX JS_PREFIX ROOM TOPIC SENDER SENDER_KEY SEQ TIME CUT QUEUE DELIVERIES " +
-		"DEAD_REASON DEAD_TOPIC TO OPEN RINGS BACKUP_NAME"
+		"DEAD_REASON DEAD_TOPIC TO OPEN RINGS BACKUP_NAME BACKUP_BYTES"
 	// givenToAuthcallout are in the environment that unibusctl makes for a service that does not read them.
 	givenToAuthcallout = "MONITOR_URL STATE_DIR DRAIN_DELAY"
 )
