@@ -3,12 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/doctor"
@@ -23,8 +25,9 @@ func doctorCommand(a *app) *cli.Command {
 		Name: "doctor", Usage: "check access, certificates, replicas and configuration",
 		Description: "Needs --ops-seed and --ca. The first run creates three test users, one of them revoked, and a test room.\n" +
 			"Later runs use them again. Their access ends a minute after each run. Exit code 0 all well, 1 warnings,\n" +
-			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n\n" +
-			"   unibusctl doctor --inventory nodes.env --sys-seed sys.nk\n" +
+			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n" +
+			"It finds sys.nk beside the ops seed, and the cluster's nodes.env here or in its cluster directory.\n\n" +
+			"   unibusctl doctor\n" +
 			"   unibusctl doctor --inventory nodes.env --json",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -36,6 +39,7 @@ func doctorCommand(a *app) *cli.Command {
 				Usage:       "`FILE` of the sys nkey: also ask every server, even a remote one, about its state",
 				Destination: &sysSeed,
 			},
+			sshConfigFlag(&o.Access),
 			&cli.StringFlag{Name: "node", Usage: "with --etc: the `NODE` it belongs to", Destination: &o.Node},
 			&cli.StringFlag{Name: "etc", Usage: "compare a node's configuration in `DIR` with what its server runs", Destination: &o.Etc},
 			&cli.StringFlag{
@@ -74,6 +78,15 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 			return term.Usagef("there is no node %s in %s", term.Quote(o.Node), inventory)
 		}
 	}
+	if inventory == "" {
+		o.Inventory = findOwnInventory(a)
+		o.MaySkipRoutes = true
+	}
+	if beside := filepath.Join(filepath.Dir(o.Reach.OpsSeed), "sys.nk"); o.Reach.SysSeed == "" {
+		if _, err := bus.ReadSeed(beside); err == nil {
+			o.Reach.SysSeed = beside
+		}
+	}
 	limit := o.WithTimeout
 	if a.Timeout != 0 {
 		limit = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
@@ -98,6 +111,20 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node uses up the time of the checks
 	}
 	return showDoctor(a, r, took, names)
+}
+
+// findOwnInventory returns the default inventory if it has exactly the addresses of the settings, and otherwise nil. The working
+// directory may be that of another cluster, and the settings may name only one node, or a proxy.
+func findOwnInventory(a *app) *nodes.Inventory {
+	inv, err := nodes.ReadInventory(defaultInventory(a))
+	if err != nil {
+		return nil
+	}
+	sortedURLs := func(r nodes.Reach) []string { return slices.Sorted(slices.Values(slices.Concat(r.NATS, r.API))) }
+	if !slices.Equal(sortedURLs(a.endpoints()), sortedURLs(a.endpoints().ForInventory(inv))) {
+		return nil
+	}
+	return inv
 }
 
 // openLiveAt connects to the control-plane KV store of the cluster at reach, using the ops seed. It is used by doctor and by

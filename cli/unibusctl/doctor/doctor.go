@@ -87,6 +87,10 @@ type Options struct {
 	Server    string           // nats-server binary for that comparison; empty: found beside this program or on PATH
 	Live      OpenLiveFunc
 	Now       func() time.Time
+
+	Access nodes.Access // for route ports that this machine does not reach
+	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
+	MaySkipRoutes bool
 }
 
 // OpenLiveFunc opens the control-plane state directly over NATS, authenticating with the operator's key in reach.OpsSeed.

@@ -97,10 +97,8 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 		})
 	}
 	if n.inventoryEntry != nil {
-		route := c.Inventory.RouteAddress(*n.inventoryEntry)
-		work.Go(func() {
-			c.checkCertificate(ctx, n, "cert.route", nodes.Port{Address: route, CertRole: string(pki.RouteLeaf)})
-		})
+		route := c.Inventory.RoutePort(*n.inventoryEntry, c.Access)
+		work.Go(func() { c.checkCertificate(ctx, n, "cert.route", route) })
 		work.Go(func() { c.checkRouteTLS(ctx, n, route) })
 		work.Go(func() { c.checkLoopback(ctx, n) })
 	}
@@ -221,9 +219,12 @@ func clockOffset(date, began, ended time.Time) time.Duration {
 
 // checkCertificate checks the certificate of a port.
 func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port nodes.Port) {
-	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
-	defer cancel()
+	port.Timeout = c.stepTimeout(requestTimeout)
 	shown, err := port.Probe(ctx)
+	if err != nil && port.CertRole == string(pki.RouteLeaf) {
+		c.addRouteError(n, check, err)
+		return
+	}
 	if err != nil {
 		c.addError(term.Critical, n.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), err)
 		return
@@ -235,6 +236,8 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 		return
 	}
 	if port.CertRole != string(pki.RouteLeaf) {
+		ctx, cancel := context.WithTimeout(ctx, port.Timeout)
+		defer cancel()
 		if err := c.tryHandshake(ctx, port.Address); err != nil {
 			if nodes.IsTimeout(err) { // a new certificate would not help
 				next = "unibusctl cluster status"
@@ -246,9 +249,21 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 	c.addCheck(term.OK, n.name, check, "", "%d days left", row.Days)
 }
 
+// addRouteError records that a route port has given no answer.
+func (c *checker) addRouteError(n *targetNode, check string, err error) {
+	switch {
+	case !errors.Is(err, nodes.ErrNoTunnel):
+		c.addError(term.Critical, n.name, check, "systemctl status unibus-nats, on the node", err)
+	case c.MaySkipRoutes:
+		c.addSkipped("the route port of " + n.name + ": it needs the login " + bus.Command("ssh %s", n.inventoryEntry.SSH))
+	default:
+		c.addError(term.Critical, n.name, check, bus.Command("ssh %s true", n.inventoryEntry.SSH), err)
+	}
+}
+
 // checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
 // run on the node itself, it also checks that the server's client-facing certificate is refused.
-func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, address string) {
+func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port nodes.Port) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
 	if own, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
@@ -260,11 +275,15 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, address stri
 		}
 	}
 	_, err := nodes.MapConcurrently(slices.Sorted(maps.Keys(tries)), func(with string) (_ struct{}, err error) {
-		if err = c.tryRoute(ctx, address, tries[with]); err != nil {
+		if err = c.tryRoute(ctx, port, tries[with]); err != nil {
 			err = fmt.Errorf("with %s: %w", with, err)
 		}
 		return struct{}{}, err
 	})
+	if err != nil && !errors.As(err, new(violationError)) {
+		c.addRouteError(n, "route.tls", err)
+		return
+	}
 	c.addResult(n.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
 		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), err)
 }
@@ -273,14 +292,15 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, address stri
 // connection, else what is wrong. With TLS 1.3 the client's handshake ends before
 // the server has checked the client's certificate, so only the first read shows
 // whether the server accepted it.
-func (c *checker) tryRoute(ctx context.Context, address string, certs []tls.Certificate) error {
-	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
-	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+func (c *checker) tryRoute(ctx context.Context, port nodes.Port, certs []tls.Certificate) error {
+	port.Timeout = c.stepTimeout(requestTimeout)
+	conn, err := port.Dial(ctx)
 	if err != nil {
 		return fmt.Errorf("does not answer: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
+	ctx, cancel := context.WithTimeout(ctx, port.Timeout)
+	defer cancel()
 	by, _ := ctx.Deadline()
 	_ = conn.SetDeadline(by)
 	session := tls.Client(conn, &tls.Config{
@@ -310,6 +330,9 @@ func (c *checker) tryRoute(ctx context.Context, address string, certs []tls.Cert
 // unlessRefused returns nil if err is the server's refusal, and not the end of the wait for it. A server that refuses a
 // connection closes it at once.
 func unlessRefused(err error) error {
+	if errors.Is(err, nodes.ErrNoTunnel) {
+		return err
+	}
 	if nodes.IsTimeout(err) || errors.Is(err, context.Canceled) {
 		return fmt.Errorf("was not refused in time: %w", err)
 	}

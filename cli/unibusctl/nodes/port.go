@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -18,21 +19,39 @@ import (
 type Port struct {
 	Address  string // host:port
 	CertRole string // the certificate that belongs there: server, api or route; "": unknown
+
+	// Timeout limits the connection, and then the handshake; 0 means 5 s. An ssh login has more time.
+	Timeout time.Duration
+
+	through *Host // whose ssh login reaches the port if this machine does not; may be nil
+}
+
+// RoutePort returns the route port of a node. Only the nodes need to reach it, so its Dial falls back on ssh.
+func (inv *Inventory) RoutePort(n Node, by Access) Port {
+	p := Port{Address: inv.RouteAddress(n), CertRole: "route"}
+	if n.SSH != "" && by.Local == "" {
+		p.through = &Host{Node: n, transport: by}
+	}
+	return p
 }
 
 // TLSPorts returns the TLS ports of a node.
-func (inv *Inventory) TLSPorts(n Node) []Port {
-	return []Port{{n.NATSAddress(), "server"}, {n.APIAddress(), "api"}, {inv.RouteAddress(n), "route"}}
+func (inv *Inventory) TLSPorts(n Node, by ...Access) []Port {
+	return []Port{
+		{Address: n.NATSAddress(), CertRole: "server"},
+		{Address: n.APIAddress(), CertRole: "api"},
+		inv.RoutePort(n, cmp.Or(by...)),
+	}
 }
 
 // TLSPorts returns the TLS ports named by r's NATS and API URLs.
 func (r Reach) TLSPorts() []Port {
 	var out []Port
 	for _, u := range r.NATS {
-		out = append(out, Port{HostPort(u), "server"})
+		out = append(out, Port{Address: HostPort(u), CertRole: "server"})
 	}
 	for _, u := range r.API {
-		out = append(out, Port{HostPort(u), "api"})
+		out = append(out, Port{Address: HostPort(u), CertRole: "api"})
 	}
 	return out
 }
@@ -45,8 +64,38 @@ func HostPort(raw string) string {
 	return raw
 }
 
-// handshakeTimeout limits the total time for the TLS handshakes with all ports of one node.
-const handshakeTimeout = 5 * time.Second
+const (
+	handshakeTimeout = 5 * time.Second
+	// directTimeout is how long a direct connection may take before ssh is tried. A firewall usually says nothing.
+	directTimeout = 500 * time.Millisecond
+)
+
+// Dial connects to the port. The error matches ErrNoTunnel if this machine can neither reach a route port nor log in to its node.
+func (p Port) Dial(ctx context.Context) (net.Conn, error) {
+	patient := net.Dialer{Timeout: cmp.Or(p.Timeout, handshakeTimeout)}
+	if p.through == nil {
+		return patient.DialContext(ctx, "tcp", p.Address)
+	}
+	hasty := net.Dialer{Timeout: directTimeout}
+	if conn, err := hasty.DialContext(ctx, "tcp", p.Address); err == nil {
+		return conn, nil
+	}
+	login, cancel := context.WithTimeout(ctx, loginTimeout)
+	defer cancel()
+	conn, err := p.through.dialTunnel(login, p.Address)
+	if err == nil {
+		return conn, nil
+	}
+	if errors.Is(err, ErrNoTunnel) { // an operator without ssh may just be far away
+		if conn, err := patient.DialContext(ctx, "tcp", p.Address); err == nil {
+			return conn, nil
+		}
+	}
+	return nil, fmt.Errorf("%s is reached neither directly nor through %s: %w", p.Address, p.through.SSH, err)
+}
+
+// Access returns how the node is reached.
+func (h *Host) Access() Access { return h.transport }
 
 // Handshake is the result of a TLS handshake with a port.
 type Handshake struct {
@@ -65,11 +114,13 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 	if err != nil {
 		return nil, fmt.Errorf("is not host:port: %w", err)
 	}
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", p.Address)
+	conn, err := p.Dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("no connection: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, handshakeTimeout))
+	defer cancel()
 	greeted := sys.NewTLSConn(conn)
 	shown := &Handshake{Port: p}
 	session := tls.Client(greeted, &tls.Config{
@@ -97,10 +148,8 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 
 // ProbePorts reads the certificates of all TLS ports of a node at once. If one port
 // does not answer, it returns an error.
-func (inv *Inventory) ProbePorts(ctx context.Context, n Node) ([]*Handshake, error) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
-	out, err := MapConcurrently(inv.TLSPorts(n), func(p Port) (*Handshake, error) {
+func (inv *Inventory) ProbePorts(ctx context.Context, n Node, by ...Access) ([]*Handshake, error) {
+	out, err := MapConcurrently(inv.TLSPorts(n, by...), func(p Port) (*Handshake, error) {
 		shown, err := p.Probe(ctx)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.CertRole,

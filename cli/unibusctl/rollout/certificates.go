@@ -234,7 +234,7 @@ func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*p
 	if err != nil {
 		return nil, err
 	}
-	ports, err := inv.ProbePorts(ctx, h.Node)
+	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
 	if err != nil {
 		return nil, err
 	}
@@ -409,7 +409,7 @@ func (d *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s 
 	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
 	for {
-		ports, err := d.inventory.ProbePorts(wait, h.Node)
+		ports, err := d.inventory.ProbePorts(wait, h.Node, h.Access())
 		if err == nil {
 			s.SetServedCerts(ports)
 			if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
