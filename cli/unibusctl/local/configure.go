@@ -39,12 +39,13 @@ func (c *Cluster) configure() error {
 		return err
 	}
 	for _, n := range c.localNodes() {
-		if _, err := ensureCertificates(c.pki(), c.issuer(), c.inventory, n); err != nil {
+		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
 		}
 		etc := c.path(n.Name, "etc")
+		installed, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.JetStreamConf)) // missing before the first start
 		files, err := nodeconf.Node{
-			Inventory: c.inventory, Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
+			Inventory: nodeconf.KeepSpace(c.inventory, installed), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
 			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen,
 		}.Files()
 		if err != nil {
@@ -78,22 +79,11 @@ func createDirOnce(dir string, fill func(dir string) error) error {
 	return os.Rename(draft, dir)
 }
 
-// ensureCertificates issues a node's certificates if they are missing, have other names than its row, or expire soon. It
-// reports whether it has replaced any.
-func ensureCertificates(dir pki.Dir, issuer pki.Issuer, inv *nodes.Inventory, n nodes.Node) (replaced bool, err error) {
-	_, warnings, err := dir.Issue(issuer, inv.Path, []nodes.Node{n}, false)
-	if err == nil && len(warnings) == 0 {
-		return false, nil
-	}
-	_, _, err = dir.Issue(issuer, inv.Path, []nodes.Node{n}, true)
-	return err == nil, err
-}
-
 // renewCertificates replaces certificates that expire soon while the nodes run. The membership service notices new files by
 // itself.
 func (c *Cluster) renewCertificates() error {
 	for _, n := range c.localNodes() {
-		if _, err := ensureCertificates(c.pki(), c.issuer(), c.inventory, n); err != nil {
+		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
 		}
 		files, err := c.pki().NodeFiles(c.inventory.Path, n.Name)

@@ -293,7 +293,7 @@ func (g *growth) stage(ctx context.Context) error {
 		return err
 	}
 	for _, n := range g.target.Nodes {
-		if _, err := ensureCertificates(g.homePKI(), g.issuer(), g.target, n); err != nil {
+		if _, err := g.homePKI().Ensure(g.issuer(), g.target, n); err != nil {
 			return err
 		}
 	}

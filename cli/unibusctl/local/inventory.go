@@ -150,15 +150,9 @@ func plannedNodes(current *nodes.Inventory, host string, ports []nodes.Ports) []
 
 // formatRow returns a node as the value of NODE_<number>.
 func formatRow(n nodes.Node) string {
-	row := n.Name
-	for _, field := range [][2]string{{"ssh", n.SSH}, {"public", n.Public}, {"private", n.Private}, {"also", n.AltNames}} {
-		if field[1] != "" {
-			row += " " + field[0] + "=" + field[1]
-		}
-	}
 	p := n.Ports
 	return fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
-		row, p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
+		n.Row(), p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
 }
 
 func formatRows(all []nodes.Node) (rows []string) {

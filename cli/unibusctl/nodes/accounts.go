@@ -22,8 +22,8 @@ type Account struct {
 	Line   int // line of the account's row, for error messages
 }
 
-// The inventory's keys for what each node sets aside for all application accounts. The servers' own limits follow from these, and
-// not from the accounts, because a reload cannot lower them: removing an account would otherwise take a restart.
+// The inventory's keys for what each node sets aside for all application accounts. The servers' own limits follow from these.
+// They are computed unless they are set; see also nodeconf.KeepSpace.
 const (
 	AccountsDiskKey   = "ACCOUNTS_DISK_GB"
 	AccountsMemoryKey = "ACCOUNTS_MEMORY_MB"
@@ -173,16 +173,22 @@ func (p *inventoryParser) finishAccounts() error {
 	// The order of the rows must not change the rendered files.
 	slices.SortFunc(p.inv.Accounts, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
 	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
+	if p.inv.SetsAccountsDisk = p.seen[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
+		p.inv.AccountsDiskGB = diskGB
+	}
+	if p.inv.SetsAccountsMemory = p.seen[AccountsMemoryKey] > 0; !p.inv.SetsAccountsMemory {
+		p.inv.AccountsMemoryMB = max(memoryMB, defaultAccountsMemoryMB)
+	}
 	switch {
 	case len(p.inv.Accounts) > MaxAccounts:
 		return p.errorf(last, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
 	case diskGB > p.inv.AccountsDiskGB:
-		return p.errorf(cmp.Or(p.seen[AccountsDiskKey], last),
-			"the accounts can put %d GB on one node, in addition to STORAGE_GB: if the disks have that space, set %s=%[1]d or more",
+		return p.errorf(p.seen[AccountsDiskKey],
+			"the accounts can put %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, or delete it to have it computed",
 			diskGB, AccountsDiskKey)
 	case memoryMB > p.inv.AccountsMemoryMB:
-		return p.errorf(cmp.Or(p.seen[AccountsMemoryKey], last),
-			"the memory streams of the accounts can take %d MB of one node: if the nodes have that memory, set %s=%[1]d or more",
+		return p.errorf(p.seen[AccountsMemoryKey],
+			"the memory streams of the accounts can take %d MB of one node: set %s=%[1]d or more, or delete it to have it computed",
 			memoryMB, AccountsMemoryKey)
 	}
 	return nil

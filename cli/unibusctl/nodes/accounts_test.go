@@ -48,6 +48,14 @@ func TestInventoryWithoutSpareSpaceStaysValid(t *testing.T) {
 	}
 }
 
+// A second account like the manual's example needs no other line.
+func TestInventoryComputesSums(t *testing.T) {
+	inv, err := readWithAccounts(t, "ACCOUNT_1='shop disk=3GB memory=128MB' ACCOUNT_2='chat disk=100MB'")
+	if err != nil || inv.AccountsDiskGB != 4 || inv.AccountsMemoryMB != 160 {
+		t.Errorf("%+v, %v", inv, err)
+	}
+}
+
 // No mistake in a row gives an account without a limit, or more than the nodes have set aside.
 func TestInventoryRefusesWrongAccounts(t *testing.T) {
 	for lines, want := range map[string]string{
@@ -64,9 +72,9 @@ func TestInventoryRefusesWrongAccounts(t *testing.T) {
 		`ACCOUNT_1="shop streams=1 streams=2"`:               "streams is given twice",
 		`ACCOUNT_1="shop users=1"`:                           `unknown key "users"`,
 		"ACCOUNT_1=shop\nACCOUNT_2=shop":                     ":2: account shop is already listed on line 1",
-		`ACCOUNT_1=shop`:                                     "set ACCOUNTS_DISK_GB=1 or more",
+		`ACCOUNT_1=shop ACCOUNTS_DISK_GB=0`:                  "set ACCOUNTS_DISK_GB=1 or more",
 		"ACCOUNT_1='a disk=1025MB'\nACCOUNTS_DISK_GB=1":      ":2: the accounts can put 2 GB on one node",
-		"ACCOUNT_1='a memory=129MB'\nACCOUNTS_DISK_GB=1":     "set ACCOUNTS_MEMORY_MB=129 or more",
+		"ACCOUNT_1='a memory=129MB'\nACCOUNTS_MEMORY_MB=128": "set ACCOUNTS_MEMORY_MB=129 or more",
 		"ACCOUNT_1=a ACCOUNTS_DISK_GB=1 ACCOUNTS_MEMORY_MB=": "placeholder",
 	} {
 		if _, err := readWithAccounts(t, lines); err == nil || !strings.Contains(err.Error(), want) {

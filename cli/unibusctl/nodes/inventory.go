@@ -7,6 +7,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -26,7 +27,6 @@ import (
 //	API_AUTHORITIES=bus.corp.net   # optional; HOST or HOST:PORT of load balancers, a comma list
 //	NODE_1="n1 ssh=root@host1 public=198.18.0.1 private=10.0.0.1"
 //	NODE_2="n2 ssh=root@host2 public=198.18.0.2 private=10.0.0.2 also=bus2.lan nats=4251"
-//	ACCOUNTS_DISK_GB=4             # optional; disk of each node for all application accounts
 //	ACCOUNT_1="shop disk=3GB"      # optional; an application account
 //	SHARE_1="from=shop to=stats subjects=orders.>"  # optional; see bus.ParseShare
 type Inventory struct {
@@ -41,6 +41,8 @@ type Inventory struct {
 	Accounts         []Account // application accounts, sorted by name
 	AccountsDiskGB   int       // disk of each node for all of them, in GiB, in addition to StorageGB
 	AccountsMemoryMB int       // memory of each node for their memory streams, in MiB
+
+	SetsAccountsDisk, SetsAccountsMemory bool // if not, that value is the sum of the accounts' limits
 
 	Shares []bus.AppShare // between the application accounts, sorted
 
@@ -132,6 +134,17 @@ func (n Node) Addresses() []string {
 	return out
 }
 
+// Row returns the node as the value of NODE_<number>, without its ports.
+func (n Node) Row() string {
+	row := n.Name
+	for _, field := range [][2]string{{"ssh", n.SSH}, {"public", n.Public}, {"private", n.Private}, {"also", n.AltNames}} {
+		if field[1] != "" {
+			row += " " + field[0] + "=" + field[1]
+		}
+	}
+	return row
+}
+
 // NATSAddress returns the host:port for NATS clients.
 func (n Node) NATSAddress() string { return net.JoinHostPort(n.Public, strconv.Itoa(n.Ports.NATS)) }
 
@@ -154,16 +167,25 @@ func (p *Ports) byName() map[string]*int {
 // and line. The addresses end up in certificates, routes and firewall rules,
 // where a forgotten placeholder would be noticed much later.
 func ReadInventory(path string) (*Inventory, error) {
-	data, err := bus.ReadText(path)
+	data, err := os.ReadFile(path)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("name it: --inventory FILE")
+		return nil, unreadableInventoryError(err)
 	}
+	return ParseInventory(path, data)
+}
+
+func unreadableInventoryError(err error) error {
+	return bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("name it: --inventory FILE")
+}
+
+// ParseInventory is like ReadInventory, for data that is or will be the content of path.
+func ParseInventory(path string, data []byte) (*Inventory, error) {
 	p := &inventoryParser{
-		inv:  &Inventory{Path: path, StorageGB: minStorageGB, AccountsMemoryMB: defaultAccountsMemoryMB},
+		inv:  &Inventory{Path: path, StorageGB: minStorageGB},
 		rows: map[int]assignment{}, accountRows: map[int]assignment{}, shareRows: map[int]assignment{}, seen: map[string]int{},
 		defaults: DefaultPorts(),
 	}
-	for i, text := range strings.Split(string(data), "\n") {
+	for i, text := range strings.Split(string(bus.NormalizeText(data)), "\n") {
 		assignments, err := splitAssignments(text)
 		if err != nil {
 			return nil, p.errorf(i+1, "%w", err)
@@ -229,15 +251,20 @@ func splitAssignments(text string) ([]assignment, error) {
 		if text != "" && text[0] != ' ' && text[0] != '\t' {
 			return nil, fmt.Errorf("the value of %s is followed by %q: quote it", m[1], text)
 		}
-		value := m[2]
-		if value != "" && (value[0] == '"' || value[0] == '\'') {
-			value = value[1 : len(value)-1]
-		}
+		value := unquote(m[2])
 		if strings.ContainsAny(value, "$`\\") {
 			return nil, fmt.Errorf("%s: variables, commands and backslashes are not allowed; write the value itself", m[1])
 		}
 		out = append(out, assignment{key: m[1], value: value})
 	}
+}
+
+// unquote returns the text of a value that assignmentPattern has matched.
+func unquote(value string) string {
+	if value != "" && (value[0] == '"' || value[0] == '\'') {
+		return value[1 : len(value)-1]
+	}
+	return value
 }
 
 // inventoryParser collects the assignments, which may come in any order. finish

@@ -43,3 +43,14 @@ func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 	}
 	return out, nil
 }
+
+// Ensure issues the certificates of a node if they are missing, have other names than its row, or expire soon. It reports whether
+// it has replaced any.
+func (d Dir) Ensure(issuer Issuer, inv *nodes.Inventory, n nodes.Node) (replaced bool, err error) {
+	_, warnings, err := d.Issue(issuer, inv.Path, []nodes.Node{n}, false)
+	if err == nil && len(warnings) == 0 {
+		return false, nil
+	}
+	_, _, err = d.Issue(issuer, inv.Path, []nodes.Node{n}, true)
+	return err == nil, err
+}
