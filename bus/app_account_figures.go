@@ -3,7 +3,8 @@ package bus
 import "time"
 
 // The figures of streams and consumers hold names, counts and times. They have no subject, filter, description or metadata,
-// because those can contain the key of a bucket, and admins and auditors see the figures without a grant.
+// because those can contain the key of a bucket, and admins and auditors see the figures without a grant. Of the metadata, only
+// an [AppIntent] is read.
 
 // AppFiguresQuery selects streams or consumers of application accounts.
 type AppFiguresQuery struct {
@@ -25,6 +26,8 @@ type AppCoverage struct {
 	Missing []string `json:"missing"`
 	// Incomplete names the accounts with more streams or consumers, or larger settings, than a node reads.
 	Incomplete []AppAccount `json:"incomplete"`
+
+	Revision string `json:"revision,omitempty" doc:"responses about the same accounts that have the same revision are made from the same readings"`
 }
 
 // AppStreamList lists streams of application accounts, the worst first.
@@ -60,19 +63,23 @@ type AppCondition string
 const (
 	AppOK          AppCondition = "ok"
 	AppUnavailable AppCondition = "unavailable" // it has no leader, or its only node does not report; the figures are the last known
+	AppLosing      AppCondition = "losing"      // its Lost has risen in the last 15 minutes
+	AppBehind      AppCondition = "behind"      // it makes progress, but the messages that wait for it have grown for a minute
 )
 
 // The conditions of streams. A full stream that discards its old messages, as it is meant to, is AppOK.
 const (
-	AppFull       AppCondition = "full"        // it is at a limit of its own, and refuses messages
-	AppNearlyFull AppCondition = "nearly_full" // above 80 % of a limit at which it will refuse messages, or discard unconsumed ones
+	AppFull             AppCondition = "full"              // it is at a limit of its own, and refuses messages
+	AppNearlyFull       AppCondition = "nearly_full"       // above 80 % of a limit at which it will refuse messages, or discard unconsumed ones
+	AppUnmatched        AppCondition = "unmatched"         // a work queue has had jobs for a minute that no consumer will take
+	AppSilent           AppCondition = "silent"            // it has heard nothing from one of its origins for a minute
+	AppDiverged         AppCondition = "diverged"          // a mirror has messages of an earlier stream with the name of its origin
+	AppConsumerVanished AppCondition = "consumer_vanished" // in the last day, a durable consumer was removed with a backlog
 )
 
 // The conditions of consumers. An ephemeral consumer never loses messages, stalls or falls behind.
 const (
-	AppLosing  AppCondition = "losing"  // in the last 15 minutes, retention has removed messages before it read them
-	AppStalled AppCondition = "stalled" // it has messages, and has finished none for a minute and for twice its ack wait
-	AppBehind  AppCondition = "behind"  // it makes progress, but its backlog has grown for a minute
+	AppStalled AppCondition = "stalled" // it has messages, and its programs are gone, or fail on all of them
 	AppPaused  AppCondition = "paused"
 	AppIdle    AppCondition = "idle" // it has no messages
 )
@@ -115,9 +122,50 @@ type AppStreamInfo struct {
 	BehindConsumers  int    `json:"behind_consumers"`
 	MaxPending       uint64 `json:"max_pending" doc:"of the durable consumer that has the most"`
 
+	Faults    []AppCondition        `json:"faults,omitempty" doc:"all conditions of the stream itself that need attention, the worst first"`
+	Unmatched uint64                `json:"unmatched,omitzero" doc:"a work queue has at least so many jobs that no consumer will take"`
+	Lost      uint64                `json:"lost,omitzero" doc:"at least so many such jobs were removed by retention, while the nodes watched"`
+	LostAt    time.Time             `json:"lost_at,omitzero" doc:"when lost last rose"`
+	Origins   []AppOrigin           `json:"origins,omitempty" doc:"the streams that it mirrors or sources, the worst first; at most 50"`
+	Vanished  []AppVanishedConsumer `json:"vanished,omitempty" doc:"the newest first; at most 10"`
+	AppIntent
+
 	MeasuredAt time.Time `json:"measured_at"`
 
 	History []AppStreamSample `json:"history,omitempty" doc:"one for each of up to 60 minutes, oldest first; only if the query names the stream"`
+}
+
+// AppOrigin is a stream that another one mirrors or sources.
+type AppOrigin struct {
+	Name        string       `json:"name"`
+	Mirror      bool         `json:"mirror" doc:"false if it is a source"`
+	External    bool         `json:"external" doc:"it is in another account"`
+	Condition   AppCondition `json:"condition" doc:"ok, behind, silent or diverged"`
+	Lag         uint64       `json:"lag" doc:"messages that were still to be copied when the last one arrived"`
+	SilentSince time.Time    `json:"silent_since,omitzero"`
+	ErrorCode   int          `json:"error_code,omitzero" doc:"JetStream's err_code of the last attempt to reach it, such as 10059 if it does not exist"`
+}
+
+// AppVanishedConsumer is a durable consumer that was removed while it had messages.
+type AppVanishedConsumer struct {
+	Name       string    `json:"name"`
+	CreatedAt  time.Time `json:"created_at"`
+	LastSeenAt time.Time `json:"last_seen_at"`
+	Backlog    uint64    `json:"backlog" doc:"pending and unacked when it was last seen"`
+}
+
+// The keys in the metadata of a consumer or stream that state its [AppIntent].
+const (
+	AppMaxRestKey = "unibus.max_rest" // a duration, such as 15m or 2d
+	AppLossesKey  = "unibus.losses"   // "intended"
+)
+
+// AppIntent is what the metadata of a consumer or stream declares to be no fault. That of a stream also holds for its consumers,
+// unless they state their own.
+type AppIntent struct {
+	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"from unibus.max_rest in the metadata: for how long messages may wait for a program"`
+	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"from unibus.losses in the metadata: losses are counted, and need no attention"`
+	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"one of these two keys, if its value is not understood, and so ignored"`
 }
 
 // AppStreamSample has figures of a stream at one time.
@@ -139,14 +187,18 @@ type AppConsumerInfo struct {
 	Durable   bool         `json:"durable" doc:"false if it is ephemeral, such as the watcher of a bucket"`
 	Push      bool         `json:"push"`
 	Connected bool         `json:"connected" doc:"a program subscribes to it, or has a pull request open"`
+	Paused    bool         `json:"paused,omitzero" doc:"also while its condition is losing"`
 	Leader    string       `json:"leader"`
 
 	Pending     uint64 `json:"pending" doc:"messages that it has not delivered yet"`
 	Unacked     int    `json:"unacked" doc:"messages that it has delivered, and that are not acknowledged"`
 	MaxUnacked  int    `json:"max_unacked" doc:"its max_ack_pending, at which it delivers no more; 0: no limit"`
-	Redelivered int    `json:"redelivered" doc:"unacknowledged messages that it has delivered more than once"`
+	Redelivered int    `json:"redelivered" doc:"unacknowledged messages that it has delivered more than once, also those that it has given up"`
 	Deliveries  uint64 `json:"deliveries" doc:"since it was created, with redeliveries"`
-	Lost        uint64 `json:"lost" doc:"at least so many messages were removed by retention before it read them, while the nodes watched"`
+	Lost        uint64 `json:"lost" doc:"at least so many messages have left its backlog unacknowledged, while the nodes watched"`
+	GivenUp     uint64 `json:"given_up,omitzero" doc:"those of lost that have reached max_deliver"`
+	Expired     uint64 `json:"expired,omitzero" doc:"those of lost that retention has removed after a delivery; it has removed the rest unread"`
+	AppIntent
 
 	LastDeliveryAt time.Time `json:"last_delivery_at,omitzero" doc:"absent if there was none since its server started"`
 	LastAckAt      time.Time `json:"last_ack_at,omitzero"`
@@ -155,4 +207,6 @@ type AppConsumerInfo struct {
 	MeasuredAt     time.Time `json:"measured_at"`
 
 	Backlog []uint64 `json:"backlog,omitempty" doc:"pending and unacked at each of up to 60 minutes, oldest first; only of durable consumers, if the query names a stream"`
+
+	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"deliveries at the times of backlog"`
 }

@@ -25,7 +25,7 @@ const MaxBlobName = 255
 func ParseBlobName(s string) (BlobName, error) {
 	s = norm.NFC.String(s)
 	if why := blobNameProblem(s); why != "" {
-		return "", E(Invalid, "file name %s is refused: %s%s", quoteInput(s), why, suggestionSuffix(suggestBlobName(s)))
+		return "", E(Invalid, "file name %s is refused: %s%s", quoteInput(s), why, suggestionSuffix(SuggestBlobName(s)))
 	}
 	return BlobName(s), nil
 }
@@ -61,8 +61,8 @@ func isPathSegment(s string) bool {
 		!strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// suggestBlobName returns the most similar name that is accepted, or "".
-func suggestBlobName(refused string) string {
+// SuggestBlobName returns the name most similar to a refused one that ParseBlobName accepts, or "".
+func SuggestBlobName(refused string) string {
 	if resemblesSecret(refused) {
 		return ""
 	}

@@ -123,5 +123,6 @@ type Peer struct {
 	Node    string        `json:"name"`
 	Current bool          `json:"current"`
 	Offline bool          `json:"offline"`
-	Silence time.Duration `json:"active"` // 0 if it has never answered
+	Silence time.Duration `json:"active"`        // 0 if it has never answered
+	Lag     uint64        `json:"lag,omitempty"` // entries of the log that it lacks
 }
