@@ -39,6 +39,8 @@ type checker struct {
 	// onNode is set if dir is a node's tls directory rather than the operator's PKI directory. A tls directory holds one
 	// node's certificates and the CA certificates, but no CA key. The services' group may read the keys in it.
 	onNode bool
+	// warnsOfCAExpiry is not set for the commands that sign, because they must work to replace a CA that is about to expire.
+	warnsOfCAExpiry bool
 
 	trustedCAs map[CA][]*x509.Certificate
 	Report
@@ -73,7 +75,7 @@ func (c *checker) checkCAs() {
 		for _, cluster := range c.trustedCAs[ClusterCA] {
 			if samePublicKey(client.PublicKey, cluster.PublicKey) {
 				c.addCritical(c.dir.CACert(ClusterCA),
-					"has the same key as "+c.dir.CACert(ClientCA)+": a client certificate would open the routes", c.reinitHint())
+					"has the same key as "+c.dir.CACert(ClientCA)+": a client certificate would open the routes", c.restoreHint(ClusterCA))
 			}
 		}
 	}
@@ -92,16 +94,28 @@ func (c *checker) checkCA(role CA) {
 			c.addCritical(path, problem, fix)
 			continue
 		}
-		c.checkValidity(path, cert, c.reinitHint())
+		if c.warnsOfCAExpiry || c.isInvalidSigner(role, cert) {
+			c.checkValidity(path, cert, c.rotateHint(role, cert))
+		}
 		c.trustedCAs[role] = append(c.trustedCAs[role], cert)
 	}
 	c.checkCAKey(role, certs)
 }
 
+// isInvalidSigner reports whether cert is the CA that signs, and is not valid now.
+func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
+	if !c.now.Before(cert.NotBefore) && c.now.Before(cert.NotAfter) {
+		return false
+	}
+	rotation, err := c.dir.Rotation(role)
+	_, signer := rotation.TrustAfter("")
+	return err != nil || cert.Equal(signer)
+}
+
 func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
 	got := subjectRole(cert)
 	if got == "" && role == ClientCA {
-		return externalCAProblem(cert), "unibusctl pki init --help: an authority of your own is taken over by --client-ca"
+		return externalCAProblem(cert), c.restoreHint(role)
 	}
 	switch {
 	case got == string(role.other()):
@@ -111,9 +125,9 @@ func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix strin
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
 		return "cannot sign certificates", c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
-		return "may make further authorities (no path length 0)", c.reinitHint()
+		return "may make further authorities (no path length 0)", c.restoreHint(role)
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return "is not limited to " + usageNames(role.usage()), c.reinitHint()
+		return "is not limited to " + usageNames(role.usage()), c.restoreHint(role)
 	case cert.CheckSignatureFrom(cert) != nil:
 		return "is damaged: its signature is not its own", c.restoreHint(role)
 	}
@@ -191,7 +205,7 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Cert
 		for _, problem := range c.leafProblems(cert, role, n) {
 			c.addCritical(certPath, problem, fix)
 		}
-		c.checkValidity(certPath, cert, fix)
+		c.checkValidity(certPath, cert, c.renewHint(n.Name, role, cert))
 	}
 	key, err := readKey(keyPath)
 	if err != nil {
@@ -326,9 +340,9 @@ func (c *checker) checkDirMode(path string) {
 	switch {
 	case err != nil: // the checks of its files report this
 	case info.Mode()&0o022 != 0:
-		c.addCritical(path, "is writable by others", "chmod 700 "+path)
+		c.addCritical(path, "is writable by others", bus.Command("chmod 700 %s", path))
 	case !c.onNode && info.Mode()&0o077 != 0:
-		c.addFinding(term.Warning, path, "is open to others", "chmod 700 "+path)
+		c.addFinding(term.Warning, path, "is open to others", bus.Command("chmod 700 %s", path))
 	}
 }
 
@@ -338,7 +352,7 @@ func (c *checker) checkUnknownNodes(known []nodes.Node) {
 	for _, name := range c.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n nodes.Node) bool { return n.Name == name }) {
 			dir := string(c.dir.Node(name))
-			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, "rm -r "+dir)
+			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, bus.Command("rm -r %s", dir))
 		}
 	}
 }
@@ -368,7 +382,7 @@ func hasLeaf(dir LeafDir) bool {
 // nil. With an inventory, the certificates must have the addresses that it gives to
 // their nodes.
 func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
-	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir))}
+	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir)), warnsOfCAExpiry: true}
 	var known []nodes.Node
 	if inv != nil {
 		check.inventory = inv.Path
@@ -379,11 +393,18 @@ func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
 	return check.Report
 }
 
+// VerifyCAs returns the findings about the two CAs alone.
+func VerifyCAs(dir Dir, inventory string, now time.Time) term.Findings {
+	check := &checker{dir: dir, now: now, inventory: inventory, warnsOfCAExpiry: true}
+	check.checkCAs()
+	return check.Findings
+}
+
 // VerifyNode checks the tls directory of the node n. inventory is the file with the
 // addresses of n, or "". If n has no name, VerifyNode takes the name from the
 // certificates.
 func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
-	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true}
+	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true, warnsOfCAExpiry: true}
 	if n.Name == "" {
 		n = check.localNode(nil)
 	}
@@ -426,39 +447,6 @@ func (c *checker) localNode(known []nodes.Node) nodes.Node {
 			c.inventory), c.issueHint(name, true))
 	}
 	return nodes.Node{Name: name}
-}
-
-// The functions below return the fixes of findings. If one command is enough, the fix
-// is that command.
-
-func (c *checker) issueHint(node string, force bool) string {
-	if c.onNode {
-		return fmt.Sprintf("issue new certificates for %s and install them", node)
-	}
-	command := bus.Command("unibusctl pki issue --dir %s --inventory %s --node %s", c.dir, cmp.Or(c.inventory, "nodes.env"), node)
-	if force {
-		command += " --force"
-	}
-	return command
-}
-
-func (c *checker) reinitHint() string {
-	if c.onNode {
-		return "install the CA certificates of the PKI directory again"
-	}
-	return bus.Command("unibusctl pki init --dir %s --force, then issue all certificates again", c.dir)
-}
-
-// restoreHint returns advice for repairing a missing or invalid CA file. It suggests a new CA only as a last resort, because
-// every node would then need new certificates.
-func (c *checker) restoreHint(role CA) string {
-	if c.onNode {
-		return fmt.Sprintf("install %s.crt of the PKI directory again", role)
-	}
-	if !term.Exists(c.dir.CACert(role.other())) {
-		return bus.Command("unibusctl pki init --dir %s", c.dir)
-	}
-	return "put the right file back from a backup, or " + c.reinitHint()
 }
 
 func usageNames(usages []x509.ExtKeyUsage) string {

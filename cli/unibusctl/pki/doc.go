@@ -9,5 +9,5 @@
 //
 // A CA is replaced in three stages ([Rotation]), and [CheckTrustOverlap] makes each of them safe: no node presents a certificate
 // that another node does not trust yet, and no node stops trusting a CA whose certificates another node still presents.
-// The commands that sign use the rules of [Verify], so a CA that Verify rejects signs nothing.
+// The commands that sign use the rules of [Verify], so a CA that Verify rejects signs nothing, unless it is only about to expire.
 package pki

@@ -38,6 +38,8 @@ type Rotation struct {
 	stage string            // the last stage that was begun: "", trust or issue
 	old   *x509.Certificate // the current CA
 	next  *x509.Certificate // the new CA; nil if none is under way
+
+	successor *KeyPair // the CA that the stage trust adds; nil: it makes one
 }
 
 // GenerationPath returns the path of another generation ("next" or "old") of a secret file.
@@ -107,11 +109,14 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 		r.stage = StageTrust
 		r.old = signing
 		r.next = other
-	} else {
-		r.stage = StageIssue
-		r.old = other
-		r.next = signing
+		return r, nil
 	}
+	if samePublicKey(other.PublicKey, signing.PublicKey) { // the CA was renewed with its key, and the new one is the second
+		signing, other = other, signing
+	}
+	r.stage = StageIssue
+	r.old = other
+	r.next = signing
 	return r, nil
 }
 
@@ -142,7 +147,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 		if why := s.distrustReason(role, signer); why != "" {
 			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
 			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
-				return e.WithHint("it was replaced: use the directory with which pki rotate-ca was run last")
+				return e.WithHint("it was replaced: use the directory with which pki rotate-ca was run last, or its recovery file. After a mistaken pki init, the CAs are in the subdirectory replaced")
 			}
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
 		}
@@ -175,7 +180,7 @@ func (r Rotation) Files(stage string, s *State) []string {
 		if leaf.authority() != r.Role {
 			continue
 		}
-		if cert := s.diskCerts[leaf]; cert == nil || !isSignedByAny(cert, []*x509.Certificate{r.next}) {
+		if cert := s.diskCerts[leaf]; cert == nil || r.isFromOldCA(cert) {
 			out = append(out, leafFile(leaf), leafKeyFile(leaf))
 		}
 	}
@@ -195,15 +200,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 		if rotation.stage != "" {
 			return nil
 		}
-		pair, err := issuer.NewCA(rotation.Role)
-		if err != nil {
-			return err
-		}
-		// The key is written first, because a CA whose key is lost is useless.
-		if err := pair.writeKey(d.nextKeyPath(rotation.Role), true); err != nil {
-			return err
-		}
-		return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, pair.Cert), 0o644, true)
+		return d.addNextCA(issuer, rotation)
 	case StageIssue:
 		if rotation.stage == StageTrust {
 			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new CA"); err != nil {
@@ -215,7 +212,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 			}
 		}
 		return d.IssueAll(issuer, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
-			return role.authority() == rotation.Role && !isSignedByAny(cert, []*x509.Certificate{rotation.next})
+			return role.authority() == rotation.Role && rotation.isFromOldCA(cert)
 		})
 	}
 	if rotation.stage == StageIssue {
@@ -229,6 +226,25 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 		}
 	}
 	return nil
+}
+
+// addNextCA puts the new CA beside the old one.
+func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
+	next := rotation.successor
+	if next == nil {
+		if next, err = issuer.NewCA(rotation.Role); err != nil {
+			return err
+		}
+	}
+	// A new CA that is given up goes before its key. Without the key it would look like the old CA of the stage issue.
+	if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644, true); err != nil {
+		return err
+	}
+	// The key is written first, because a CA whose key is lost is useless.
+	if err := next.writeKey(d.nextKeyPath(rotation.Role), true); err != nil {
+		return err
+	}
+	return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644, true)
 }
 
 func encodeCerts(certs ...*x509.Certificate) []byte {
