@@ -1,0 +1,31 @@
+package main
+
+import (
+	"unibus.internal/cli/unibusctl/recovery"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// changeKeys runs change, which may add, overwrite or delete keys in dir. Every command that does so goes through it, so that no key
+// is lost, and the operator learns that the recovery file is outdated.
+func changeKeys(a *app, dir string, change func() error) error {
+	isChanged, err := preserveKeys(a, dir, change)
+	if isChanged {
+		warnRecoveryOutdated(a)
+	}
+	return err
+}
+
+// preserveKeys runs change, and says where the keys are that it has replaced.
+func preserveKeys(a *app, dir string, change func() error) (isChanged bool, err error) {
+	result, err := recovery.Preserve(dir, a.Now(), change)
+	if len(result.Kept) > 0 {
+		a.Infof("%s keeps the former %s. Delete it when you are sure that nothing needs them.",
+			result.KeptIn, term.JoinFirst(result.Kept, 4, len(result.Kept)))
+	}
+	return result.IsChanged, err
+}
+
+func warnRecoveryOutdated(a *app) {
+	a.Infof("WARNING: a key has changed, so your recovery file is outdated. Make a new one, also for the other operators: " +
+		"unibusctl recovery create --out FILE")
+}

@@ -1,0 +1,34 @@
+package term
+
+import (
+	"fmt"
+	"os"
+
+	"golang.org/x/term"
+)
+
+// CanAsk reports whether a person can type an answer that --yes does not give.
+func (c *Console) CanAsk() bool { return !c.NoInput && isTerminal(c.In) }
+
+// ReadPassphrase reads a line from the terminal without showing it. Call it only if [Console.CanAsk].
+func (c *Console) ReadPassphrase(prompt string) (string, error) {
+	fd := int(c.In.(*os.File).Fd())
+	state, err := term.GetState(fd)
+	if err != nil {
+		return "", fmt.Errorf("read the passphrase: %w", err)
+	}
+	defer term.Restore(fd, state) //nolint:errcheck // an interrupted read is abandoned, and would leave the echo off
+	if err := c.Err.print(prompt + ": "); err != nil {
+		return "", err
+	}
+	defer c.printStderr("")
+	var line []byte
+	_, err = runInterruptible(c.Interrupted, 0, func() (n int, err error) {
+		line, err = term.ReadPassword(fd)
+		return len(line), err
+	})
+	if err != nil {
+		return "", fmt.Errorf("read the passphrase: %w", err)
+	}
+	return string(line), nil
+}
