@@ -21,7 +21,6 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/healthz"
-	"unibus.internal/internal/probe"
 	"unibus.internal/services/membership/internal/emptystart"
 )
 
@@ -74,6 +73,7 @@ type Health struct {
 	probeNow chan struct{} // makes Run measure at once
 
 	permissions permissionsProof // only Run uses it
+	refusal     refusalProof     // likewise
 
 	mu             sync.Mutex
 	probedAt       time.Time // time of the last finished measurement
@@ -244,7 +244,7 @@ func (h *Health) probePosture(ctx context.Context) {
 	p.acl = h.hasPermissionLimits(ctx)
 	bypass := h.probeListeners(ctx)
 	h.probeFeatures(ctx)
-	p.authEnforced = h.rejectsAnonymous() && bypass == ""
+	p.authEnforced = h.rejectsAnonymous(ctx) && bypass == ""
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.posture = p
@@ -304,20 +304,6 @@ func isConfined(userInfo []byte) bool {
 	}
 	p := info.Data.Permissions
 	return p.Publish != nil && len(p.Publish.Allow) > 0 && p.Subscribe != nil && len(p.Subscribe.Allow) > 0
-}
-
-// rejectsAnonymous reports whether the local nats-server keeps out a client without credentials, by trying to connect
-// as one. If the connection is accepted, the node must go out of service at once. A server that does not respond admits
-// nobody, so it passes the check. An unreachable server does not pass.
-func (h *Health) rejectsAnonymous() bool {
-	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
-		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", h.cfg.SeedFile, time.Now())))
-	if err == nil {
-		nc.Close()
-		h.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())
-		return false
-	}
-	return !errors.Is(err, nats.ErrNoServers) // an unreachable server proves nothing
 }
 
 // Report is the body of /healthz.
