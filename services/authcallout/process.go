@@ -74,6 +74,7 @@ func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 	})
 	info.Set(1)
 	p.reg.MustRegister(info)
+	registerProcessMetrics(p.reg, time.Now())
 	return p
 }
 

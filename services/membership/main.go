@@ -33,6 +33,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/time/rate"
 
@@ -45,9 +46,11 @@ import (
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/scrape"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/exposition"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
@@ -259,6 +262,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	registry.MustRegister(figures)
 	issuerKeys := newIssuerKeys(nc, view, store, auditWriter, log)
 	registry.MustRegister(issuerKeys)
+	scrapeAccess := filepath.Join(filepath.Dir(c.caFile), scrape.AccessFile)
 	server := api.NewServer(api.Config{
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
@@ -269,6 +273,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		ConnEvents: connEvents, StreamAudit: streamAudit,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
 		AppReservations: self.AppReservations, AppFigures: figures,
+		Scrapes: exposition.New(scrapeAccess, promhttp.HandlerFor(registry, promhttp.HandlerOpts{}), log),
 	})
 	ln, err := net.Listen("tcp", c.listen)
 	if err != nil {
@@ -299,6 +304,7 @@ func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry 
 	})
 	info.Set(1)
 	reg.MustRegister(info, health.Collector(), api.MonitorCollector(monitor))
+	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
 }
 

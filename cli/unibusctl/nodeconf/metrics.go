@@ -1,6 +1,19 @@
 package nodeconf
 
-import "unibus.internal/cli/unibusctl/nodes"
+import (
+	"encoding/json"
 
-// metricsFiles returns the files that let Prometheus scrape a node.
-func metricsFiles(*nodes.Inventory, nodes.Node) []nodes.File { return nil }
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/internal/scrape"
+)
+
+// MetricsAccessFile says who may scrape a node. The membership service reads it at each scrape, so a change needs no reload.
+const MetricsAccessFile = "tls/" + scrape.AccessFile
+
+// metricsFiles returns the files that let Prometheus scrape a node. They exist also while nobody may: an installation removes
+// no file, so a secret would otherwise outlive its line in the inventory.
+func metricsFiles(inv *nodes.Inventory, n nodes.Node) []nodes.File {
+	access := scrape.Access{Hashes: inv.MetricsHashes, AuthcalloutPort: n.Ports.AuthcalloutAdmin}
+	data, _ := json.MarshalIndent(access, "", "  ") // strings and a number
+	return []nodes.File{{Name: MetricsAccessFile, Mode: 0o644, Data: append(data, '\n')}}
+}

@@ -51,20 +51,33 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Admissions that expired before their server reported a connection, because it had stalled or died.",
 		}),
 	}
-	for _, reason := range []string{"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full"} {
-		m.closedLogins.WithLabelValues(reason)
-	}
-	for result, reasons := range map[string][]string{"deny": {reasonUnknown, "anonymous", reasonMalformedToken, "token", "token_ended", "no_grant"}, "error": {"no_lease", "no_barrier", "lease_lost", "unswept"}} {
-		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
-			m.requests.WithLabelValues(result, reason)
-		}
-	}
-	for _, reason := range []string{workload.UnknownKey, workload.Outdated, workload.Early, workload.Restored} {
-		m.closedLogins.WithLabelValues(reason)
-	}
-	m.requests.WithLabelValues("deny", workload.Expired)
+	m.startAtZero()
 	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers, m.closedLogins, m.unusedResponses)
 	return m
+}
+
+// startAtZero creates the series of each reason for which a login fails, so that a monitor sees the first one as an increase.
+func (m *Metrics) startAtZero() {
+	closed := []string{
+		"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full",
+		workload.UnknownKey, workload.Outdated, workload.Early, workload.Restored,
+	}
+	for _, reason := range closed {
+		m.closedLogins.WithLabelValues(reason)
+	}
+	for _, reason := range append(closed, "malformed", "mint", "reply") {
+		m.requests.WithLabelValues("error", reason)
+	}
+	denied := []string{
+		reasonUnknown, "hook", "revoked", "suspended", "expired", "unknown_status", "broken_record", "too_many_rooms", "too_large", "kind",
+		"anonymous", "jwt", "key", "nonce", "signature", "ambiguous", "token", reasonMalformedToken, "token_ended", "no_grant",
+		"default_account", "rooms_and_default_account", "backup_without_account",
+		workload.Malformed, workload.NoLogin, workload.Issuer, workload.Signature, workload.Claim, workload.Ended, workload.Lifetime,
+		workload.Expired,
+	}
+	for _, reason := range denied {
+		m.requests.WithLabelValues("deny", reason)
+	}
 }
 
 // EnforceMetrics counts the actions of an Enforcer. No label contains a handle, a
@@ -101,7 +114,7 @@ func NewEnforceMetrics(reg prometheus.Registerer) *EnforceMetrics {
 	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed"} {
 		m.kicks.WithLabelValues(reason)
 	}
-	for _, reason := range []string{"no_view", string(sys.Silent), string(sys.Unreachable)} {
+	for _, reason := range []string{"no_view", string(sys.Silent), string(sys.Unreachable), string(sys.Refused)} {
 		m.unconfirmed.WithLabelValues(reason)
 	}
 	reg.MustRegister(m.kicks, m.duration, m.sweepFindings, m.unconfirmed, m.unresponsiveServers)

@@ -5,7 +5,8 @@
 // results, except for the lease, which they check on each request. If a part is unknown or the measurement
 // is too old, the response is 503, so that load balancers send no clients here.
 //
-// /hooks and /read serve programs that have a token instead of a key: see webhookHandler.
+// /hooks and /read serve programs that have a token instead of a key: see webhookHandler. /metrics/… serves Prometheus, which
+// has a secret of its own: see package exposition.
 //
 // The router finds the operation of a request below /v1, or the one that responds with 404 or 405. The request
 // then passes these checks, in this order: rate of its address, lease, size, number of requests in flight,
@@ -44,6 +45,7 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/exposition"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
@@ -96,6 +98,7 @@ type Config struct {
 
 	Signer  sso.Signer // signs SSO challenges; the key is the same on every node
 	Metrics prometheus.Registerer
+	Scrapes *exposition.Handler
 	Now     func() time.Time // nil: time.Now
 }
 
@@ -104,6 +107,7 @@ type Server struct {
 	http     *http.Server
 	routes   chi.Router
 	webhooks *webhookHandler // serves /hooks and /read
+	scrapes  http.Handler
 
 	forecaster *capacityForecaster
 	bridge     *bridge.Bridge // may be nil
@@ -158,6 +162,7 @@ func NewServer(cfg Config) *Server {
 	m.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
 	s := &Server{
 		bridge:     cfg.Bridge,
+		scrapes:    limitScrapes(cfg, m),
 		forecaster: forecaster,
 		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
 		webhooks: &webhookHandler{
@@ -181,7 +186,7 @@ func NewServer(cfg Config) *Server {
 	return s
 }
 
-// newRouter returns the router for everything but webhooks. It matches a request to its operation before
+// newRouter returns the router for everything but webhooks and scrapes. It matches a request to its operation before
 // authentication. Only the health probes, the OpenAPI document, the SSO offer and WebSocket are public.
 func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
@@ -238,6 +243,10 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	if isWebhookPath(r.URL.Path) {
 		s.webhooks.ServeHTTP(w, r)
+		return
+	}
+	if exposition.IsScrape(r) {
+		s.scrapes.ServeHTTP(w, r)
 		return
 	}
 	// Trailers arrive after the body, in the server's own request. The router copies the request, and the

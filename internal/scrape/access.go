@@ -1,0 +1,60 @@
+// Package scrape decides who may read the metrics of a node over the API's port. unibusctl writes the decision's input into a
+// file on each node, and not into the control-plane state, because metrics matter most while there is no quorum.
+package scrape
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+)
+
+// AccessFile is the name of the file that holds an Access. It is beside the client CA, so only those can write it who decide
+// anyway whom the node trusts.
+const AccessFile = "metrics-access.json"
+
+// The paths of the two services' metrics on the API's port.
+const (
+	MembershipPath  = "/metrics/membership"
+	AuthcalloutPath = "/metrics/authcallout"
+)
+
+// Challenge is the header WWW-Authenticate of a refused scrape. A release that serves no metrics there sends another.
+const Challenge = `Bearer realm="metrics"`
+
+// Access is the content of AccessFile. Its zero value allows nothing.
+type Access struct {
+	Hashes          []string `json:"secret_sha256,omitempty"`
+	AuthcalloutPort int      `json:"authcallout_port"` // of the auth service's metrics, on 127.0.0.1
+}
+
+// ParseAccess parses the content of AccessFile.
+func ParseAccess(data []byte) (Access, error) {
+	var a Access
+	if err := json.Unmarshal(data, &a); err != nil {
+		return Access{}, err
+	}
+	return a, nil
+}
+
+// Allows reports whether secret opens the metrics. The time of the comparison can reveal only the hashes, which are public.
+func (a Access) Allows(secret string) bool {
+	return secret != "" && slices.Contains(a.Hashes, Hash(secret))
+}
+
+// NewSecret returns a secret of 256 random bits. That is why its hash needs no salt, and may be kept in Git.
+func NewSecret(rand io.Reader) (string, error) {
+	raw := make([]byte, 32)
+	if _, err := io.ReadFull(rand, raw); err != nil {
+		return "", fmt.Errorf("make a secret for the metrics: %w", err)
+	}
+	return "ubm_" + hex.EncodeToString(raw), nil
+}
+
+// Hash returns the SHA-256 of a secret, as sha256sum prints it.
+func Hash(secret string) string {
+	sum := sha256.Sum256([]byte(secret))
+	return hex.EncodeToString(sum[:])
+}
