@@ -23,6 +23,7 @@ require (
 	golang.org/x/text v0.45.0
 	rsc.io/qr v0.2.0
 	unibus.internal/bus v0.0.0
+	unibus.internal/deploy/monitoring v0.0.0
 	unibus.internal/docs v0.0.0
 	unibus.internal/internal v0.0.0
 )
@@ -45,6 +46,8 @@ require (
 )
 
 replace unibus.internal/bus => ../../bus
+
+replace unibus.internal/deploy/monitoring => ../../deploy/monitoring
 
 replace unibus.internal/docs => ../../docs
 

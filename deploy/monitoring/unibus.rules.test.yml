@@ -33,6 +33,172 @@ tests:
             exp_annotations:
               summary: "no node of c1 may serve the API"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
+  # Two machines die with their agents after two minutes, so their series end without a stale marker.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_lease_remaining_seconds{cluster="c1",node="n1"}'
+        values: '9x8'
+      - series: 'unibus_lease_remaining_seconds{cluster="c1",node="n2"}'
+        values: '9x8'
+      - series: 'unibus_lease_remaining_seconds{cluster="c1",node="n3"}'
+        values: '9x8 0x40'
+      - series: 'unibus_ready{cluster="c1",node="n1"}'
+        values: '1x8'
+      - series: 'unibus_ready{cluster="c1",node="n2"}'
+        values: '1x8'
+      - series: 'unibus_ready{cluster="c1",node="n3"}'
+        values: '1x8 0x40'
+    promql_expr_test:
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 3m
+        exp_samples: []
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 3m30s
+        exp_samples:
+          - {labels: '{alertname="UnibusQuorumLost"}', value: 1}
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 3m45s
+        exp_samples:
+          - {labels: '{alertname="UnibusQuorumLost"}', value: 1}
+          - {labels: '{alertname="UnibusNoNodeReady"}', value: 1}
+  # All agents die. The last word of one, that it is not ready, does not last.
+  - interval: 15s
+    input_series:
+      - series: 'up{cluster="c1",node="n1",job="unibus-membership"}'
+        values: '1x8'
+      - series: 'unibus_ready{cluster="c1",node="n1"}'
+        values: '1x7 0'
+      - series: 'unibus_ready{cluster="c1",node="n2"}'
+        values: '1x8'
+    promql_expr_test:
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 5m15s
+        exp_samples:
+          - {labels: '{alertname="UnibusAllDown"}', value: 1}
+  # One scrape a minute is enough for an alert that waits.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_nats_up{cluster="c1",node="n1"}'
+        values: '0x5'
+    promql_expr_test:
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="UnibusNATSDown"}', value: 1}
+  # The auth service is scraped through membership in c1 and c2, and by an agent in c3. It is blamed only if it is known to be down.
+  - interval: 15s
+    input_series:
+      - series: 'up{cluster="c1",node="n1",job="unibus-membership",instance="n1:8470"}'
+        values: '0x40'
+      - series: 'up{cluster="c1",node="n1",job="unibus-authcallout",instance="n1:8470"}'
+        values: '0x40'
+      - series: 'up{cluster="c2",node="n1",job="unibus-membership",instance="n1:8470"}'
+        values: '1x40'
+      - series: 'up{cluster="c2",node="n1",job="unibus-authcallout",instance="n1:8470"}'
+        values: '0x40'
+      - series: 'up{cluster="c3",node="n1",job="unibus-membership",instance="127.0.0.1:9470"}'
+        values: '0x40'
+      - series: 'up{cluster="c3",node="n1",job="unibus-authcallout",instance="127.0.0.1:9480"}'
+        values: '0x40'
+    promql_expr_test:
+      - expr: group by (alertname, cluster, job) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="UnibusServiceDown",cluster="c1",job="unibus-membership"}', value: 1}
+          - {labels: '{alertname="UnibusServiceDown",cluster="c2",job="unibus-authcallout"}', value: 1}
+          - {labels: '{alertname="UnibusServiceDown",cluster="c3",job="unibus-membership"}', value: 1}
+          - {labels: '{alertname="UnibusServiceDown",cluster="c3",job="unibus-authcallout"}', value: 1}
+          - {labels: '{alertname="UnibusAllDown",cluster="c1",job="unibus-membership"}', value: 1}
+          - {labels: '{alertname="UnibusAllDown",cluster="c2",job="unibus-authcallout"}', value: 1}
+          - {labels: '{alertname="UnibusAllDown",cluster="c3",job="unibus-membership"}', value: 1}
+          - {labels: '{alertname="UnibusAllDown",cluster="c3",job="unibus-authcallout"}', value: 1}
+  # What a new process has counted before its first scrape is an increase.
+  - interval: 15s
+    input_series:
+      - series: 'process_start_time_seconds{cluster="c1",node="n1"}'
+        values: '0x8'
+      - series: 'unibus_nats_start_timestamp_seconds{cluster="c1",node="n1"}'
+        values: '0x8'
+      - series: 'unibus_nats_slow_consumers_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_auth_shed_total{cluster="c1",node="n1"}'
+        values: '0x8'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n1",result="error",reason="unswept"}'
+        values: '200x8'
+      - series: 'unibus_unproven_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_enforce_sweep_findings_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_audit_failed_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_enforce_kicks_total{cluster="c1",node="n1",why="cap"}'
+        values: '200x8'
+      - series: 'unibus_self_rotations_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_nonce_rejected_total{cluster="c1",node="n1",reason="replay"}'
+        values: '200x8'
+      - series: 'unibus_queue_lost_jobs_total{cluster="c1",node="n1"}'
+        values: '200x8'
+    promql_expr_test:
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="UnibusSlowConsumers"}', value: 1}
+          - {labels: '{alertname="UnibusConnectsUnanswered"}', value: 1}
+          - {labels: '{alertname="UnibusChangeUnproven"}', value: 1}
+          - {labels: '{alertname="UnibusSweepFindings"}', value: 1}
+          - {labels: '{alertname="UnibusAuditIncomplete"}', value: 1}
+          - {labels: '{alertname="UnibusUserCrowded"}', value: 1}
+          - {labels: '{alertname="UnibusKeysReplaced"}', value: 1}
+          - {labels: '{alertname="UnibusReplayedRequests"}', value: 1}
+          - {labels: '{alertname="UnibusQueueJobsLost"}', value: 1}
+  # What an old process shows to a new Prometheus is none.
+  - interval: 15s
+    input_series:
+      - series: 'process_start_time_seconds{cluster="c1",node="n1"}'
+        values: '-86400x8'
+      - series: 'unibus_nats_start_timestamp_seconds{cluster="c1",node="n1"}'
+        values: '-86400x8'
+      - series: 'unibus_nats_slow_consumers_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_auth_shed_total{cluster="c1",node="n1"}'
+        values: '0x8'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n1",result="error",reason="unswept"}'
+        values: '200x8'
+      - series: 'unibus_unproven_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_enforce_sweep_findings_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_audit_failed_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_enforce_kicks_total{cluster="c1",node="n1",why="cap"}'
+        values: '200x8'
+      - series: 'unibus_self_rotations_total{cluster="c1",node="n1"}'
+        values: '200x8'
+      - series: 'unibus_nonce_rejected_total{cluster="c1",node="n1",reason="replay"}'
+        values: '200x8'
+      - series: 'unibus_queue_lost_jobs_total{cluster="c1",node="n1"}'
+        values: '200x8'
+    promql_expr_test:
+      - expr: group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 1m
+        exp_samples: []
+  # A link that stays congested, apart from a moment, and one that is so for five minutes.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_link_congested{cluster="c1",node="n1",from="n1",to="n2"}'
+        values: '1x20 0 1x30'
+      - series: 'unibus_link_congested{cluster="c1",node="n1",from="n1",to="n3"}'
+        values: '1x20 0x30'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: UnibusLinkCongested, exp_alerts: []}
+      - eval_time: 11m
+        alertname: UnibusLinkCongested
+        exp_alerts:
+          - exp_labels: {cluster: c1, from: n1, to: n2, severity: warning}
+            exp_annotations:
+              summary: "the link from n1 to n2 has been congested for ten minutes, which delays logins and changes of access"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-link-is-congested
   # One node of two without a lease is no lost quorum.
   - interval: 15s
     input_series:
@@ -665,6 +831,8 @@ tests:
         values: '0 0 0 1x600'
       - series: 'unibus_enforce_sweep_findings_total{cluster="c1",node="n2"}'
         values: '_x10 1x600'
+      - series: 'process_start_time_seconds{cluster="c1",node="n2"}'
+        values: '_x10 140x600'
       - series: 'unibus_enforce_sweep_findings_total{cluster="c1",node="n3"}'
         values: '0x600'
     alert_rule_test:
@@ -688,6 +856,8 @@ tests:
         values: '0 0 5x600'
       - series: 'unibus_audit_dropped_total{cluster="c1",node="n2",job="unibus-authcallout"}'
         values: '_x4 2x600'
+      - series: 'process_start_time_seconds{cluster="c1",node="n2",job="unibus-authcallout"}'
+        values: '_x4 50x600'
       - series: 'unibus_audit_dropped_total{cluster="c1",node="n1",job="unibus-membership"}'
         values: '0x600'
       - series: 'unibus_audit_failed_total{cluster="c1",node="n1",job="unibus-membership"}'

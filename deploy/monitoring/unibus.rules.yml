@@ -5,11 +5,22 @@
 # warning:  it works, and a reserve is gone or soon will be. Today.
 #
 # What to do stands in docs/operate, where runbook_url points.
+#
+# A gauge counts only with a sample of the last 65 s (present_over_time). When a
+# machine dies with its agent, nobody marks its series as stale, and Prometheus
+# would go on using their last values for five minutes. So scrape at least once
+# a minute, and through an agent at least every 30 s.
+#
+# increase() misses what a process has counted before its first scrape. So the
+# whole value counts too while the process is younger than the rule's period.
 groups:
-  - name: unibus-nodes
+  # 65 s until the samples of dead nodes are old, 5 s until the next evaluation and
+  # 15 s of patience: a lost quorum is known within 85 s.
+  - name: unibus-quorum
+    interval: 5s
     rules:
       - alert: UnibusQuorumLost
-        expr: max by (cluster) (unibus_lease_remaining_seconds) == 0
+        expr: max by (cluster) (unibus_lease_remaining_seconds and present_over_time(unibus_lease_remaining_seconds[65s])) == 0
         for: 15s
         labels:
           severity: critical
@@ -18,7 +29,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
       - alert: UnibusNoNodeReady
-        expr: sum by (cluster) (unibus_ready) == 0
+        expr: sum by (cluster) (unibus_ready and present_over_time(unibus_ready[65s])) == 0
         for: 30s
         labels:
           severity: critical
@@ -26,8 +37,14 @@ groups:
           summary: "no node of {{ $labels.cluster }} may serve the API"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
+  - name: unibus-nodes
+    rules:
+      # An auth service with the same instance as membership is scraped through it.
+      # Nothing is known about it while membership is down.
       - alert: UnibusServiceDown
-        expr: up{job=~"unibus-(membership|authcallout)"} == 0
+        expr: >-
+          (up{job=~"unibus-(membership|authcallout)"} and present_over_time(up{job=~"unibus-(membership|authcallout)"}[65s])) == 0
+          unless (up{job="unibus-authcallout"} and on (cluster, node, instance) up{job="unibus-membership"} == 0)
         for: 2m
         labels:
           severity: warning
@@ -36,9 +53,12 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       # If all nodes are gone, their series may be gone too: an alert about a value
-      # cannot fire then.
+      # cannot fire then. The last line spares auth services that are only hidden.
       - alert: UnibusAllDown
-        expr: count by (cluster, job) (max_over_time(up{job=~"unibus-(membership|authcallout)"}[1d])) unless count by (cluster, job) (up{job=~"unibus-(membership|authcallout)"} == 1)
+        expr: >-
+          count by (cluster, job) (max_over_time(up{job=~"unibus-(membership|authcallout)"}[1d]))
+          unless count by (cluster, job) ((up{job=~"unibus-(membership|authcallout)"} and present_over_time(up{job=~"unibus-(membership|authcallout)"}[65s])) == 1)
+          unless count by (cluster, job) (up{job="unibus-authcallout"} and on (cluster, node, instance) up{job="unibus-membership"} unless on (cluster) up{job="unibus-membership"} == 1)
         for: 2m
         labels:
           severity: critical
@@ -49,7 +69,9 @@ groups:
       # An agent that pushes takes its node's series with it: they do not turn 0,
       # they end.
       - alert: UnibusTargetMissing
-        expr: count by (cluster, job) (up{job=~"unibus-(membership|authcallout)"}) < max_over_time(count by (cluster, job) (up{job=~"unibus-(membership|authcallout)"})[6h:1m])
+        expr: >-
+          count by (cluster, job) (up{job=~"unibus-(membership|authcallout)"} and present_over_time(up{job=~"unibus-(membership|authcallout)"}[65s]))
+          < max_over_time(count by (cluster, job) (up{job=~"unibus-(membership|authcallout)"})[6h:1m])
         for: 5m
         labels:
           severity: warning
@@ -58,7 +80,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusNotReady
-        expr: unibus_ready == 0
+        expr: (unibus_ready and present_over_time(unibus_ready[65s])) == 0
         for: 2m
         labels:
           severity: warning
@@ -68,7 +90,7 @@ groups:
 
       # By the word of any node that hears it: a faulty one may not be scraped.
       - alert: UnibusNodeFaulty
-        expr: max by (cluster, peer) (unibus_node_faults) > 0
+        expr: max by (cluster, peer) (unibus_node_faults and present_over_time(unibus_node_faults[65s])) > 0
         for: 15s
         labels:
           severity: critical
@@ -78,7 +100,7 @@ groups:
 
       # No delay: the node has confirmed the finding, and keeps it until an operator has repaired it.
       - alert: UnibusReplicaDamaged
-        expr: max by (cluster, peer) (unibus_node_damaged_replicas) > 0
+        expr: max by (cluster, peer) (unibus_node_damaged_replicas and present_over_time(unibus_node_damaged_replicas[65s])) > 0
         labels:
           severity: critical
         annotations:
@@ -87,7 +109,7 @@ groups:
 
       # The nodes stay ready, because they serve all other rooms.
       - alert: UnibusStreamUnavailable
-        expr: max by (cluster) (unibus_unavailable_streams) > 0
+        expr: max by (cluster) (unibus_unavailable_streams and present_over_time(unibus_unavailable_streams[65s])) > 0
         for: 30s
         labels:
           severity: critical
@@ -97,7 +119,7 @@ groups:
 
       # A node reports a stream after 30 s, and not if another node says that it leads it.
       - alert: UnibusAppStreamLeaderless
-        expr: max by (cluster, app_account) (unibus_app_account_leaderless_streams) > 0
+        expr: max by (cluster, app_account) (unibus_app_account_leaderless_streams and present_over_time(unibus_app_account_leaderless_streams[65s])) > 0
         for: 30s
         labels:
           severity: critical
@@ -106,7 +128,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
       - alert: UnibusNodeAtRisk
-        expr: max by (cluster, peer) (unibus_node_warnings) > 0
+        expr: max by (cluster, peer) (unibus_node_warnings and present_over_time(unibus_node_warnings[65s])) > 0
         for: 5m
         labels:
           severity: warning
@@ -116,7 +138,7 @@ groups:
 
       # No "for": such a listener is never harmless, and appears only with a restart.
       - alert: UnibusForeignListener
-        expr: unibus_nats_foreign_listener > 0
+        expr: (unibus_nats_foreign_listener and present_over_time(unibus_nats_foreign_listener[65s])) > 0
         labels:
           severity: critical
         annotations:
@@ -124,7 +146,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-listener-bypasses-access-control
 
       - alert: UnibusNATSDown
-        expr: unibus_nats_up == 0
+        expr: (unibus_nats_up and present_over_time(unibus_nats_up[65s])) == 0
         for: 1m
         labels:
           severity: warning
@@ -133,7 +155,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusRouteMissing
-        expr: unibus_nats_routes < unibus_nats_routes_wanted
+        expr: >-
+          (unibus_nats_routes and present_over_time(unibus_nats_routes[65s]))
+          < (unibus_nats_routes_wanted and present_over_time(unibus_nats_routes_wanted[65s]))
         for: 2m
         labels:
           severity: warning
@@ -141,8 +165,20 @@ groups:
           summary: "nats-server of {{ $labels.node }} has routes to {{ $value }} other servers only"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
+      # An import may fill a link for some minutes, and a full link recovers for moments.
+      - alert: UnibusLinkCongested
+        expr: max by (cluster, from, to) (max_over_time(unibus_link_congested[65s])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the link from {{ $labels.from }} to {{ $labels.to }} has been congested for ten minutes, which delays logins and changes of access"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-link-is-congested
+
       - alert: UnibusReplicaBehind
-        expr: unibus_kv_followers_current < unibus_kv_replicas_configured - 1
+        expr: >-
+          (unibus_kv_followers_current and present_over_time(unibus_kv_followers_current[65s]))
+          < (unibus_kv_replicas_configured and present_over_time(unibus_kv_replicas_configured[65s])) - 1
         for: 2m
         labels:
           severity: warning
@@ -151,7 +187,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusUnderReplicated
-        expr: unibus_kv_replicas_configured > 0 and unibus_kv_replicas_configured < 3
+        expr: (unibus_kv_replicas_configured and present_over_time(unibus_kv_replicas_configured[65s])) > 0 < 3
         for: 1m
         labels:
           severity: critical
@@ -161,7 +197,7 @@ groups:
 
       # Each bucket has its own limit. From 0.8 on, members can change nothing in it.
       - alert: UnibusBucketNearLimit
-        expr: max by (cluster, stream) (unibus_kv_filled_ratio) > 0.6
+        expr: max by (cluster, stream) (unibus_kv_filled_ratio and present_over_time(unibus_kv_filled_ratio[65s])) > 0.6
         for: 30s
         labels:
           severity: warning
@@ -173,8 +209,9 @@ groups:
       # Streams that discard their old messages are meant to be full, and never reach the limit.
       - alert: UnibusAppAccountNearLimit
         expr: >-
-          max by (cluster, app_account, resource) (unibus_app_account_usage / unibus_app_account_limit) > 0.8
-          unless min by (cluster, app_account, resource) (unibus_app_account_bounded) == 1
+          max by (cluster, app_account, resource) ((unibus_app_account_usage and present_over_time(unibus_app_account_usage[65s]))
+          / (unibus_app_account_limit and present_over_time(unibus_app_account_limit[65s]))) > 0.8
+          unless min by (cluster, app_account, resource) (unibus_app_account_bounded and present_over_time(unibus_app_account_bounded[65s])) == 1
         for: 2m
         labels:
           severity: warning
@@ -184,7 +221,7 @@ groups:
 
       # The nodes judge streams and consumers, so that status and these alerts agree.
       - alert: UnibusAppConsumerStalled
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"}) > 0
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
         for: 5m
         labels:
           severity: warning
@@ -193,7 +230,7 @@ groups:
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppConsumerLosing
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="losing"}) > 0
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="losing"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
         labels:
           severity: critical
         annotations:
@@ -201,7 +238,7 @@ groups:
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppStreamNearLimit
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition=~"full|nearly_full"}) > 0
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition=~"full|nearly_full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
         for: 2m
         labels:
           severity: warning
@@ -210,7 +247,7 @@ groups:
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppStreamFull
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="full"}) > 0
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
         for: 1m
         labels:
           severity: critical
@@ -219,7 +256,9 @@ groups:
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppAccountReserved
-        expr: max by (cluster, app_account, resource) (unibus_app_account_reserved_bytes / unibus_app_account_limit) > 0.8
+        expr: >-
+          max by (cluster, app_account, resource) ((unibus_app_account_reserved_bytes and present_over_time(unibus_app_account_reserved_bytes[65s]))
+          / (unibus_app_account_limit and present_over_time(unibus_app_account_limit[65s]))) > 0.8
         for: 2m
         labels:
           severity: warning
@@ -228,7 +267,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusAppAccountUnwatched
-        expr: min by (cluster, app_account) (unibus_app_account_figures_incomplete) == 1
+        expr: min by (cluster, app_account) (unibus_app_account_figures_incomplete and present_over_time(unibus_app_account_figures_incomplete[65s])) == 1
         for: 15m
         labels:
           severity: warning
@@ -238,7 +277,9 @@ groups:
 
       # What is reserved counts, not what is used: empty rooms leave no space for others.
       - alert: UnibusRoomsNearLimit
-        expr: max by (cluster) (unibus_recorder_reserved_bytes) > 0.7 * max by (cluster) (unibus_recorder_reserved_limit_bytes)
+        expr: >-
+          max by (cluster) (unibus_recorder_reserved_bytes and present_over_time(unibus_recorder_reserved_bytes[65s]))
+          > 0.7 * max by (cluster) (unibus_recorder_reserved_limit_bytes and present_over_time(unibus_recorder_reserved_limit_bytes[65s]))
         for: 30s
         labels:
           severity: warning
@@ -248,7 +289,7 @@ groups:
 
       # Six weeks: enough to order a disk, or to ask whose rooms are over.
       - alert: UnibusFullSoon
-        expr: min by (cluster, limit) (unibus_full_timestamp_seconds) - time() < 42 * 86400
+        expr: min by (cluster, limit) (unibus_full_timestamp_seconds and present_over_time(unibus_full_timestamp_seconds[65s])) - time() < 42 * 86400
         for: 1h
         labels:
           severity: warning
@@ -257,7 +298,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#what-will-be-full
 
       - alert: UnibusStorageNearLimit
-        expr: sum by (cluster, node) (unibus_nats_storage_bytes) > 0.8 * sum by (cluster, node) (unibus_nats_storage_limit_bytes)
+        expr: >-
+          sum by (cluster, node) (unibus_nats_storage_bytes and present_over_time(unibus_nats_storage_bytes[65s]))
+          > 0.8 * sum by (cluster, node) (unibus_nats_storage_limit_bytes and present_over_time(unibus_nats_storage_limit_bytes[65s]))
         for: 5m
         labels:
           severity: warning
@@ -266,7 +309,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusSlowConsumers
-        expr: increase(unibus_nats_slow_consumers_total[15m]) > 0
+        expr: >-
+          increase(unibus_nats_slow_consumers_total[15m]) > 0
+          or (unibus_nats_slow_consumers_total > 0 and on (cluster, node, job) unibus_nats_start_timestamp_seconds > time() - 900)
         labels:
           severity: warning
         annotations:
@@ -274,7 +319,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusCertificateExpiring
-        expr: '{__name__=~"unibus_tls_certificate_not_after_timestamp_seconds|unibus_nats_certificate_not_after_timestamp_seconds"} - time() < 30 * 86400'
+        expr: >-
+          (unibus_tls_certificate_not_after_timestamp_seconds and present_over_time(unibus_tls_certificate_not_after_timestamp_seconds[65s])) - time() < 30 * 86400
+          or (unibus_nats_certificate_not_after_timestamp_seconds and present_over_time(unibus_nats_certificate_not_after_timestamp_seconds[65s])) - time() < 30 * 86400
         for: 10m
         labels:
           severity: warning
@@ -283,7 +330,9 @@ groups:
           runbook_url: docs/operate/certificates-and-keys.md#renew-certificates
 
       - alert: UnibusCertificateExpiresSoon
-        expr: '{__name__=~"unibus_tls_certificate_not_after_timestamp_seconds|unibus_nats_certificate_not_after_timestamp_seconds"} - time() < 7 * 86400'
+        expr: >-
+          (unibus_tls_certificate_not_after_timestamp_seconds and present_over_time(unibus_tls_certificate_not_after_timestamp_seconds[65s])) - time() < 7 * 86400
+          or (unibus_nats_certificate_not_after_timestamp_seconds and present_over_time(unibus_nats_certificate_not_after_timestamp_seconds[65s])) - time() < 7 * 86400
         for: 1m
         labels:
           severity: critical
@@ -294,7 +343,7 @@ groups:
   - name: unibus-access
     rules:
       - alert: UnibusCalloutWithoutLease
-        expr: unibus_lease_held == 0
+        expr: (unibus_lease_held and present_over_time(unibus_lease_held[65s])) == 0
         for: 1m
         labels:
           severity: warning
@@ -307,7 +356,10 @@ groups:
         expr: >-
           sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
           + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace|workload_.*"}[10m])) > 10
+          or sum by (cluster, node) (unibus_auth_shed_total and on (cluster, node, job) process_start_time_seconds > time() - 600)
+          + sum by (cluster, node) (unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace|workload_.*"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
           or sum by (cluster, node) (increase(unibus_auth_closed_total{reason="no_lease"}[10m])) > 10
+          or sum by (cluster, node) (unibus_auth_closed_total{reason="no_lease"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
         labels:
           severity: warning
         annotations:
@@ -326,7 +378,7 @@ groups:
 
       # The value grows only with further refusals, so a client that gives up within a minute raises nothing.
       - alert: UnibusMachineLoginsRefused
-        expr: max by (cluster, user, app_account, reason) (unibus_machine_refused_seconds) >= 60
+        expr: max by (cluster, user, app_account, reason) (unibus_machine_refused_seconds and present_over_time(unibus_machine_refused_seconds[65s])) >= 60
         labels:
           severity: warning
         annotations:
@@ -334,7 +386,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
 
       - alert: UnibusServerSilent
-        expr: unibus_enforce_servers_silent > 0
+        expr: (unibus_enforce_servers_silent and present_over_time(unibus_enforce_servers_silent[65s])) > 0
         for: 2m
         labels:
           severity: warning
@@ -343,7 +395,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusClosingUnproven
-        expr: unibus_enforce_connections_closing > 0
+        expr: (unibus_enforce_connections_closing and present_over_time(unibus_enforce_connections_closing[65s])) > 0
         for: 30s
         labels:
           severity: critical
@@ -352,17 +404,19 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusChangeUnproven
-        expr: increase(unibus_unproven_total[15m]) > 0
+        expr: >-
+          increase(unibus_unproven_total[15m]) > 0
+          or (unibus_unproven_total > 0 and on (cluster, node, job) process_start_time_seconds > time() - 900)
         labels:
           severity: warning
         annotations:
           summary: "changes of access through {{ $labels.node }} were committed and not proven ({{ $labels.why }})"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
-      # A process that is scraped first when it has counted already shows no rise:
-      # a value above 0 that was not there an hour ago is one.
       - alert: UnibusSweepFindings
-        expr: increase(unibus_enforce_sweep_findings_total[1h]) > 0 or (unibus_enforce_sweep_findings_total > 0 unless unibus_enforce_sweep_findings_total offset 1h)
+        expr: >-
+          increase(unibus_enforce_sweep_findings_total[1h]) > 0
+          or (unibus_enforce_sweep_findings_total > 0 and on (cluster, node, job) process_start_time_seconds > time() - 3600)
         labels:
           severity: critical
         annotations:
@@ -370,7 +424,11 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusAuditIncomplete
-        expr: increase(unibus_audit_dropped_total[1h]) > 0 or (unibus_audit_dropped_total > 0 unless unibus_audit_dropped_total offset 1h) or increase(unibus_audit_failed_total[1h]) > 0
+        expr: >-
+          increase(unibus_audit_dropped_total[1h]) > 0
+          or (unibus_audit_dropped_total > 0 and on (cluster, node, job) process_start_time_seconds > time() - 3600)
+          or increase(unibus_audit_failed_total[1h]) > 0
+          or (unibus_audit_failed_total > 0 and on (cluster, node, job) process_start_time_seconds > time() - 3600)
         labels:
           severity: critical
         annotations:
@@ -379,7 +437,7 @@ groups:
 
       # Somebody has filled it in less time than its entries are kept.
       - alert: UnibusAuditPushedOut
-        expr: max by (cluster, stream) (unibus_audit_missing_seconds) > 0
+        expr: max by (cluster, stream) (unibus_audit_missing_seconds and present_over_time(unibus_audit_missing_seconds[65s])) > 0
         for: 1m
         labels:
           severity: critical
@@ -388,7 +446,7 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusBrokenRecords
-        expr: unibus_kv_broken_records > 0
+        expr: (unibus_kv_broken_records and present_over_time(unibus_kv_broken_records[65s])) > 0
         for: 1m
         labels:
           severity: warning
@@ -398,7 +456,9 @@ groups:
 
       # A client that connects again after it was pushed out pushes out the next one.
       - alert: UnibusUserCrowded
-        expr: max by (cluster) (increase(unibus_enforce_kicks_total{why="cap"}[10m])) > 100
+        expr: >-
+          max by (cluster) (increase(unibus_enforce_kicks_total{why="cap"}[10m])) > 100
+          or max by (cluster) (unibus_enforce_kicks_total{why="cap"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 100
         labels:
           severity: warning
         annotations:
@@ -406,7 +466,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusKeysReplaced
-        expr: sum by (cluster) (increase(unibus_self_rotations_total[1h])) > 0
+        expr: >-
+          sum by (cluster) (increase(unibus_self_rotations_total[1h])) > 0
+          or sum by (cluster) (unibus_self_rotations_total and on (cluster, node, job) process_start_time_seconds > time() - 3600) > 0
         labels:
           severity: warning
         annotations:
@@ -414,7 +476,9 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusLoginTokenExpiring
-        expr: max by (cluster) (unibus_login_tokens_expiring) > 0 or max by (cluster) (unibus_machines_expiring) > 0
+        expr: >-
+          max by (cluster) (unibus_login_tokens_expiring and present_over_time(unibus_login_tokens_expiring[65s])) > 0
+          or max by (cluster) (unibus_machines_expiring and present_over_time(unibus_machines_expiring[65s])) > 0
         labels:
           severity: warning
         annotations:
@@ -423,7 +487,7 @@ groups:
 
       # A failed fetch is repeated each minute. The former keys stay, so logins fail only once the issuer signs with a new one.
       - alert: UnibusIssuerUnreachable
-        expr: max by (cluster) (unibus_issuers_failing) > 0
+        expr: max by (cluster) (unibus_issuers_failing and present_over_time(unibus_issuers_failing[65s])) > 0
         for: 10m
         labels:
           severity: warning
@@ -433,7 +497,9 @@ groups:
 
       # Clients prolong access after a third of its time. At three thirds people are out.
       - alert: UnibusAccountsNotProlonged
-        expr: time() - max by (cluster) (unibus_account_newest_timestamp_seconds) > 2 * max by (cluster) (unibus_account_renewal_seconds)
+        expr: >-
+          time() - max by (cluster) (unibus_account_newest_timestamp_seconds and present_over_time(unibus_account_newest_timestamp_seconds[65s]))
+          > 2 * max by (cluster) (unibus_account_renewal_seconds and present_over_time(unibus_account_renewal_seconds[65s]))
         for: 1m
         labels:
           severity: warning
@@ -442,7 +508,9 @@ groups:
           runbook_url: docs/operate/company-accounts.md#when-people-are-out
 
       - alert: UnibusReplayedRequests
-        expr: sum by (cluster) (increase(unibus_nonce_rejected_total{reason="replay"}[10m])) > 5
+        expr: >-
+          sum by (cluster) (increase(unibus_nonce_rejected_total{reason="replay"}[10m])) > 5
+          or sum by (cluster) (unibus_nonce_rejected_total{reason="replay"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 5
         labels:
           severity: warning
         annotations:
@@ -466,7 +534,7 @@ groups:
 
       # The others record what this node does not: what is lost is their redundancy.
       - alert: UnibusRoomsUnrecorded
-        expr: max by (cluster, node) (unibus_recorder_unrecorded_rooms) > 0
+        expr: max by (cluster, node) (unibus_recorder_unrecorded_rooms and present_over_time(unibus_recorder_unrecorded_rooms[65s])) > 0
         for: 2m
         labels:
           severity: warning
@@ -479,7 +547,7 @@ groups:
   - name: unibus-forwards
     rules:
       - alert: UnibusForwardUnheld
-        expr: max by (cluster) (unibus_forwards{is="unheld"}) > 0
+        expr: max by (cluster) (unibus_forwards{is="unheld"} and present_over_time(unibus_forwards[65s])) > 0
         for: 30s
         labels:
           severity: critical
@@ -488,7 +556,7 @@ groups:
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
       - alert: UnibusForwardStuck
-        expr: max by (cluster) (unibus_forwards{is="stuck"}) > 0
+        expr: max by (cluster) (unibus_forwards{is="stuck"} and present_over_time(unibus_forwards[65s])) > 0
         for: 2m
         labels:
           severity: critical
@@ -499,7 +567,7 @@ groups:
   - name: unibus-queues
     rules:
       - alert: UnibusQueueBacklog
-        expr: max by (cluster) (unibus_queue_oldest_job_seconds) > 900
+        expr: max by (cluster) (unibus_queue_oldest_job_seconds and present_over_time(unibus_queue_oldest_job_seconds[65s])) > 900
         labels:
           severity: warning
         annotations:
@@ -507,7 +575,7 @@ groups:
           runbook_url: docs/use/queues.md#when-a-queue-falls-behind
 
       - alert: UnibusQueueWithoutWorkers
-        expr: max by (cluster) (unibus_queue_unserved_queues) > 0
+        expr: max by (cluster) (unibus_queue_unserved_queues and present_over_time(unibus_queue_unserved_queues[65s])) > 0
         for: 5m
         labels:
           severity: warning
@@ -516,7 +584,7 @@ groups:
           runbook_url: docs/use/queues.md#when-a-queue-falls-behind
 
       - alert: UnibusQueueDeadLetters
-        expr: max by (cluster) (unibus_queue_open_dead_letters) > 0
+        expr: max by (cluster) (unibus_queue_open_dead_letters and present_over_time(unibus_queue_open_dead_letters[65s])) > 0
         labels:
           severity: warning
         annotations:
@@ -524,7 +592,9 @@ groups:
           runbook_url: docs/use/queues.md#dead-letters
 
       - alert: UnibusQueueJobsLost
-        expr: sum by (cluster) (increase(unibus_queue_lost_jobs_total[1h])) > 0
+        expr: >-
+          sum by (cluster) (increase(unibus_queue_lost_jobs_total[1h])) > 0
+          or sum by (cluster) (unibus_queue_lost_jobs_total and on (cluster, node, job) process_start_time_seconds > time() - 3600) > 0
         labels:
           severity: critical
         annotations:
@@ -535,7 +605,7 @@ groups:
   - name: unibus-backups
     rules:
       - alert: UnibusStateBackupLate
-        expr: max by (cluster) (unibus_backup_uncopied_change_age_seconds) > 300
+        expr: max by (cluster) (unibus_backup_uncopied_change_age_seconds and present_over_time(unibus_backup_uncopied_change_age_seconds[65s])) > 300
         labels:
           severity: warning
         annotations:

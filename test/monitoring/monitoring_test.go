@@ -159,6 +159,14 @@ type dashboard struct {
 		ID      int
 		Title   string
 		Targets []struct{ Expr string }
+
+		Type        string
+		FieldConfig struct {
+			Defaults struct {
+				NoValue    string
+				Thresholds struct{ Steps []struct{ Color string } }
+			}
+		}
 	}
 }
 
@@ -240,7 +248,7 @@ func isHeading(t *testing.T, link string) bool {
 // in which it does not, and a fault in TestAlerts.
 func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
-	var live []string
+	live := []string{congestionAlert}
 	for _, f := range alertFaults() {
 		live = append(live, f.allAlerts()...)
 	}
@@ -287,9 +295,9 @@ func (m *monitored) exposition(t testing.TB, i int, s cluster.Service) string {
 	return string(body)
 }
 
-// exposedMetrics returns the metrics in an exposition, with the labels of their first series.
+// exposedMetrics returns unibus's own metrics in an exposition, with the labels of their first series.
 func exposedMetrics(exposition string) (names []string) {
-	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\w+) .*\n(.*)`).FindAllStringSubmatch(exposition, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (unibus_\w+) .*\n(.*)`).FindAllStringSubmatch(exposition, -1) {
 		var labels []string
 		for _, l := range regexp.MustCompile(`[{,](\w+)="`).FindAllStringSubmatch(m[2], -1) {
 			if l[1] != "le" { // a bucket of a histogram
@@ -378,6 +386,11 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			for _, name := range got {
 				if !slices.Contains(want, name) {
 					t.Errorf("%s of n%d shows %s, which docs/reference/metrics.md does not list for it", s, i, name)
+				}
+			}
+			for _, name := range []string{"go_goroutines", "process_resident_memory_bytes", "process_open_fds", "process_start_time_seconds"} {
+				if !strings.Contains(text, "\n"+name+" ") {
+					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
 			}
 			for _, secret := range []string{someone.Key().NKey(), someone.Key().String(), "someone", "127.0.0.1"} {

@@ -14,9 +14,10 @@ import (
 func TestModulesRequireOnlyThoseBelowThem(t *testing.T) {
 	for module, allowed := range map[string][]string{
 		"bus":                  nil,
+		"deploy/monitoring":    nil,
 		"docs":                 nil,
 		"internal":             {"bus"},
-		"cli/unibusctl":        {"bus", "docs", "internal"},
+		"cli/unibusctl":        {"bus", "deploy/monitoring", "docs", "internal"},
 		"services/authcallout": {"bus", "internal"},
 		"services/membership":  {"bus", "internal"},
 	} {

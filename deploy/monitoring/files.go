@@ -1,0 +1,14 @@
+// Package monitoring holds the alert rules and dashboards, so that unibusctl can write those of its own version anywhere.
+package monitoring
+
+import "embed"
+
+// Rules are the alerts, for Prometheus and vmalert.
+//
+//go:embed unibus.rules.yml
+var Rules string
+
+// Dashboards has the directory grafana.
+//
+//go:embed grafana/*.json
+var Dashboards embed.FS

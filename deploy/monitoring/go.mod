@@ -1,0 +1,3 @@
+module unibus.internal/deploy/monitoring
+
+go 1.26.0
