@@ -16,10 +16,14 @@ func accountCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "account", Usage: "application accounts, for existing NATS programs",
 		Description: "An application account is an ordinary NATS account, with subjects and streams of its own. The\n" +
-			"operator declares it, and admins grant it to users: unibusctl help accounts.",
+			"operator adds it, and admins grant it to users: unibusctl help accounts.",
 		Subcommands: []*cli.Command{
 			accountListCommand(a),
 			accountShowCommand(a),
+			accountAddCommand(a, withInventory),
+			accountSetCommand(a),
+			accountImportCommand(a, withInventory),
+			accountRemoveCommand(a, withInventory),
 			accountGrantCommand(a),
 			accountRevokeCommand(a),
 			accountContextCommand(a),

@@ -20,11 +20,12 @@ func showShares(a *app, shares []bus.AppShareInfo, grants []bus.GrantInfo) error
 		return nil
 	}
 	defer warnAboutShares(a, shares, grants)
-	header := table.Row{"from", "to", "shares", "name", "as"}
-	return errors.Join(a.PrintText("\n"), showList(a, shares, header, func(s bus.AppShareInfo) table.Row {
-		return table.Row{s.From, s.To, s.Kind, s.Name(), s.As}
-	}))
+	return errors.Join(a.PrintText("\n"), showList(a, shares, shareHeader(), shareRow))
 }
+
+func shareHeader() table.Row { return table.Row{"from", "to", "shares", "name", "as"} }
+
+func shareRow(s bus.AppShareInfo) table.Row { return table.Row{s.From, s.To, s.Kind, s.Name(), s.As} }
 
 func warnAboutShares(a *app, shares []bus.AppShareInfo, grants []bus.GrantInfo) {
 	isShown := map[string]bool{} // two shares can have the same warning
@@ -83,6 +84,11 @@ func readSharesOf(ctx context.Context, a *app, user string, grants []bus.GrantIn
 	if err != nil {
 		a.Infof("WARNING: the shares of the user's accounts are not shown: %v", err)
 	}
+	return sharesIn(list)
+}
+
+// sharesIn returns each share of the accounts once.
+func sharesIn(list bus.AppAccountList) (shares []bus.AppShareInfo) {
 	for _, account := range list.Accounts {
 		for _, s := range account.Shares {
 			if !slices.ContainsFunc(shares, func(other bus.AppShareInfo) bool { return other.AppShare == s.AppShare }) {

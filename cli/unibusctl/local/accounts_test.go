@@ -5,32 +5,28 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/declare"
+	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// Changing the accounts keeps the operator's other lines, and never lowers the space, which a reload could not apply.
-func TestAccountsInTheInventory(t *testing.T) {
+func putAccount(t *testing.T, c *Cluster, name bus.AppAccount, limits map[string]string) (account nodes.Account) {
+	t.Helper()
+	must(t, c.Change(t.Context(), func(d *declare.Draft) (err error) {
+		account, err = d.PutAccount(name, limits)
+		return err
+	}))
+	return account
+}
+
+// A lower limit never lowers those of the servers, which a reload could not apply.
+func TestLowerLimitKeepsTheSpace(t *testing.T) {
 	c := configuredCluster(t)
-	path := c.path(inventoryFile)
-	text, err := os.ReadFile(path)
-	must(t, err)
-	mine := "STORAGE_GB=20 ACCOUNTS_DISK_GB=9 # the large disk\r\nexport ACCOUNT_4='ci streams=3' # for builds\n#ACCOUNT_9=later\n"
-	must(t, os.WriteFile(path, append(text, mine...), 0o600))
-	_, isNew, err := c.AddAccount(t.Context(), "shop", map[string]string{"memory": "200MB"})
-	if must(t, err); !isNew {
-		t.Error("shop is not new")
-	}
-	got, err := os.ReadFile(path)
-	must(t, err)
-	want := string(text) + `STORAGE_GB=20 # the large disk
-# for builds
-#ACCOUNT_9=later
-ACCOUNTS_DISK_GB=9
-ACCOUNTS_MEMORY_MB=232
-ACCOUNT_1="ci disk=1GB memory=32MB streams=3 consumers=250 connections=500"
-ACCOUNT_2="shop disk=1GB memory=200MB streams=20 consumers=250 connections=500"
-`
-	if string(got) != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
+	putAccount(t, c, "shop", map[string]string{"disk": "7GB", "memory": "200MB"})
+	putAccount(t, c, "shop", map[string]string{"disk": "1GB", "memory": "1MB"})
+	if got := string(c.installedSpace()); !strings.Contains(got, " 26GB\n") || !strings.Contains(got, " 328MB\n") {
+		t.Error(got)
 	}
 }
 
@@ -40,10 +36,8 @@ func TestNewAccountGetsMoreMemory(t *testing.T) {
 	text, err := os.ReadFile(c.path(inventoryFile))
 	must(t, err)
 	must(t, os.WriteFile(c.path(inventoryFile), append(text, "ACCOUNT_1=ci ACCOUNTS_DISK_GB=1\n"...), 0o600))
-	old, _, err := c.AddAccount(t.Context(), "ci", map[string]string{"streams": "3"})
-	must(t, err)
-	added, _, err := c.AddAccount(t.Context(), "shop", nil)
-	must(t, err)
+	old := putAccount(t, c, "ci", map[string]string{"streams": "3"})
+	added := putAccount(t, c, "shop", nil)
 	if old.Limits.Memory != 32<<20 || added.Limits.Memory != 128<<20 || c.inventory.AccountsMemoryMB != 160 {
 		t.Errorf("%s, %s, and %d MB for both", old.Row(), added.Row(), c.inventory.AccountsMemoryMB)
 	}
@@ -56,7 +50,6 @@ func TestUpKeepsAccountsWithStreams(t *testing.T) {
 	if err := c.applyOptions(t.Context(), UpOptions{}); err == nil || !strings.Contains(err.Error(), "shop/ORDERS") {
 		t.Errorf("without the account: %v", err)
 	}
-	_, _, err := c.AddAccount(t.Context(), "shop", nil)
-	must(t, err)
+	putAccount(t, c, "shop", nil)
 	must(t, c.applyOptions(t.Context(), UpOptions{}))
 }

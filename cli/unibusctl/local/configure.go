@@ -27,7 +27,19 @@ func (c *Cluster) loadOptions() (o savedOptions, err error) {
 
 // configure makes the keys and certificates that are missing, and renders the configuration of the nodes on this machine.
 // The same input changes no file.
-func (c *Cluster) configure() error {
+func (c *Cluster) configure() error { return c.configureWith(c.installedSpace()) }
+
+// installedSpace returns the file with the servers' limits, which is the same for all nodes. It is empty before the first start.
+func (c *Cluster) installedSpace() []byte {
+	if len(c.localNodes()) == 0 {
+		return nil
+	}
+	text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", nodeconf.JetStreamConf))
+	return text
+}
+
+// configureWith is like configure, with an earlier result of installedSpace.
+func (c *Cluster) configureWith(installed []byte) error {
 	saved, err := c.loadOptions()
 	if err != nil {
 		return err
@@ -43,7 +55,6 @@ func (c *Cluster) configure() error {
 			return err
 		}
 		etc := c.path(n.Name, "etc")
-		installed, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.JetStreamConf)) // missing before the first start
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, installed), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
 			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen,

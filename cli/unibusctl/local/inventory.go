@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,6 +78,13 @@ func (c *Cluster) localNode(name string) (nodes.Node, error) {
 		}
 	}
 	return nodes.Node{}, bus.E(bus.NotFound, "%s has no node %s", c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
+}
+
+// IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
+func IsInventory(path string) bool {
+	text, _ := bus.ReadText(path) // whoever reads it next reports the error
+	hasRun := term.Exists(filepath.Join(filepath.Dir(path), stateFile))
+	return hasRun && filepath.Base(path) == inventoryFile && bytes.HasPrefix(text, []byte(inventoryMark))
 }
 
 // loadInventory reads the inventory, if there is one. It refuses a directory that holds something else than a local cluster.

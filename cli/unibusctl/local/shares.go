@@ -1,12 +1,9 @@
 package local
 
 import (
-	"bytes"
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,99 +17,21 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// AddShare declares a share between two accounts, and returns when every running server has it. It closes no connection.
-func (c *Cluster) AddShare(ctx context.Context, s bus.AppShare) (isNew bool, err error) {
-	err = c.changeDeclarations(ctx, func(d *declarations) error {
-		if isNew = !slices.Contains(d.shares, s); !isNew {
-			return nil
-		}
-		for _, side := range []bus.AppAccount{s.From, s.To} {
-			if _, exists := c.inventory.Account(side); !exists {
-				return bus.E(bus.NotFound, "there is no account %s in %s", side, c.inventory.Path).
-					WithHint("%s", c.withDir(bus.Command("unibusctl local account add %s", side)))
-			}
-		}
-		if err := s.ValidateAmong(d.shares, c.inventory.AccountNames()); err != nil {
-			return err
-		}
-		if err := c.confirmIndirectShares(d.shares, []bus.AppShare{s}); err != nil {
-			return err
-		}
-		d.shares = append(d.shares, s)
-		return nil
-	})
-	if err != nil {
-		return false, err
-	}
+// warnOfDeletions names the shares of consumers whose importer can delete messages.
+func (c *Cluster) warnOfDeletions(ctx context.Context, added []bus.AppShare) {
 	reach := c.opsReach()
 	reach.SysSeed = c.seedFile("sys")
 	var running []string
 	for _, n := range c.runningServers() {
 		running = append(running, n.Name)
 	}
-	rollout.WarnOfDeletions(ctx, c.Console, reach, running, []bus.AppShare{s})
-	return isNew, nil
-}
-
-// confirmIndirectShares asks before shares are added that connect two accounts which none of them names together.
-func (c *Cluster) confirmIndirectShares(present, added []bus.AppShare) error {
-	if !nodes.WarnOfIndirectShares(c.Console, present, added) {
-		return nil
-	}
-	return c.Confirm("let a third account read these requests?")
+	rollout.WarnOfDeletions(ctx, c.Console, reach, running, added)
 }
 
 // warnOfEditedShares names the indirect shares that arise from rows which were written into the inventory by hand.
 func (c *Cluster) warnOfEditedShares() {
 	added := c.addedShares()
 	nodes.WarnOfIndirectShares(c.Console, nodes.SharesNotIn(added, c.inventory.Shares), added)
-}
-
-// RemoveShare removes a share, and returns when no server has it. If s.As is empty, s matches the share under
-// any name in the importer.
-func (c *Cluster) RemoveShare(ctx context.Context, s bus.AppShare) error {
-	isMeant := func(other bus.AppShare) bool {
-		if s.As == "" {
-			other.As = ""
-		}
-		return other == s
-	}
-	return c.changeDeclarations(ctx, func(d *declarations) error {
-		if !slices.ContainsFunc(d.shares, isMeant) {
-			// An interrupted run may have changed the inventory, and not yet the servers.
-			servers, err := c.readServerMetadata(ctx)
-			if err != nil {
-				return err
-			}
-			if !slices.ContainsFunc(servers, func(m map[string]string) bool { return slices.ContainsFunc(sys.AppSharesIn(m), isMeant) }) {
-				return bus.E(bus.NotFound, "there is no share %q", s).WithHint("unibusctl account show %s", s.From)
-			}
-		}
-		d.shares = slices.DeleteFunc(d.shares, isMeant)
-		return c.Confirm(fmt.Sprintf("end the share %q?", s))
-	})
-}
-
-// checkNoShares returns an error if an account that is to be removed has a share.
-func (c *Cluster) checkNoShares(name bus.AppAccount) error {
-	for _, s := range c.inventory.Shares {
-		if s.Involves(name) {
-			return bus.E(bus.Conflict, "account %s cannot be removed while it has the share %q", name, s).
-				WithHint("%s", c.withDir(bus.Command("unibusctl local share remove %s %s %s %s", s.From, s.To, "--"+string(s.Kind), s.Name())))
-		}
-	}
-	return nil
-}
-
-var shareSettingPattern = regexp.MustCompile(`(^|\s)(export\s+)?SHARE_[0-9]+=("[^"]*"|'[^']*'|\S*)`)
-
-// withShares returns the text of an inventory with other shares.
-func withShares(text []byte, shares []bus.AppShare) []byte {
-	next := bytes.NewBuffer(withoutSettings(text, shareSettingPattern))
-	for i, s := range shares {
-		fmt.Fprintf(next, "SHARE_%d=%q\n", i+1, s)
-	}
-	return next.Bytes()
 }
 
 func (c *Cluster) runningServers() []nodes.Node {
@@ -169,10 +88,10 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	return nil
 }
 
-// checkShareLevel returns an error if the inventory adds a share to a cluster whose level does not support shares.
-func (c *Cluster) checkShareLevel(ctx context.Context) error {
+// checkShareLevel returns an error if shares are added to a cluster whose level does not support shares.
+func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) error {
 	hasNeverRun := !term.Exists(c.path(stateFile))
-	if hasNeverRun || len(c.addedShares()) == 0 || c.storedLevel() >= stream.Level10 {
+	if hasNeverRun || len(added) == 0 || c.storedLevel() >= stream.Level10 {
 		return nil
 	}
 	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/declare"
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
@@ -17,18 +18,21 @@ var ordersShare = bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubject
 func TestStoppedClusterGetsSharesFromLevel10(t *testing.T) {
 	c := configuredCluster(t)
 	for _, name := range []bus.AppAccount{"shop", "stats"} {
-		_, _, err := c.AddAccount(t.Context(), name, nil)
-		must(t, err)
+		putAccount(t, c, name, nil)
 	}
 	must(t, c.saveState())
 	levelFile := filepath.Join(c.storeDir("n2"), "jetstream", "_unibus", "level")
 	must(t, os.MkdirAll(filepath.Dir(levelFile), 0o700))
 	must(t, os.WriteFile(levelFile, []byte("9\n"), 0o600))
-	if _, err := c.AddShare(t.Context(), ordersShare); !strings.Contains(fmt.Sprint(err), "need level 10") || len(c.inventory.Shares) > 0 {
+	add := func(d *declare.Draft) error {
+		_, err := d.AddShare(ordersShare)
+		return err
+	}
+	if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "need level 10") || len(c.inventory.Shares) > 0 {
 		t.Errorf("at level 9: %v, and the shares %v", err, c.inventory.Shares)
 	}
 	must(t, os.WriteFile(levelFile, []byte("10\n"), 0o600))
-	if isNew, err := c.AddShare(t.Context(), ordersShare); err != nil || !isNew || len(c.inventory.Shares) != 1 {
+	if err := c.Change(t.Context(), add); err != nil || len(c.inventory.Shares) != 1 {
 		t.Errorf("at level 10: %v, and the shares %v", err, c.inventory.Shares)
 	}
 }

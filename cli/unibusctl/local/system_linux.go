@@ -51,3 +51,9 @@ func reapChildren() {
 }
 
 func notifyReady() { _, _ = daemon.SdNotify(false, daemon.SdNotifyReady) }
+
+func freeDiskGB(dir string) (free int, isKnown bool) {
+	var disk syscall.Statfs_t
+	err := syscall.Statfs(dir, &disk)
+	return int(disk.Bavail * uint64(disk.Bsize) >> 30), err == nil
+}

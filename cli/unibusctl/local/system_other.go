@@ -27,3 +27,5 @@ func tryLock(*os.File) (bool, error) { return false, errors.ErrUnsupported }
 func reapChildren() {}
 
 func notifyReady() {}
+
+func freeDiskGB(string) (free int, isKnown bool) { return 0, false }

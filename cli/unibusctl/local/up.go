@@ -142,7 +142,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
-		if err := c.checkShareLevel(ctx); err != nil {
+		if err := c.checkShareLevel(ctx, c.addedShares()); err != nil {
 			return err
 		}
 		c.warnOfEditedShares()

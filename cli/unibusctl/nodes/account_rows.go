@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
 )
 
 // AccountRows are application accounts and their shares, as a part of an inventory.
@@ -15,11 +16,27 @@ type AccountRows struct {
 	Shares   []bus.AppShare
 }
 
-// Bytes returns the rows, with the space that each node needs for them.
+// Names returns the names of the accounts.
+func (r AccountRows) Names() []bus.AppAccount {
+	return (&Inventory{Accounts: r.Accounts}).AccountNames()
+}
+
+// Has reports whether there is an account with this name.
+func (r AccountRows) Has(name bus.AppAccount) bool { return slices.Contains(r.Names(), name) }
+
+// AddLoaded adds what a running server has, according to its metadata.
+func (r *AccountRows) AddLoaded(metadata map[string]string) {
+	for name, limits := range sys.AppAccountsIn(metadata) {
+		if !r.Has(name) {
+			r.Accounts = append(r.Accounts, Account{Name: name, Limits: limits})
+		}
+	}
+	r.Shares = append(r.Shares, SharesNotIn(r.Shares, sys.AppSharesIn(metadata))...)
+}
+
+// Bytes returns the rows as lines of an inventory.
 func (r AccountRows) Bytes() []byte {
 	var b bytes.Buffer
-	diskGB, memoryMB := AccountsSpace(r.Accounts)
-	fmt.Fprintf(&b, "%s=%d\n%s=%d\n", AccountsDiskKey, diskGB, AccountsMemoryKey, max(memoryMB, defaultAccountsMemoryMB))
 	for i, a := range r.Accounts {
 		fmt.Fprintf(&b, "ACCOUNT_%d=%q\n", i+1, a.Row())
 	}
@@ -29,7 +46,7 @@ func (r AccountRows) Bytes() []byte {
 	return b.Bytes()
 }
 
-// ReadAccountRows reads what [AccountRows.Bytes] writes. It ignores the space, which follows from the accounts. A share may name
+// ReadAccountRows reads what [AccountRows.Bytes] writes. It ignores the sums, which earlier releases wrote. A share may name
 // an account that the file lacks.
 func ReadAccountRows(path string) (AccountRows, error) {
 	rows := AccountRows{Shares: []bus.AppShare{}}
@@ -59,7 +76,7 @@ func (r *AccountRows) add(a assignment) error {
 	switch {
 	case accountKeyPattern.MatchString(a.key):
 		account, err := parseAccount(a.value)
-		if err == nil && slices.ContainsFunc(r.Accounts, func(other Account) bool { return other.Name == account.Name }) {
+		if err == nil && r.Has(account.Name) {
 			return fmt.Errorf("account %s is listed twice", account.Name)
 		}
 		r.Accounts = append(r.Accounts, account)

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/declare"
+	"unibus.internal/cli/unibusctl/local"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// inventoryFinder completes a command that changes an inventory with the flags that say whose, and with its action.
+type inventoryFinder func(a *app, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command
+
+// withLocalInventory is the inventoryFinder for the subcommands of local.
+func withLocalInventory(a *app, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+	command.Description = strings.ReplaceAll(command.Description, "   unibusctl ", "   unibusctl local ")
+	return withLocalCluster(a, command, func(c *cli.Context, cluster *local.Cluster) error { return run(c, cluster) })
+}
+
+// withInventory is the inventoryFinder for the cluster in use, on one machine or on three.
+func withInventory(a *app, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+	var files clusterFiles
+	command.Flags = append(command.Flags, files.flags()...)
+	command.Action = func(c *cli.Context) error {
+		cluster, err := findInventory(a, &files)
+		if err != nil {
+			return err
+		}
+		return run(c, cluster)
+	}
+	return &command
+}
+
+// findInventory completes files, and returns the cluster to which they belong.
+func findInventory(a *app, files *clusterFiles) (declare.Cluster, error) {
+	isNamed := files.Inventory != ""
+	if inUse := findLocalCluster(a); inUse != nil && !isNamed {
+		files.Inventory = inUse.InventoryFile()
+		if term.Exists(inventoryName) && !isSameFile(inventoryName, files.Inventory) {
+			return nil, term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
+				inUse.ShortDir(), inventoryName)
+		}
+	}
+	files.applyDefaults(a)
+	switch {
+	case !isNamed && !term.Exists(files.Inventory):
+		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", inventoryName).
+			WithHint("run it in the cluster directory, or add --inventory FILE")
+	case local.IsInventory(files.Inventory):
+		return local.Open(&a.Console, local.Options{Dir: filepath.Dir(files.Inventory), Rand: a.rand, Live: a.openLiveAt})
+	}
+	return deployedCluster{a, files}, nil
+}
+
+// deployedCluster is a declare.Cluster whose nodes have machines of their own.
+type deployedCluster struct {
+	app   *app
+	files *clusterFiles
+}
+
+func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
+	_, err := declare.Edit(&c.app.Console, c, c.files.Inventory, edit)
+	if err != nil {
+		return err
+	}
+	return bus.E(bus.Invalid, "this command cannot apply %s", c.files.Inventory).WithHint(declareAccountsHint)
+}
+
+func (c deployedCluster) Loaded(ctx context.Context) (nodes.AccountRows, error) {
+	return nodes.AccountRows{}, nil
+}
+
+func (c deployedCluster) Command(words string) bus.ShellLiteral {
+	if c.files.Inventory != defaultInventory(c.app) {
+		words += bus.Command(" --inventory %s", c.files.Inventory)
+	}
+	return bus.ShellLiteral(term.Program + " " + words)
+}
