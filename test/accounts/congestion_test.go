@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -25,6 +26,7 @@ func TestFullLinks(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	w := loginWorld{startWorld(t, cluster.Options{Networks: true, Accounts: []string{"shop disk=4GB"}}), t}
 	payload := make([]byte, 64<<10)
+	_, _ = rand.Read(payload) // the servers compress what they replicate
 	quiet, _ := w.machine("quiet")
 	js, _ := jetstream.New(w.connectAt(1, quiet))
 	for name, replicas := range map[string]int{"IMPORT": 3, "BACKLOG": 1} {
