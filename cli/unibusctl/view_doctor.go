@@ -51,9 +51,7 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 func downNodes(failed []doctor.Check) (down []string) {
 	silent := map[string]int{}
 	for _, c := range failed {
-		isPortCheck := c.Name == "nats.tls" || c.Name == "membership"
-		isSilent := strings.HasPrefix(c.Detail, "does not answer") && !strings.Contains(c.Detail, "x509")
-		if isPortCheck && isSilent {
+		if c.IsSilent {
 			silent[c.Node]++
 			if silent[c.Node] == 2 {
 				down = append(down, c.Node)

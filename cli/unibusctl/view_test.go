@@ -87,6 +87,7 @@ func fixtureDoctorReport(down int) (r doctor.Report) {
 				c.Node = c.Node + ".example.org:4250"
 				c.Status = term.Critical
 				c.Detail = "does not answer: connection refused"
+				c.IsSilent = name != "cert.api"
 				c.Hint = "systemctl status unibus-nats"
 			}
 			r.Checks = append(r.Checks, c)

@@ -5,6 +5,7 @@
 package healthz
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +14,9 @@ import (
 
 // ReasonNoServer is the check that fails while a node is not connected to its nats-server.
 const ReasonNoServer = "nats"
+
+// FaultClock is the fault of a node whose clock differs from those of the others.
+const FaultClock bus.FaultCode = "clock"
 
 // Overview is the public part of what one node knows about all nodes.
 type Overview struct {
@@ -28,13 +32,18 @@ type Node struct {
 	Status   bus.NodeStatus `json:"status"`
 	Problems int            `json:"problems,omitempty"` // the number of its faults and warnings
 	Notice   *bus.NodeFault `json:"notice,omitempty"`   // which its own /healthz tells anybody
+
+	WrongClock bool `json:"wrong_clock,omitempty"` // it has FaultClock
 }
 
 // OverviewOf returns the public part of a cluster's report.
 func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 	o := &Overview{Size: c.Size, Nodes: []Node{}, Links: c.Links}
 	for _, n := range c.Nodes {
-		o.Nodes = append(o.Nodes, Node{Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice})
+		o.Nodes = append(o.Nodes, Node{
+			Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice,
+			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == FaultClock }),
+		})
 	}
 	for _, l := range c.Limits {
 		if l.IsFullSoon(now) {

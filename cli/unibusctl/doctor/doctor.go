@@ -39,6 +39,7 @@ type Check struct {
 	Guarantee string        `json:"proves"`
 	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
 	TimedOut  bool          `json:"timed_out,omitempty"`
+	IsSilent  bool          `json:"-"` // the node's NATS server or API has not answered
 }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.

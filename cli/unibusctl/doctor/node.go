@@ -26,6 +26,7 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/pki"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/healthz"
 )
 
 // checkServer reads the INFO of a server, and checks that the server belongs to this
@@ -36,7 +37,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	began := time.Now()
 	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
-		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("does not answer: %w", err))
+		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errSilent, err))
 		return
 	}
 	c.roundTrip.CompareAndSwap(0, int64(time.Since(began)/2)) // one for TCP, one for INFO
@@ -169,7 +170,11 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	var why string
 	switch {
 	case !h.Reached:
-		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", errors.New("does not answer: "+h.Error))
+		err := fmt.Errorf("%w: %s", errSilent, h.Error)
+		if hasBadCertificate := h.Hint != ""; hasBadCertificate {
+			err = errors.New(err.Error())
+		}
+		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
 	case n.inventoryEntry != nil && h.Node != n.name:
 		why = fmt.Sprintf("another node answers there: %s", term.Quote(h.Node))
@@ -193,7 +198,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	switch {
 	case err != nil:
 		c.addCheck(term.Unknown, n.name, "clock", fix, "the API sends no date")
-	case strings.Contains(h.Error, "clock"):
+	case hasWrongClock(h):
 		c.addCheck(term.Critical, n.name, "clock", fix, "the node and the others disagree: %s", h.Error)
 	case off.Abs() >= criticalClockOffset:
 		c.addCheck(term.Critical, n.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
@@ -203,6 +208,14 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		c.addCheck(term.OK, n.name, "clock", "", "at most about 3 s from this machine's")
 	}
 	return h.Ready
+}
+
+// hasWrongClock reports whether a node says that the others disagree with its clock.
+func hasWrongClock(h nodes.Health) bool {
+	if h.Overview == nil { // a release up to level 10 sends only the text, and so does a node without its server
+		return strings.Contains(h.Error, "clock")
+	}
+	return slices.ContainsFunc(h.Overview.Nodes, func(n healthz.Node) bool { return n.Node == h.Node && n.WrongClock })
 }
 
 // clockOffset returns the smallest offset from the local clock that explains a remote timestamp, date, produced between the

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/selftest"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -148,7 +149,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	}
 	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {
 		handle := bus.Handle("doctor-" + tag + "-" + purpose)
-		about := bus.AuditEntry{User: u.key.NKey(), Detail: "probe of the doctor"}
+		about := bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail}
 		if _, _, ok := live.View.State().User(u.key); !ok {
 			if _, err := applyChange("user.add", about, func(ctx context.Context) (change.Result, error) {
 				return live.Store.AddUser(ctx, u.key, handle, bus.Member)
@@ -178,7 +179,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	}
 	until := c.Now().Add(probeAccessTTL)
 	changes, err := nodes.MapConcurrently([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
-		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: "expiry, by the doctor"},
+		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.ExpiryDetail},
 			func(ctx context.Context) (change.Result, error) {
 				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
 			})

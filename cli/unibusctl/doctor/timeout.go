@@ -37,6 +37,9 @@ type violationError string
 
 func (v violationError) Error() string { return string(v) }
 
+// errSilent begins the error of a NATS server or an API from which nothing has come.
+var errSilent = errors.New("does not answer")
+
 // addResult records a check as OK, with the detail ok, if err is nil, and otherwise as a critical error.
 func (c *checker) addResult(node, check, next, ok string, err error) {
 	if err != nil {
@@ -49,11 +52,12 @@ func (c *checker) addResult(node, check, next, ok string, err error) {
 // addError records a check that has failed with err. A request that was cut short by the end of the run says nothing about
 // the cluster. One that has had its whole time keeps the severity s, because a frozen node looks like that.
 func (c *checker) addError(s term.Severity, node, check, next string, err error) {
-	result := Check{Status: s, Node: node, Name: check, Detail: err.Error(), Hint: next}
+	result := Check{Status: s, Node: node, Name: check, Detail: err.Error(), Hint: next, IsSilent: errors.Is(err, errSilent)}
 	switch {
 	case errors.As(err, new(violationError)):
 	case c.isOutOfTime():
 		result.Status = term.Unknown
+		result.IsSilent = false
 		result.Detail = "no answer in time: the time limit of all checks has run out"
 		result.Hint = "a longer --timeout"
 		result.TimedOut = true

@@ -15,6 +15,7 @@ const overviewTTL = 500 * time.Millisecond
 type overviewCache struct {
 	mu       sync.Mutex
 	overview *healthz.Overview
+	reason   string // see expireOnChange
 	madeAt   time.Time
 }
 
@@ -26,6 +27,16 @@ func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.O
 		c.madeAt = now
 	}
 	return c.overview
+}
+
+// expireOnChange drops the overview when the node's own report has a new reason, so that the two do not contradict each other.
+func (c *overviewCache) expireOnChange(reason string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if reason != c.reason {
+		c.reason = reason
+		c.madeAt = time.Time{}
+	}
 }
 
 // knownCluster returns the nodes and the limits. Unlike getCluster, it causes no new measurement.
