@@ -29,17 +29,21 @@ type tokenCreateOptions struct {
 	user     string
 	expires  *deadline
 	out      string
+	machine  machineAccess // its handle is empty unless the machine may be added
 }
 
 func tokenCreateCommand(a *app) *cli.Command {
 	var o tokenCreateOptions
+	var rights rightsFlags
 	return &cli.Command{
-		Name: "create", Usage: "create a login token, and print it once",
+		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
 		Description: "Users create their own, and admins those of machines. To replace a token, create another one, give\n" +
-			"it to the program, and then revoke the first.\n\n" +
+			"it to the program, and then revoke the first. A MACHINE that does not exist is added, and gets the\n" +
+			"account: all of it, unless flags limit its rights. The URL and the CA for its program are shown too.\n\n" +
+			"   unibusctl token create billing --account shop\n" +
 			"   unibusctl token create --account shop --name laptop\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
-		Flags: []cli.Flag{
+		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "account", Usage: "for the application `ACCOUNT`", Action: parseInto(&o.token.Account, bus.ParseAppAccount)},
 			&cli.BoolFlag{Name: "rooms", Usage: "for the user's rooms, apart from encrypted ones", Destination: &o.forRooms},
 			&cli.StringFlag{Name: "user", Usage: "for the machine `USER`; default: you", Action: parseInto(&o.user, parseUserName)},
@@ -49,17 +53,36 @@ func tokenCreateCommand(a *app) *cli.Command {
 				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
 			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to a new `FILE` instead of printing it", Destination: &o.out},
-		},
+		}, rights.flags()...),
+		Before: parseArgs(parseInto(&o.machine.handle, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
+			var err error
+			if o.machine.change, err = rights.change(); err != nil {
+				return err
+			}
+			hasMachine := o.machine.handle != ""
 			switch {
+			case hasMachine && (o.user != "" || o.forRooms):
+				return term.Usagef("MACHINE goes with --account, and without --user; for the rooms: --rooms --user MACHINE")
+			case !hasMachine && o.machine.change.Rights != nil:
+				return term.Usagef("these flags limit a new MACHINE; a token has the rights of its user's grant")
 			case o.forRooms == (o.token.Account != ""):
 				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
-			case o.user == "" && a.settings.direct:
+			case o.user == "" && !hasMachine && a.settings.direct:
 				return term.Usagef("with --direct, name the machine: --user USER")
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
 			}
-			return runTokenCreate(c.Context, a, o)
+			if !hasMachine {
+				return runTokenCreate(c.Context, a, o)
+			}
+			o.user = string(o.machine.handle)
+			o.machine.accounts = []bus.AppAccount{o.token.Account}
+			if err = runTokenCreate(c.Context, a, o); err == nil {
+				printConnectionSettings(a)
+				warnOfGrantedLeaks(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
+			}
+			return err
 		},
 	}
 }
@@ -73,6 +96,11 @@ func runTokenCreate(ctx context.Context, a *app, o tokenCreateOptions) error {
 		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
 	}
 	return a.runWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b backend) error {
+		if o.machine.handle != "" {
+			if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+				return err
+			}
+		}
 		created, err := createToken(ctx, a, b, o)
 		if err != nil {
 			return err
