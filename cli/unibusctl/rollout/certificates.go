@@ -29,6 +29,8 @@ type CertificateOptions struct {
 	Options
 	Dir  pki.Dir
 	Rand io.Reader
+
+	Successor *pki.KeyPair // an existing CA that follows the client CA; nil: RotateCA makes one
 }
 
 // certDeployer copies the certificates of a PKI directory to all nodes, and checks
@@ -173,6 +175,9 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 		return err
 	}
 	if err := rotation.CheckOrder(stage); err != nil {
+		return err
+	}
+	if rotation, err = rotation.WithSuccessor(o.Successor, stage, d.issuer, d.inventory.Nodes, cas); err != nil {
 		return err
 	}
 	states, err := d.readStates(ctx)
