@@ -1,0 +1,73 @@
+package main
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/pki"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// clusterProfile returns the operator's profile for a cluster directory, and writes nothing. That is the one with its ops seed,
+// or else a new one that is named after the cluster.
+func clusterProfile(a *app, files clusterFiles, inv *nodes.Inventory) (client.Profile, error) {
+	opsSeed, err := filepath.Abs(filepath.Join(files.Secrets, "ops.nk"))
+	if err != nil {
+		return client.Profile{}, err
+	}
+	all, err := client.Profiles(a.Getenv)
+	if err != nil {
+		return client.Profile{}, err
+	}
+	var p client.Profile
+	if i := slices.IndexFunc(all, func(p client.Profile) bool { return p.OpsSeed == opsSeed && p.Identity != "" }); i >= 0 {
+		p = all[i]
+	} else if p, err = unusedProfile(a, inv.Cluster); err != nil {
+		return p, err
+	}
+	if reach := (nodes.Reach{}).ForInventory(inv); !slices.Equal(p.APIURLs, reach.API) || !slices.Equal(p.NATSURLs, reach.NATS) {
+		p.APIURLs = reach.API
+		p.NATSURLs = reach.NATS
+		p.Nodes = nil
+	}
+	p.OpsSeed = opsSeed
+	p.CA, err = filepath.Abs(pki.Dir(files.PKI).CACert(pki.ClientCA))
+	return p, err
+}
+
+// unusedProfile returns an empty profile with this name, or with a number after it if the name is taken.
+func unusedProfile(a *app, name string) (client.Profile, error) {
+	first, err := client.ProfileDir(a.Getenv, name)
+	if err != nil {
+		return client.Profile{}, err
+	}
+	dir := first
+	for number := 2; term.Exists(dir); number++ {
+		dir = fmt.Sprintf("%s-%d", first, number)
+	}
+	return client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}, nil
+}
+
+// useClusterProfile saves and selects the profile of a cluster directory, gives it a key if it has none, and makes the rest of
+// this command use it, whatever the variables say. The key is not in the cluster directory, because each operator has their own.
+func useClusterProfile(a *app, files clusterFiles, inv *nodes.Inventory) error {
+	p, err := clusterProfile(a, files, inv)
+	if err != nil {
+		return err
+	}
+	if err := p.Save(); err != nil {
+		return err
+	}
+	if _, err := loadOrCreateAdminKey(a, "", p.Identity); err != nil {
+		return err
+	}
+	a.settings = settings{
+		natsURL: strings.Join(p.NATSURLs, ","), apiURL: strings.Join(p.APIURLs, ","),
+		ca: p.CA, identity: p.Identity, trust: p.Trust, opsSeed: p.OpsSeed, profile: p,
+	}
+	return client.SelectProfile(a.Getenv, p.Name)
+}
