@@ -2,10 +2,14 @@ package main
 
 import (
 	"context"
+	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
@@ -40,6 +44,7 @@ func fetchStatus(ctx context.Context, a *app) (nodes.Evidence, *bus.Attention, e
 	if err != nil {
 		return e, nil, err
 	}
+	e.Health = followMovedNodes(ctx, a, e.Health)
 	if streamsErr != nil {
 		a.Infof("WARNING: streams: %v", streamsErr)
 	}
@@ -48,6 +53,30 @@ func fetchStatus(ctx context.Context, a *app) (nodes.Evidence, *bus.Attention, e
 		nodes.NameSilent(e.Health, e.Report.Nodes)
 	}
 	return e, signed.attention, nil
+}
+
+// followMovedNodes asks for the health again if a signed request has just given the profile other addresses. The old address of a
+// replaced node would otherwise count as a node that is down.
+func followMovedNodes(ctx context.Context, a *app, health []nodes.Health) []nodes.Health {
+	before := a.settings.profile
+	if before.Dir == "" || !strings.HasPrefix(a.settingSource("api-url"), "profile ") {
+		return health
+	}
+	dir, err := filepath.Abs(before.Dir) // not to be taken for a name
+	if err != nil {
+		return health
+	}
+	after, err := client.OpenProfile(a.Getenv, dir)
+	isGone := func(url string) bool { return !slices.Contains(after.APIURLs, url) }
+	if err != nil || !slices.ContainsFunc(before.APIURLs, isGone) {
+		return health
+	}
+	a.settings.profile.APIURLs = after.APIURLs
+	a.settings.apiURL = strings.Join(after.APIURLs, ",")
+	if fresh, err := fetchHealth(ctx, a); err == nil {
+		return fresh
+	}
+	return health
 }
 
 // signedReports are what a node tells only a user, and only while it has a quorum. Either may be nil.
