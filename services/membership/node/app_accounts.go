@@ -17,7 +17,7 @@ import (
 const appFaultsInterval = time.Minute
 
 const (
-	accountsHelpCommand = "unibusctl help declare-accounts"
+	accountsHelpCommand = "unibusctl help account-streams"
 	deepCheckCommand    = "unibusctl cluster check --deep"
 )
 

@@ -61,6 +61,7 @@ func (n *Node) publishStats(ctx context.Context) {
 				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms) //nolint:gosec // no disk is that large
 				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
 			}
+			out.Warnings = append(out.Warnings, out.Config.CheckMemory(out.Memory.Limit)...)
 			if isReady, problem := n.cfg.Ready(); isReady && problem != "" {
 				notice := healthz.SplitFix(problem)
 				out.Notice = &notice

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/monitoring"
 )
@@ -28,10 +29,11 @@ const (
 // Config is what a node tells the others about its server's configuration.
 type Config struct {
 	// Settings has values by kind and name. Nodes of different releases compare them, so their form must not change.
-	Settings     map[string]string `json:"settings"`
-	IsSettled    bool              `json:"settled"` // Settings have not changed for settleTime
-	RoutePort    int               `json:"route_port"`
-	AccountsDisk int64             `json:"-"` // the sum of the accounts' limits, in bytes
+	Settings       map[string]string `json:"settings"`
+	IsSettled      bool              `json:"settled"` // Settings have not changed for settleTime
+	RoutePort      int               `json:"route_port"`
+	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
+	AccountsMemory int64             `json:"-"`
 }
 
 type varz struct {
@@ -62,6 +64,7 @@ func (r *Reader) update(v varz, now time.Time) {
 	for name, limits := range sys.AppAccountsIn(v.Metadata) {
 		c.Settings["account "+string(name)] = sys.AppAccounts{name: limits}.String()
 		c.AccountsDisk += limits.Disk
+		c.AccountsMemory += limits.Memory
 	}
 	for _, share := range sys.AppSharesIn(v.Metadata) {
 		c.Settings["share "+strconv.Quote(share.String())] = "on"
@@ -73,15 +76,30 @@ func (r *Reader) update(v varz, now time.Time) {
 	r.last = c
 }
 
-// CheckDisk warns if the accounts may store more than the bytes that the node's disk has for them. Streams with one replica can all
-// be on one node, so the whole limits count.
+// CheckDisk warns if the accounts may store more than the bytes that the node's disk has for them.
 func (c Config) CheckDisk(available int64) []bus.NodeFault {
-	if c.AccountsDisk <= available {
+	return checkSpace(bus.FaultDiskOvercommitted, "disk", c.AccountsDisk, available)
+}
+
+// CheckMemory is like CheckDisk, for memory streams and the server's limit of memory, which is 0 if it has none.
+func (c Config) CheckMemory(limit int64) []bus.NodeFault {
+	if limit <= 0 {
+		return nil
+	}
+	return checkSpace("memory_overcommitted", "memory", c.AccountsMemory, limit)
+}
+
+// checkSpace warns if limits do not fit even when every stream has three replicas. The worst case, in which all have one and are
+// on this node, would be a lasting warning for a cluster of the right size.
+func checkSpace(code bus.FaultCode, resource string, limits, available int64) []bus.NodeFault {
+	replicated := limits / stream.Replicas
+	if replicated <= available {
 		return nil
 	}
 	return []bus.NodeFault{{
-		Code: bus.FaultDiskOvercommitted,
-		What: fmt.Sprintf("the accounts may store %d MiB, more than the %d MiB that its disk has for them", c.AccountsDisk>>20, available>>20),
+		Code: code,
+		What: fmt.Sprintf("the accounts may store %d MiB here with three replicas, more than the %d MiB that its %s has for them",
+			replicated>>20, available>>20, resource),
 		Next: "unibusctl account list",
 	}}
 }

@@ -54,12 +54,21 @@ func TestCompare(t *testing.T) {
 	}
 }
 
+func TestCheckMemory(t *testing.T) {
+	c := loadedFor(0, both, "", 1)
+	for limit, warnings := range map[int64]int{0: 0, 1 << 30: 0, 1 << 20: 1} {
+		if got := c.CheckMemory(limit); len(got) != warnings {
+			t.Errorf("with %d bytes: %v", limit, got)
+		}
+	}
+}
+
 func TestCheckDisk(t *testing.T) {
 	c := loadedFor(0, both, "", 1)
-	if got := c.CheckDisk(2 << 30); got != nil {
+	if got := c.CheckDisk(683 << 20); got != nil {
 		t.Errorf("the accounts fit: %v", got)
 	}
-	if got := c.CheckDisk(1 << 30); len(got) != 1 || !strings.Contains(got[0].What, "2048 MiB, more than the 1024 MiB") {
+	if got := c.CheckDisk(600 << 20); len(got) != 1 || !strings.Contains(got[0].What, "682 MiB here with three replicas, more than the 600 MiB") {
 		t.Errorf("the accounts do not fit: %v", got)
 	}
 }
