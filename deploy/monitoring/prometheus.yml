@@ -3,8 +3,7 @@
 # are (remote_write); a Prometheus of 2.40 or later does that as an agent:
 #   prometheus --agent --config.file=prometheus.yml                   # from 3.0 on
 #   prometheus --enable-feature=agent --config.file=prometheus.yml    # before
-# A central one without agents takes the same jobs through ssh tunnels, with one
-# target and its node label per tunnel.
+# A central one that reaches the nodes needs no agents: unibusctl monitoring config.
 global:
   scrape_interval: 15s
   # Membership asks its nats-server at every scrape, and waits a second for it.
