@@ -143,8 +143,8 @@ func printMonitoringSteps(a *app, r monitoringResult) {
 	case !r.Dir.HasJobs():
 		a.Infof("Next: add the jobs of %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
 	case slices.Contains(r.Changed, monitoring.ConfigFile):
-		a.Infof("Next: name your Alertmanager in %s, import %s/, and run", monitoring.ConfigFile, monitoring.DashboardsDir)
-		a.Infof("  %s", bus.Command("prometheus --config.file %s", config))
+		a.Infof("Next: name your Alertmanager in %s, import %s/, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
+		a.Infof("%s", bus.Command("prometheus --config.file %s", config))
 	case slices.Contains(r.Changed, monitoring.RulesFile):
 		a.Infof("Next: give Prometheus these files and reload it, and import %s/ again.", monitoring.DashboardsDir)
 	case len(r.Changed) > 0:

@@ -101,7 +101,9 @@ quorum_alert_is_in_time() {
 }
 
 scenario() {
-	alice cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --units "$repo/deploy/systemd" --yes
+	(umask 077 && echo "a passphrase for this test" >"$work/passphrase")
+	alice cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --units "$repo/deploy/systemd" --yes \
+		--recovery-passphrase-file "$work/passphrase"
 	turn_on_and_replace
 
 	alice cluster rollout restart --yes
