@@ -132,8 +132,9 @@ linters:
         # so only few packages use it directly.
         jetstream:
           files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/convert/*.go", "!**/test/**",
-            # This keeps one record that no decision depends on.
+            # These keep records that no decision depends on.
             "!**/services/membership/internal/shareaudit/bucket.go",
+            "!**/internal/backups/record.go",
             # These manage the consumers of users, and define no stream.
             "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
           deny:

@@ -49,6 +49,7 @@ import (
 	"unibus.internal/internal/scrape"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/exposition"
 	"unibus.internal/services/membership/internal/gateway"
@@ -263,10 +264,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	issuerKeys := newIssuerKeys(nc, view, store, auditWriter, log)
 	registry.MustRegister(issuerKeys)
 	scrapeAccess := filepath.Join(filepath.Dir(c.caFile), scrape.AccessFile)
+	backups := backupwatch.NewMonitor(view, backupDeclarationPath(c.caFile))
 	server := api.NewServer(api.Config{
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
-		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: self.Cluster,
+		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: backups.AddTo(self.Cluster),
 		IssuerKeys: issuerKeys, NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
@@ -286,7 +288,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	return serve(ctx, c, log, components{
 		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
 		queues: workQueues, presence: tracker, issuerKeys: issuerKeys, health: health, node: self, figures: figures, certs: certs, registry: registry,
-		connEvents: connEvents, streamAudit: streamAudit,
+		connEvents: connEvents, streamAudit: streamAudit, backups: backups,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
 	})
 }

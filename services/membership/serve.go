@@ -25,6 +25,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
@@ -60,6 +61,7 @@ type components struct {
 	presence      *presence.Tracker
 	issuerKeys    *issuerkeys.Fetcher
 	connEvents    *connevents.Tracker
+	backups       *backupwatch.Monitor
 	streamAudit   *streamaudit.Recorder
 	view          *lease.View
 	store         *change.Store
@@ -130,7 +132,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	})
 	background.Go(func() { maintainBlobStore(workCtx, log, p) })
 	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
-	background.Go(func() { watchStateBackups(workCtx, p) })
+	background.Go(func() { watchBackups(workCtx, p) })
 	background.Go(func() { measureAppAccounts(workCtx, p) })
 	background.Go(func() { p.figures.Run(workCtx) })
 	background.Go(func() { auditShares(workCtx, log, p) })

@@ -1,0 +1,56 @@
+package backupwatch
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/internal/backups"
+)
+
+var (
+	stateLagDesc = prometheus.NewDesc("unibus_backup_uncopied_change_age_seconds",
+		"Age of the oldest change of control-plane state that no state backup has copied; 0 if there is none. Missing unless state backups are set up.", nil, nil)
+	ageDesc = prometheus.NewDesc("unibus_backup_age_seconds",
+		"Age of the newest complete backup. Missing if there is none.", nil, nil)
+	offsiteAgeDesc = prometheus.NewDesc("unibus_backup_offsite_age_seconds",
+		"Age of the newest complete backup that the inventory's command has copied off the site. Missing if there is none.", nil, nil)
+	problemDesc = prometheus.NewDesc("unibus_backup_problem",
+		"1 if full backups are late, have failed or are not copied. Missing unless they are declared or scheduled.", []string{"kind"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (*Monitor) Describe(to chan<- *prometheus.Desc) {
+	to <- stateLagDesc
+	to <- ageDesc
+	to <- offsiteAgeDesc
+	to <- problemDesc
+}
+
+// Collect implements prometheus.Collector. It makes no requests.
+func (m *Monitor) Collect(to chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
+		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, max(0, value), labels...)
+	}
+	r := m.lastReading()
+	now := m.now()
+	if r.ofTimers.isExpected || r.ofDeclaration.isExpected {
+		gauge(stateLagDesc, r.stateLag(now).Seconds())
+	}
+	s := r.status(now)
+	if s == nil {
+		return
+	}
+	if s.Newest != nil {
+		gauge(ageDesc, now.Sub(s.Newest.CreatedAt).Seconds())
+	}
+	if s.Offsite != nil {
+		gauge(offsiteAgeDesc, now.Sub(s.Offsite.CreatedAt).Seconds())
+	}
+	for _, kind := range []string{backups.Late, backups.Failed, backups.NotCopied} {
+		switch {
+		case backups.HasProblem(*s, kind):
+			gauge(problemDesc, 1, kind)
+		case s.MaxAgeSeconds > 0:
+			gauge(problemDesc, 0, kind)
+		}
+	}
+}
