@@ -21,9 +21,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/audit"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/backups"
 )
 
 const (
@@ -46,6 +46,7 @@ func backupCommand(a *app) *cli.Command {
 			"moment, and after them the messages of durable rooms, files, and the streams of application accounts.\n" +
 			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/reference/backup.md.",
 		Subcommands: []*cli.Command{
+			backupDeclareCommand(a), backupNowCommand(a), backupRunCommand(a),
 			backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a),
 			backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a),
 		},
@@ -60,6 +61,8 @@ type backupCreateOptions struct {
 	contents       backup.Contents
 	accounts       backup.AccountOptions
 	recipientsFile string
+	every          time.Duration // within which the next backup is expected
+	setsTimer      bool
 }
 
 func backupCreateCommand(a *app) *cli.Command {
@@ -78,6 +81,10 @@ func backupCreateCommand(a *app) *cli.Command {
 				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
 			},
 			busSeedFlag(&o.busSeed),
+			&cli.DurationFlag{
+				Name: "every", Value: 24 * time.Hour, DefaultText: "24h with --membership-seed and --dir",
+				Usage: "alert unless a complete backup follows in each `TIME`; 0 ends that", Destination: &o.every,
+			},
 		}, contentFlags(&o.contents, &o.accounts), []cli.Flag{
 			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
 			&cli.StringFlag{
@@ -91,7 +98,11 @@ func backupCreateCommand(a *app) *cli.Command {
 				return term.Usagef("set either --out or --dir")
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
 				return term.Usagef("--keep must be at least 1, and needs --dir")
+			case o.every != 0 && o.every < time.Second:
+				return term.Usagef("--every must be a time such as 24h, or 0")
 			}
+			isTimerOfNode := o.membershipSeed != "" && o.dir != ""
+			o.setsTimer = c.IsSet("every") || isTimerOfNode
 			recipients, err := readRecipients(c.StringSlice("recipient"), o.recipientsFile)
 			if err != nil {
 				return err
@@ -150,6 +161,9 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 	}
 	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		o.accounts.Login = accountLogin(ctx, a, live, seed)
+		if o.setsTimer { // first, so that a timer whose backups all fail is noticed too
+			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
+		}
 		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
 		if err == nil && o.keepCount > 0 {
 			v.Removed, err = backup.Prune(o.dir, o.keepCount, v.File, a.Now())
@@ -157,29 +171,15 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		if err != nil {
 			return err
 		}
-		if live.View.Level() >= stream.Level7 { // the web UI shows the time of the last backup
-			recordBackup(ctx, a, live, v, o.membershipSeed != "")
+		omitted := omittedFromBackup(v, o.contents, o.accounts)
+		auditBackup(ctx, a, live, v, omitted, o.membershipSeed != "")
+		if omitted == "" {
+			host, _ := os.Hostname()
+			created := &bus.BackupInfo{CreatedAt: v.CreatedAt, Host: host, Bytes: v.Bytes}
+			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.Created = created })
 		}
 		return cmp.Or(printBackup(a, v, "wrote"), v.IncompleteError())
 	})
-}
-
-// recordBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
-// separate hash chain, because that key may not write to the operator's chain.
-func recordBackup(ctx context.Context, a *app, live *admin.Live, summary backup.Summary, isMembershipKey bool) {
-	host, _ := os.Hostname()
-	entry := bus.AuditEntry{
-		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
-		Detail: term.FormatSize(summary.Bytes) + " on " + host,
-	}
-	if summary.IncompleteError() != nil {
-		entry.Detail += ", without some streams of accounts"
-	}
-	if !isMembershipKey {
-		live.Config.Audit.RecordAsync(entry)
-	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
-		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, render and deploy the configuration: %v", err)
-	}
 }
 
 // transferPingInterval is long, because on a slow link the response to a ping waits behind the messages of several rooms.

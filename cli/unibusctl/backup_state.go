@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/supervisor"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/backups"
 )
 
 const (
@@ -31,6 +32,11 @@ type backupStateOptions struct {
 	recipientsFile  string
 	cursorFile      string
 	always, disable bool
+
+	// These are set for the backups that the inventory declares.
+	isDeclared bool
+	applied    map[string][]byte
+	afterCopy  func() error
 }
 
 func backupStateCommand(a *app) *cli.Command {
@@ -88,7 +94,7 @@ func backupStateCommand(a *app) *cli.Command {
 func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipients []string) (err error) {
 	o.command.Environ = commandEnviron()
 	o.command.Supervisor = new(supervisor.Supervisor)
-	copier := backup.StateCopier{Upload: o.command.Upload, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
+	copier := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
 	if !o.disable {
 		if copier.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {
 			return err
@@ -110,8 +116,12 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 		return err
 	}
 	defer nc.Close()
-	copier.Cursors = backup.FileCursor(o.cursorFile)
-	if level >= stream.Level8 {
+	switch {
+	case level < stream.Level8:
+		copier.Cursors = backup.FileCursor(o.cursorFile)
+	case o.isDeclared:
+		copier.Cursors = backups.StateCursor{Conn: nc}
+	default:
 		copier.Cursors = backup.ClusterCursor{Conn: nc}
 	}
 	if o.disable {
@@ -129,6 +139,9 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	v, err := copier.Run(ctx)
 	if live != nil {
 		live.Close()
+	}
+	if err == nil && v.Copied && o.isDeclared {
+		err = o.afterCopy()
 	}
 	if err != nil {
 		return err

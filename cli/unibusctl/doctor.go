@@ -51,6 +51,7 @@ func doctorCommand(a *app) *cli.Command {
 			o.Reach = a.endpoints()
 			o.Live = a.openLiveAt
 			o.Now = a.Now
+			o.Backups = a.fetchBackupStatus
 			o.Reach.SysSeed = sysSeed
 			return runDoctor(c.Context, a, o, inventory)
 		},

@@ -107,7 +107,12 @@ func clusterSummary(v nodes.Verdict, attention *bus.Attention) string {
 // clusterReport, streams and attention may be nil.
 func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster, streams []nodes.StreamHealth, attention *bus.Attention) error {
 	v := nodes.Assess(nodes.Evidence{Health: health, Report: clusterReport, Streams: streams}, a.Now())
-	err := errors.Join(a.PrintWrapped("%s", clusterSummary(v, attention)), a.PrintText("\n"), showNodes(a, v.Nodes))
+	summary := clusterSummary(v, attention)
+	isOtherwiseWell := v.State == nodes.Healthy && (attention == nil || attention.Total == 0)
+	if isOtherwiseWell && hasBackupProblem(clusterReport) {
+		summary = fmt.Sprintf("WARNING: %s, but the backups need attention.", v.Headline())
+	}
+	err := errors.Join(a.PrintWrapped("%s", summary), a.PrintText("\n"), showNodes(a, v.Nodes))
 	if a.Verbose {
 		err = errors.Join(err, showNodeDetails(a, v.Nodes), showStreams(a, streams))
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return !s.IsCurrent() }) {

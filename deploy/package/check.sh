@@ -37,6 +37,9 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-backup-state.service 644
 /usr/lib/systemd/system/unibus-backup-state.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-backup-state.timer 644
+/usr/lib/systemd/system/unibus-backup@.service 644
+/usr/lib/systemd/system/unibus-backup@.service.d/zzzz-keys.conf 644
+/usr/lib/systemd/system/unibus-backup@.timer 644
 /usr/lib/sysusers.d/unibus.conf 644
 /usr/lib/tmpfiles.d/unibus.conf 644
 /usr/share/unibus/dropins/nats-limits.conf 644

@@ -36,6 +36,7 @@ contents:
   - {src: deploy/systemd/unibus-membership.service.d/zzzz-keys.conf, dst: /usr/lib/systemd/system/unibus-membership.service.d/zzzz-keys.conf, file_info: {mode: 0644}}
   - {src: deploy/systemd/unibus-backup.service.d/zzzz-keys.conf, dst: /usr/lib/systemd/system/unibus-backup.service.d/zzzz-keys.conf, file_info: {mode: 0644}}
   - {src: deploy/systemd/unibus-backup-state.service.d/zzzz-keys.conf, dst: /usr/lib/systemd/system/unibus-backup-state.service.d/zzzz-keys.conf, file_info: {mode: 0644}}
+  - {src: deploy/systemd/unibus-backup@.service.d/zzzz-keys.conf, dst: /usr/lib/systemd/system/unibus-backup@.service.d/zzzz-keys.conf, file_info: {mode: 0644}}
   - {src: "deploy/systemd/unibus-*.timer", dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: "deploy/systemd/unibus-*.path", dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/systemd/unibus.target, dst: /usr/lib/systemd/system/unibus.target, file_info: {mode: 0644}}

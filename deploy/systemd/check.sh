@@ -50,8 +50,10 @@ fi
 
 # It runs a command of the operator's next to a key of the node, so it gets no weaker sandbox.
 sandbox() { sed -n '/^NoNewPrivileges=/,$p' "$1"; }
-diff <(sandbox unibus-backup.service) <(sandbox unibus-backup-state.service) >&2 ||
-	{ echo "the two backup units differ in their sandbox" >&2; bad=1; }
+for unit in unibus-backup-state.service unibus-backup@.service; do
+	diff <(sandbox unibus-backup.service) <(sandbox "$unit") >&2 ||
+		{ echo "$unit and unibus-backup.service differ in their sandbox" >&2; bad=1; }
+done
 
 # Without this section enable says so, ends with 0, and nothing starts after a boot.
 while read -r unit; do

@@ -68,6 +68,10 @@ type Target struct {
 	Stdout io.Writer
 	// NameIfIncomplete makes an incomplete backup say so in its name, which [Prune] relies on. Path must end with a [FileName].
 	NameIfIncomplete bool
+	// LeavesTenthFree stops a large backup before the node would warn of its disk, however large that is.
+	LeavesTenthFree bool
+	// Applied are files to include, by name: see [Restorable.Applied].
+	Applied map[string][]byte
 
 	accounts []*AccountContents // they are filled while the backup is written
 }
@@ -125,7 +129,7 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	sources := slices.Concat(snapshotSources(snap), cursors, ofRooms, ofAccounts)
+	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursors, ofRooms, ofAccounts)
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -226,6 +227,7 @@ func (to Target) saveToFile(
 	}
 	defer f.Cleanup()
 	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
+	w.leavesTenthFree = to.LeavesTenthFree
 	counts, head, err := to.write(w, from, sources, recipients, signer)
 	if err == nil {
 		err = f.Sync()
@@ -270,6 +272,8 @@ type diskReserveWriter struct {
 	io.Writer
 	diskSpace func() (free, size uint64, err error)
 	written   int
+
+	leavesTenthFree bool // even beyond maxReserveBytes
 }
 
 // A backup leaves a tenth of the disk free, but at most these many bytes.
@@ -285,12 +289,15 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	reserve := min(size/10, maxReserveBytes)
+	if w.leavesTenthFree {
+		reserve = size / 10
+	}
 	if w.written < smallBackupBytes {
 		reserve = min(reserve, smallBackupReserveBytes)
 	}
 	if free < uint64(len(p))+reserve {
 		return 0, bus.E(bus.Conflict, "too little disk space: only %d MiB are free, which nats-server may need", free>>20).
-			WithHint("remove old backups, and then use a smaller --keep, or --without-messages --without-files")
+			WithHint("add disk space, or remove old backups except the newest complete one, and lower BACKUP_KEEP or --keep")
 	}
 	n, err := w.Writer.Write(p)
 	w.written += n
@@ -421,6 +428,7 @@ type decodedBackup struct {
 
 	accounts []*AccountContents
 	cursors  savedCursors
+	applied  map[string][]byte
 
 	payload  *io.SectionReader
 	roomsEnd int64 // the offset in payload after the last part of a room
@@ -457,6 +465,9 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if IsAccountPart(p.Name) {
 				return accounts.beginPart(p.Name)
 			}
+			if p.Name == appliedPart {
+				in.applied = map[string][]byte{}
+			}
 			if known[p.Name] {
 				p.Records = []stream.Record{}
 				in.snap.Parts = append(in.snap.Parts, p)
@@ -468,12 +479,16 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if IsAccountPart(part) {
 				return accounts.addRecord(r, line)
 			}
-			if !known[part] && !isCursorPart(part) {
+			if !known[part] && !isCursorPart(part) && part != appliedPart {
 				return contents.addRecord(r)
 			}
 			size += int64(len(r.Key) + len(r.Value))
 			if size > maxSnapshotBytes {
 				return fmt.Errorf("its records exceed %d MiB", maxSnapshotBytes>>20)
+			}
+			if part == appliedPart {
+				in.applied[r.Key] = bytes.Clone(r.Value)
+				return nil
 			}
 			if isCursorPart(part) {
 				return in.cursors.add(part, r)

@@ -36,6 +36,9 @@ func (r *Restorable) Overlay(state *Restorable) error {
 	}
 	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}, replaced: r.snap}
 	r.snap = snap
+	if state.applied != nil {
+		r.applied = state.applied
+	}
 	kept := map[bus.RoomID]bool{}
 	for _, room := range snap.UnpurgedRooms() {
 		kept[room.ID] = true

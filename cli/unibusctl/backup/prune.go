@@ -17,11 +17,14 @@ import (
 const (
 	backupSuffix     = ".backup"
 	incompleteSuffix = ".incomplete" + backupSuffix
+	timeInName       = "20060102T150405Z"
+
+	abandonedAfter = time.Hour // the age from which a temporary file is that of a killed run
 )
 
 // FileName returns the file name of a backup that was made at the given time.
 func FileName(at time.Time) string {
-	return "unibus-" + at.UTC().Format("20060102T150405Z") + backupSuffix
+	return "unibus-" + at.UTC().Format(timeInName) + backupSuffix
 }
 
 func incompleteName(name string) string {
@@ -51,7 +54,7 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 		case backupNamePattern.MatchString(e.Name()) && e.Name() != newest:
 			older = append(older, e.Name())
 		case tempFilePattern.MatchString(e.Name()):
-			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > time.Hour {
+			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > abandonedAfter {
 				obsolete = append(obsolete, e.Name())
 			}
 		}

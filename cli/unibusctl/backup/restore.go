@@ -107,7 +107,7 @@ func (r Report) Written() (n int) {
 // unknownParts lists the parts that this version does not know.
 func (r *Restorable) unknownParts() []PartCount {
 	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool {
-		return IsRoomPart(p.Part) || IsAccountPart(p.Part) || isCursorPart(p.Part) || r.snap.Part(p.Part) != nil
+		return IsRoomPart(p.Part) || IsAccountPart(p.Part) || isCursorPart(p.Part) || p.Part == appliedPart || r.snap.Part(p.Part) != nil
 	})
 }
 

@@ -37,7 +37,7 @@ const (
 // StateName returns the file name of a state backup made at the given time. The name does not end in .backup, so neither
 // --keep nor a job that prunes *.backup at the destination mistakes it for a full backup.
 func StateName(at time.Time) string {
-	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".state"
+	return "unibus-" + at.UTC().Format(timeInName) + ".state"
 }
 
 // StateResult says what a run of StateCopier has done.
@@ -63,7 +63,8 @@ type StateCopier struct {
 
 	Recipients []age.Recipient
 	Signer     Signer
-	Always     bool // copy even if nothing has changed
+	Applied    map[string][]byte // see Target.Applied
+	Always     bool              // copy even if nothing has changed
 	Now        func() time.Time
 	Warn       func(format string, args ...any)
 }
@@ -224,7 +225,7 @@ func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snaps
 	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
 		snap.At.UTC().Truncate(time.Millisecond),
 		snap.Level,
-	}, snapshotSources(snap), s.Recipients, s.Signer)
+	}, append(snapshotSources(snap), appliedSources(s.Applied, snap.At)...), s.Recipients, s.Signer)
 	if err == nil {
 		err = s.Upload(ctx, name, file.Bytes())
 	}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -22,6 +23,7 @@ type Command struct {
 	Line    string
 	Environ []string
 	Timeout time.Duration
+	Hint    string // what to do if it fails; the default names --exec
 	// Supervisor runs the command. If it is nil, each upload makes its own. Process 1 of a container must set it, because
 	// it must start all children through one Supervisor.
 	Supervisor *supervisor.Supervisor
@@ -30,6 +32,13 @@ type Command struct {
 // Upload runs the command with file on stdin and name in UNIBUS_BACKUP_NAME. It returns a bus.Unavailable error unless the
 // command reads all of its input and exits with status 0.
 func (c Command) Upload(ctx context.Context, name string, file []byte) error {
+	return c.UploadFrom(ctx, name, bytes.NewReader(file), int64(len(file)))
+}
+
+// UploadFrom is Upload for a file that does not fit in memory.
+func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, size int64) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
 	// We keep both ends of the pipe: what is left in it shows that the command has not read everything,
 	// and the command sees no end of the file before the real one, also when it is stopped.
 	stdin, feed, err := os.Pipe()
@@ -37,24 +46,30 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 		return fmt.Errorf("run the command: %w", err)
 	}
 	defer stdin.Close() //nolint:errcheck // only read
+	hasEnded := make(chan struct{})
 	go func() {
-		_, _ = feed.Write(file) // fails only after stdin is closed
+		if _, err := io.CopyN(feed, file, size); err != nil {
+			stop(fmt.Errorf("cannot read the backup: %w", err))
+			<-hasEnded
+		}
 		_ = feed.Close()
 	}()
 	output := &supervisor.Output{MaxTail: maxCommandOutput}
 	// A process that is left running, or that has time to clean up, could store a partial file.
 	hasLeftovers, err := cmp.Or(c.Supervisor, new(supervisor.Supervisor)).Run(ctx, supervisor.Command{
-		Line: c.Line, Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name),
+		Line: c.Line, Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
 		Stdin: stdin, Stdout: output, Stderr: output, Timeout: c.Timeout, EndsLeftovers: true,
 	})
+	close(hasEnded)
 	switch {
 	case hasLeftovers:
 		err = errors.New("it left a process running, and must wait until the file is stored")
 	case err == nil:
 		if unread, _ := io.Copy(io.Discard, stdin); unread > 0 {
-			err = fmt.Errorf("it left %d of %d bytes in its stdin unread", unread, len(file))
+			err = fmt.Errorf("it left %d of %d bytes in its stdin unread", unread, size)
 		}
 	}
+	err = cmp.Or(context.Cause(ctx), err)
 	if err == nil {
 		return nil
 	}
@@ -62,5 +77,5 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 		err = fmt.Errorf("%w: %s", err, last)
 	}
 	return bus.E(bus.Unavailable, "%s was not copied, because the command failed: %w", name, err).
-		WithHint("correct the command of --exec; the next run copies the state again")
+		WithHint("%s", bus.ShellLiteral(cmp.Or(c.Hint, "correct the command of --exec; the next run copies the state again")))
 }

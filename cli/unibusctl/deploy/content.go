@@ -42,6 +42,9 @@ var programPaths = map[string]string{
 // stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
 const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
 
+// declaredBackupDropinDir is that of the declared backups, which releases up to level 10 do not have.
+const declaredBackupDropinDir = "/usr/lib/systemd/system/unibus-backup@.service.d"
+
 // unitFiles maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
 // installed.
 var unitFiles = []struct{ pattern, dir string }{
@@ -50,6 +53,7 @@ var unitFiles = []struct{ pattern, dir string }{
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
 	{"unibus-backup.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup.service.d"},
 	{"unibus-backup-state.service.d/*.conf", stateBackupDropinDir},
+	{"unibus-backup@.service.d/*.conf", declaredBackupDropinDir},
 	{"*.path", "/usr/lib/systemd/system"},
 	{"*.target", "/usr/lib/systemd/system"},
 	{"*.timer", "/usr/lib/systemd/system"},
@@ -106,7 +110,7 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 			return nil, "", fmt.Errorf("find the units: %w", err)
 		}
 		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
-		isOptional := u.dir == stateBackupDropinDir && !slices.ContainsFunc(files, hasUnit)
+		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
 		if len(names) == 0 && !isOptional {
 			return nil, "", bus.E(bus.NotFound, "there is no %s",
 				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")

@@ -2,25 +2,54 @@ package doctor
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/backups"
 )
 
-// maxStateBackupLag is the recovery point objective of state backups.
-const maxStateBackupLag = 5 * time.Minute
+// checkBackups checks full and state backups. Only the nodes know what is declared, and they tell only an admin or auditor.
+func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
+	var status *bus.BackupStatus
+	if c.Backups != nil {
+		status = c.Backups(ctx)
+	}
+	if status != nil {
+		c.checkFullBackups(*status)
+	}
+	c.checkStateBackups(ctx, live, status)
+}
+
+func (c *checker) checkFullBackups(s bus.BackupStatus) {
+	i := slices.IndexFunc(s.Problems, func(p bus.BackupProblem) bool { return p.Kind != backups.StateLate })
+	switch {
+	case i >= 0:
+		c.addCheck(term.Warning, "cluster", "backup.full", s.Problems[i].Next, "%s", s.Problems[i].What)
+	case s.MaxAgeSeconds > 0 && s.Newest != nil:
+		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(s.Newest.CreatedAt)))
+	}
+}
 
 // checkStateBackups checks that changes reach the off-site backup. A cluster without state backups
 // is not broken, so it only gets a recommendation, which does not affect the exit code.
-func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
+func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live, status *bus.BackupStatus) {
 	if live.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
 		return
 	}
-	const next = "journalctl -u unibus-backup-state.service, on each node"
+	next := "journalctl -u unibus-backup-state.service, on each node"
 	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
+	if err == nil && !cursor.Enabled() && (status == nil || status.HasCommand) {
+		next = "unibusctl backup now"
+		cursor, err = backups.StateCursor{Conn: live.Conn}.Load(ctx)
+		if err == nil && cursor.Enabled() && status == nil { // the declaration may have been removed since
+			return
+		}
+	}
 	var writes rescue.Writes
 	if err == nil && cursor.Enabled() {
 		writes, err = cursor.WritesAfter(ctx, live.Conn)
@@ -35,7 +64,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	default:
 		severity := term.OK
 		age := max(0, c.Now().Sub(oldest))
-		if age > maxStateBackupLag {
+		if age > backups.MaxStateLag {
 			severity = term.Warning
 		}
 		c.addCheck(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))

@@ -72,6 +72,7 @@ func guaranteesByCheck() map[string]string {
 		"bucket":           "the state survives the loss of a node",
 		"connections":      "the clients of one user do not close each other's connections",
 		"forwards":         "messages reach the programs outside that wait for them",
+		"backup.full":      "a recent backup has all messages",
 		"backup.state":     "a lost site undoes at most five minutes of access changes",
 		"grants":           "nobody has access for longer than whoever granted it could give",
 		"write":            "a revoke can be stored",
@@ -92,6 +93,8 @@ type Options struct {
 	Access nodes.Access // for route ports that this machine does not reach
 	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
 	MaySkipRoutes bool
+
+	Backups func(context.Context) *bus.BackupStatus // it and its result may be nil
 }
 
 // OpenLiveFunc opens the control-plane state directly over NATS, authenticating with the operator's key in reach.OpsSeed.
@@ -245,7 +248,7 @@ func (c *checker) runChecks(ctx context.Context) {
 	reading.Go(func() { c.checkConnectionLimits(ctx, live) })
 	reading.Go(func() { c.checkForwarders(ctx, live) })
 	reading.Go(func() { c.checkGrants(ctx, live) })
-	reading.Go(func() { c.checkStateBackups(ctx, live) })
+	reading.Go(func() { c.checkBackups(ctx, live) })
 	reading.Go(func() { c.checkGateways(ctx, live) })
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
 		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("the probe users cannot be prepared: %w", err))

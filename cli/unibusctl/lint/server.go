@@ -75,7 +75,7 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	case errors.As(err, &failed) && failed.ExitCode() == exitNeedsRestart:
 		reason, _, _ := strings.Cut(output, ": old=") // the old and new values may be secrets
 		l.addFinding(term.Warning, at, "a reload is refused as a whole: "+reason,
-			"restart the nodes one at a time: unibusctl cluster wait between them")
+			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
 		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(output, err.Error()), "check the directory of --against by itself")
 	}

@@ -109,7 +109,7 @@ func refuseExisting(dir string, names []string) error {
 		switch _, err := os.Lstat(path); {
 		case err == nil:
 			return bus.E(bus.Conflict, "%s exists already; nothing was changed", path).
-				WithHint("use these keys: unibusctl config render --secrets %s ...; or replace all of them: --force", dir)
+				WithHint("use these keys: unibusctl config render --secrets %s ...; to replace a key of a cluster that runs: unibusctl config rotate --help", dir)
 		case !errors.Is(err, fs.ErrNotExist):
 			return fmt.Errorf("look for existing keys: %w", err)
 		}

@@ -92,6 +92,11 @@ func (node Node) Files() ([]nodes.File, error) {
 	}
 	files = append(files, tls...)
 	files = append(files, metricsFiles(inv, n)...)
+	ofBackups, err := backupFiles(inv, node.Secrets)
+	if err != nil {
+		return nil, err
+	}
+	files = append(files, ofBackups...)
 	for _, k := range Keys() {
 		if k.OnNode {
 			files = append(files, nodes.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})

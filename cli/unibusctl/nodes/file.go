@@ -22,6 +22,8 @@ type File struct {
 	Mode       fs.FileMode
 	Data       []byte
 	CreateOnly bool // belongs to the operator: created if it is missing, never changed
+
+	ReplaceOnly bool // written only where it exists: it empties the file of a feature that was switched off
 }
 
 func (f File) checksum() string {
@@ -68,6 +70,8 @@ func Install(files []File, etc string, dryRun bool) ([]Change, error) {
 func (f File) compare(target string) (what string, err error) {
 	info, err := os.Stat(target)
 	switch {
+	case errors.Is(err, fs.ErrNotExist) && f.ReplaceOnly:
+		return "", nil
 	case errors.Is(err, fs.ErrNotExist):
 		return "create", nil
 	case err != nil:
@@ -131,6 +135,7 @@ var etcOwners = []struct {
 	{"nats/conf.d/secrets.conf", 0o640, "unibus-nats", true},
 	{"nats/*.conf", 0o640, "unibus-nats", false},
 	{"nats/conf.d/*.conf", 0o640, "unibus-nats", false},
+	{"backup.json", 0o640, "unibus-membership", false},
 	{"tls/*.crt", 0o644, "root", false},
 	{"tls/server.key", 0o640, "unibus-nats", true},
 	{"tls/route.key", 0o640, "unibus-nats", true},

@@ -244,6 +244,7 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 		c := Change{File: f, Target: f.Target()}
 		remote, ok := existing[c.Target.Path]
 		switch {
+		case !ok && f.ReplaceOnly:
 		case !ok:
 			c.Action = "create"
 		case f.CreateOnly:

@@ -252,7 +252,10 @@ func splitAssignments(text string) ([]assignment, error) {
 			return nil, fmt.Errorf("the value of %s is followed by %q: quote it", m[1], text)
 		}
 		value := unquote(m[2])
-		if strings.ContainsAny(value, "$`\\") {
+		if m[1] == backupCommandKey && !strings.HasPrefix(m[2], "'") {
+			return nil, fmt.Errorf("%s: put single quotes around the command", m[1])
+		}
+		if strings.ContainsAny(value, "$`\\") && m[1] != backupCommandKey {
 			return nil, fmt.Errorf("%s: variables, commands and backslashes are not allowed; write the value itself", m[1])
 		}
 		out = append(out, assignment{key: m[1], value: value})

@@ -176,6 +176,8 @@ func (f *InventoryFile) set(key, value string, at int) error {
 // quoteValue returns value as a word that means the same to a shell and to ParseInventory.
 func quoteValue(key, value string) (string, error) {
 	switch {
+	case key == backupCommandKey:
+		return "'" + value + "'", CheckBackupCommand(value)
 	case strings.ContainsAny(value, "$`\\\r\n"):
 		return "", bus.E(bus.Invalid, "%s cannot have $, `, \\ or a line break: %s", key, term.Quote(value))
 	case wordPattern.MatchString(value):

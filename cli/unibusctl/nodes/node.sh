@@ -170,6 +170,7 @@ place() {
 	done <"$incoming/manifest"
 	systemd-tmpfiles --create unibus.conf
 	systemctl daemon-reload
+	backup_timers
 	finish
 }
 
@@ -279,6 +280,7 @@ back() {
 		esac
 	done
 	systemctl daemon-reload
+	backup_timers
 	finish
 }
 

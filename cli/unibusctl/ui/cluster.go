@@ -41,16 +41,6 @@ type clusterView struct {
 	IsLocal        bool                `json:"local"` // the nodes run on this machine, without systemd
 }
 
-// backupInfo describes the latest backup. At is zero if none is recorded.
-type backupInfo struct {
-	At      time.Time `json:"at"`
-	Overdue bool      `json:"old"` // older than maxBackupAge
-	Detail  string    `json:"say"` // its size, and the machine that has it
-}
-
-// maxBackupAge is the age at which the nightly backup counts as overdue.
-const maxBackupAge = 26 * time.Hour
-
 type nodeStatus struct {
 	Name   string     `json:"name"`
 	State  string     `json:"is"`

@@ -9,9 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
 )
 
 // clusterReportTTL is how long the web UI keeps showing the nodes' last report about each other when no newer one arrives.
@@ -35,8 +33,6 @@ type clusterMonitor struct {
 	clusterAt      time.Time               // when cluster was received
 	lastChange     map[string]healthChange // by name of the node
 	view           clusterView
-	backup         *backupInfo
-	backupPolledAt time.Time              // when backup was last requested
 	lastNodeByUser map[bus.UserKey]string // the node to which each user was last connected while it was up
 }
 
@@ -77,7 +73,6 @@ func (m *clusterMonitor) run(ctx context.Context) {
 		m.mu.Unlock()
 		if hasViewers {
 			m.pollHealth(ctx)
-			m.pollBackup(ctx)
 		}
 		select {
 		case <-wake:
@@ -129,7 +124,7 @@ func (m *clusterMonitor) pollHealth(ctx context.Context) {
 	view.Rates = m.view.Rates
 	if cluster != nil {
 		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
-		view.Backup = m.backup
+		view.Backup = showBackups(cluster.Backups, now)
 		if now.Sub(m.clusterAt) < rateInterval {
 			view.Rates = view.Rates.withReport(cluster, now)
 		}
@@ -152,37 +147,6 @@ func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
 			statuses[i].Since = &last.at
 		}
 	}
-}
-
-// backupAuditLevel is the storage level from which backups are recorded in the audit log.
-const backupAuditLevel = 7
-
-// pollBackup fetches the time of the latest backup, at most once a minute.
-func (m *clusterMonitor) pollBackup(ctx context.Context) {
-	m.mu.Lock()
-	due := m.cluster != nil && m.cluster.Level >= backupAuditLevel && m.server.now().Sub(m.backupPolledAt) >= time.Minute
-	if due {
-		m.backupPolledAt = m.server.now()
-	}
-	m.mu.Unlock()
-	if !due {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
-	defer cancel()
-	last, _, err := m.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
-	if err != nil {
-		return // keep the previous result
-	}
-	backup := &backupInfo{Overdue: true}
-	if len(last) > 0 {
-		backup = &backupInfo{
-			At: last[0].At, Overdue: m.server.now().Sub(last[0].At) > maxBackupAge, Detail: term.Printable(last[0].Detail),
-		}
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.backup = backup
 }
 
 // currentView returns the result of the latest poll.

@@ -50,9 +50,7 @@ function bus(p, top) {
 function figures(p, top) {
   const names = p.stations.map(s => s.name), parts = [];
   if (worst?.total && !p.off) parts.push(worstStreams(worst));
-  if (p.saved && top.inspects && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
-    el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
-    [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record.", !p.local && " On a node:"), cmd(p.local ? "unibusctl help backups" : "systemctl list-timers unibus-backup")]));
+  if (p.saved && top.inspects && !p.off) parts.push(backupsPart(p.saved));
   if (top.inspects && !p.off) parts.push(...rateParts(p.rates));
   if (p.disks.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Disks"),
     el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Node"), el("th", {}, "Used"), el("th", { class: "wide" }, "Reserved"), el("th", {}, "Free"))),
@@ -73,4 +71,23 @@ function figures(p, top) {
 function gauge(used, limit) {
   const share = limit ? Math.round(100 * used / limit) : 0;
   return svg("svg", { class: "gauge" + (share > 80 ? " high" : ""), role: "img", "aria-label": share + " %" }, svg("rect", { width: Math.max(share, used ? 1 : 0) + "%", height: 8 }));
+}
+
+/** @param {{at: string, old: boolean, say: string, offsite_at?: string, scheduled: boolean, problems: string[], next?: string}} saved */
+function backupsPart(saved) {
+  /** @param {string} word */
+  const plate = word => el("span", { class: "plate warn" }, word);
+  const lines = saved.problems.map(what => el("p", {}, plate("problem"), ` ${what[0].toUpperCase()}${what.slice(1)}.`));
+  if (saved.say) {
+    let offsite = "No copy off the site is on record.";
+    if (saved.offsite_at === saved.at) offsite = "It has left the site.";
+    else if (saved.offsite_at) offsite = `The newest off the site was made ${when(saved.offsite_at)}.`;
+    const isOnlyOld = saved.old && !saved.problems.length;
+    lines.push(el("p", {}, isOnlyOld && plate("old"), ` The newest was made ${when(saved.at)}: ${saved.say}. ${offsite}`));
+  } else {
+    lines.push(el("p", {}, plate("none"), " No backup is on record. Only a complete one counts."));
+  }
+  if (!saved.scheduled) lines.push(el("p", {}, "No backups are scheduled."));
+  if (saved.next) lines.push(cmd(saved.next));
+  return el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), lines);
 }

@@ -1,0 +1,24 @@
+package backup
+
+import (
+	"bytes"
+	"io"
+
+	"filippo.io/age"
+
+	"unibus.internal/bus"
+)
+
+// CheckDecryptable returns an error unless one of the keys decrypts the backup that begins with head. It cannot check the
+// signature, so it uses nothing of what it decrypts.
+func CheckDecryptable(name string, head []byte, keys []age.Identity) error {
+	_, payload, _ := bytes.Cut(bytes.TrimPrefix(head, []byte(magic)), []byte("\n"))
+	plain, err := age.Decrypt(bytes.NewReader(payload), keys...)
+	if err == nil {
+		_, err = io.CopyN(io.Discard, plain, 1)
+	}
+	if err != nil {
+		return bus.E(bus.Invalid, "%s cannot be decrypted: %w", name, err)
+	}
+	return nil
+}

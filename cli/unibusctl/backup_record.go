@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"os"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/backups"
+)
+
+// omittedFromBackup says what keeps a backup from being complete, or returns "".
+func omittedFromBackup(summary backup.Summary, contents backup.Contents, accounts backup.AccountOptions) string {
+	var omitted []string
+	if !contents.Messages {
+		omitted = append(omitted, "messages")
+	}
+	if !contents.Files {
+		omitted = append(omitted, "files")
+	}
+	if summary.IncompleteError() != nil || len(accounts.Skip) > 0 {
+		omitted = append(omitted, "some streams of accounts")
+	}
+	return strings.Join(omitted, " and ")
+}
+
+// auditBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
+// separate hash chain, because that key may not write to the operator's chain.
+func auditBackup(ctx context.Context, a *app, live *admin.Live, summary backup.Summary, omitted string, isMembershipKey bool) {
+	if live.View.Level() < stream.Level7 {
+		return
+	}
+	host, _ := os.Hostname()
+	entry := bus.AuditEntry{
+		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
+		Detail: term.FormatSize(summary.Bytes) + " on " + host,
+	}
+	if omitted != "" {
+		entry.Detail += ", without " + omitted
+	}
+	if !isMembershipKey {
+		live.Config.Audit.RecordAsync(entry)
+	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
+		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, render and deploy the configuration: %v", err)
+	}
+}
+
+// noteInBackupRecord tells `status` and the alerts of a backup by hand. A failure is only a warning, because the backup matters more.
+func noteInBackupRecord(ctx context.Context, a *app, live *admin.Live, change func(*backups.Record)) {
+	if live.View.Level() < backups.MinLevel {
+		return
+	}
+	if _, err := backups.Update(ctx, live.Conn, a.Now(), change); err != nil {
+		a.Infof("WARNING: status and alerts do not know of this backup: %v", err)
+	}
+}
+
+// fetchBackupStatus returns nil unless the caller is an admin or auditor, and a node answers.
+func (a *app) fetchBackupStatus(ctx context.Context) *bus.BackupStatus {
+	if report := fetchReports(ctx, a, false).cluster; report != nil {
+		return report.Backups
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+# shellcheck shell=sh
+# The declared backups of a node. node.sh explains how these functions are called.
+
+backup_template=/usr/lib/systemd/system/unibus-backup@.timer
+
+# backup_timers: makes the timers of a running node follow the declaration. Their
+# condition keeps them from starting without one.
+backup_timers() {
+	[ -f "$backup_template" ] && systemctl --quiet is-active unibus.target || return 0
+	systemctl restart unibus-backup@full.timer unibus-backup@state.timer ||
+		fault "the timers of backups did not start: systemctl status 'unibus-backup@*'"
+}
+
+# backup_units: says whether this node has a release without declared backups.
+backup_units() {
+	[ -f "$backup_template" ] || [ ! -f /usr/lib/systemd/system/unibus.target ] || echo "release old"
+}
+
+# backup_start JOB: starts a backup, which goes on if the connection breaks.
+backup_start() {
+	[ -f "$backup_template" ] || fault "its release is too old for declared backups: upgrade it"
+	[ -s /etc/unibus/backup.json ] || fault "it has no declaration of backups yet: unibusctl cluster apply"
+	backup_timers
+	systemctl start --no-block "unibus-backup@$1.service"
+}
+
+# backup_wait JOB: waits for up to a minute, and prints the job's result if it has ended.
+backup_wait() {
+	unit=unibus-backup@$1.service
+	for _ in $(seq 240); do
+		if [ -n "$(systemctl show -P Job "$unit")" ]; then
+			sleep 0.25
+			continue
+		fi
+		result=$(systemctl show -P Result "$unit")
+		echo "result $result"
+		[ "$result" != success ] || return 0
+		journalctl --sync
+		journalctl -q -n 50 -o cat -u "$unit" --since "$(systemctl show --timestamp=utc -P InactiveExitTimestamp "$unit")" |
+			sed -n 's/^unibusctl: /error /p' | tail -n 1
+		systemctl reset-failed "$unit"
+		return 0
+	done
+}
+
+# backup_newest BYTES: prints the path, the size and the first bytes of the newest backup.
+# Root reads no file that another user could replace with a link.
+backup_newest() {
+	for file in /var/lib/unibus-backup/declared/unibus-*Z.backup; do :; done
+	[ -f "$file" ] || fault "it has no complete backup"
+	echo "path $file"
+	echo "size $(stat -c %s "$file")"
+	echo "head $(runuser -u unibus-backup -- head -c "$1" "$file" | base64 -w0)"
+}
