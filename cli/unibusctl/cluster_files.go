@@ -22,14 +22,22 @@ const inventoryName = "nodes.env"
 // flags returns the flags for the inventory, the keys and ssh. Call applyDefaults after they are parsed.
 func (f *clusterFiles) flags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-			Usage: "`FILE` with the nodes; default: nodes.env", Destination: &f.Inventory,
-		},
+		f.inventoryFlag(),
 		&cli.StringFlag{Name: "secrets", Usage: "`DIR` of the keys; default: secrets, beside the inventory", Destination: &f.Secrets},
 		&cli.StringFlag{Name: "pki", Usage: "`DIR` of the certificates; default: pki, beside the inventory", Destination: &f.PKI},
-		&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &f.SSHConfig},
+		f.sshFlag(),
 	}
+}
+
+func (f *clusterFiles) inventoryFlag() cli.Flag {
+	return &cli.StringFlag{
+		Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
+		Usage: "`FILE` with the nodes; default: nodes.env", Destination: &f.Inventory,
+	}
+}
+
+func (f *clusterFiles) sshFlag() cli.Flag {
+	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &f.SSHConfig}
 }
 
 // programFlags returns the flags of a command that installs programs.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 
 	"github.com/urfave/cli/v2"
 
@@ -12,58 +13,66 @@ import (
 func deployCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "deploy", Usage: "install on the nodes, over your own ssh and rsync",
-		Description: "plan only shows the changes. The other commands do the same without --yes. A node is reached as its\n" +
+		Description: "These are the single steps of `cluster init` and `cluster apply`, and also work while the cluster is down.\n" +
+			"plan only shows the changes. The other commands do the same without --yes. A node is reached as its\n" +
 			"row in the inventory says (ssh=USER@HOST), by root or by a user who may sudo without a password.\n" +
 			"Only `deploy start` starts units, and it does not restart running ones.\n\n" +
-			"   unibusctl deploy plan  --inventory nodes.env --secrets secrets --pki pki\n" +
-			"   unibusctl deploy stage --inventory nodes.env --secrets secrets --pki pki --yes\n" +
-			"   unibusctl deploy start --inventory nodes.env --yes",
+			"   unibusctl deploy plan\n" +
+			"   unibusctl deploy stage --yes\n" +
+			"   unibusctl deploy start --yes",
 		Subcommands: []*cli.Command{
 			deployContentCommand(a, deploy.Plan, cli.Command{
 				Name: "plan", Usage: "show what a stage would change on each node, as a diff",
 				Description: "Exit code 0 whether something would change or not. Secrets are named, never shown.\n\n" +
-					"   unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki",
+					"   unibusctl deploy plan",
 			}),
 			deployContentCommand(a, deploy.Stage, cli.Command{
 				Name: "stage", Usage: "install the changed files on each node, with a backup",
 				Description: "All nodes are looked at first, and everything is sent and compared before the first file is replaced\n" +
 					"anywhere: a node out of reach, a full disk or a wrong configuration ends it with nothing done, and so do\n" +
-					"secrets that the nodes do not know, and a CA that they have replaced.\n" +
+					"secrets that the nodes do not know, a CA that they have replaced, programs that cannot read the data,\n" +
+					"and files that would undo a change which this directory has not seen.\n" +
 					"After an interruption, repeat the command. Running services use the old files until they are restarted.\n\n" +
-					"   unibusctl deploy stage --inventory nodes.env --secrets secrets --pki pki --yes",
+					"   unibusctl deploy stage --yes",
 			}),
 			deployNodesCommand(a, deploy.Start, cli.Command{
 				Name: "start", Usage: "start the staged nodes, now and at every boot",
-				Description: "Running units are not restarted: a new program or setting needs a restart, one node at a time.\n\n" +
-					"   unibusctl deploy start --inventory nodes.env --yes",
+				Description: "Running units are not restarted: a new program or setting needs a restart, one node at a time.\n" +
+					"Without --node it waits up to a minute until the nodes are ready.\n\n" +
+					"   unibusctl deploy start --yes",
 			}),
 			deployNodesCommand(a, deploy.Status, cli.Command{
 				Name: "status", Usage: "show each unit's state, and whether it needs a restart",
 				Description: "Exit code 0 when every unit of every node runs, else 3. Whether they serve is for cluster status.\n\n" +
-					"   unibusctl deploy status --inventory nodes.env",
+					"   unibusctl deploy status",
 			}),
 			deployRollbackCommand(a),
 		},
 	}
 }
 
-func deployFlags(o *deploy.Options) []cli.Flag {
-	return []cli.Flag{
-		&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.Inventory},
-		&cli.StringSliceFlag{
-			Name: "node", Usage: "only this `NODE`; may be repeated (default: all)",
-			Action: parseIntoList(&o.Only, parseString),
-		},
-		&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
+func onlyNodesFlag(f *clusterFiles) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name: "node", Usage: "only this `NODE`; may be repeated (default: all)",
+		Action: parseIntoList(&f.Only, parseString),
 	}
+}
+
+// auditedOptions returns the options of a deploy command whose changes the audit log gets under this action.
+func auditedOptions(a *app, f clusterFiles, action string) deploy.Options {
+	f.Audit = func(ctx context.Context, changes []string) { auditChanges(ctx, a, f, action, changes...) }
+	return f.Options
 }
 
 // deployNodesCommand completes command with flags and an action that calls run. It is for deploy commands that act on files
 // already installed on the nodes.
 func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.Options) error, command cli.Command) *cli.Command {
-	var o deploy.Options
-	command.Flags = deployFlags(&o)
-	command.Action = func(c *cli.Context) error { return run(c.Context, &a.Console, o) }
+	var f clusterFiles
+	command.Flags = []cli.Flag{f.inventoryFlag(), onlyNodesFlag(&f), f.sshFlag()}
+	command.Action = func(c *cli.Context) error {
+		f.applyDefaults(a)
+		return run(c.Context, &a.Console, f.Options)
+	}
 	return &command
 }
 
@@ -71,30 +80,17 @@ func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.
 func deployContentCommand(
 	a *app, run func(context.Context, *term.Console, deploy.Options, deploy.Sources) error, command cli.Command,
 ) *cli.Command {
-	var o deploy.Options
-	var content deploy.Sources
-	command.Flags = append(deployFlags(&o),
-		secretsFlag(&content.Secrets),
-		&cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: &content.PKI},
-		&cli.StringFlag{
-			Name:  "bin",
-			Usage: "`DIR` of unibusctl, the services and nats-server for the nodes (default: beside this unibusctl, or the installed package)", Destination: &content.Bin,
-		},
-		&cli.StringFlag{
-			Name: "units", Value: deploy.DefaultUnitsDir,
-			Usage: "`DIR` of the units; without one, those of the installed package",
-		})
+	var f clusterFiles
+	command.Flags = slices.Concat(f.flags(), f.programFlags(), []cli.Flag{onlyNodesFlag(&f), overwriteFlag(&f.Overwrite)})
 	command.Action = func(c *cli.Context) error {
-		if c.IsSet("units") {
-			content.Units = c.String("units")
-		}
-		return run(c.Context, &a.Console, o, content)
+		f.applyDefaults(a)
+		return run(c.Context, &a.Console, auditedOptions(a, f, "cluster.stage"), f.Sources)
 	}
 	return &command
 }
 
 func deployRollbackCommand(a *app) *cli.Command {
-	var o deploy.Options
+	var f clusterFiles
 	var to string
 	var uninstall bool
 	return &cli.Command{
@@ -102,10 +98,14 @@ func deployRollbackCommand(a *app) *cli.Command {
 		Description: "If a stage was interrupted, its backup is restored first. A rollback makes a backup too, so a second\n" +
 			"rollback undoes the first. Nothing is restarted. If the nodes differ in their last stage, name them.\n" +
 			"If the last change was new certificates, name a backup. --to also undoes the stages after that backup.\n\n" +
-			"   unibusctl deploy rollback --inventory nodes.env --node n1 --yes",
-		Flags: append(deployFlags(&o),
+			"   unibusctl deploy rollback --node n1 --yes",
+		Flags: append(f.flags(),
+			onlyNodesFlag(&f),
 			&cli.StringFlag{Name: "to", Usage: "as it was before the backup `ID` (default: the last)", Destination: &to},
 			&cli.BoolFlag{Name: "uninstall", Usage: "also undo the first stage of a node that runs", Destination: &uninstall}),
-		Action: func(c *cli.Context) error { return deploy.Rollback(c.Context, &a.Console, o, to, uninstall) },
+		Action: func(c *cli.Context) error {
+			f.applyDefaults(a)
+			return deploy.Rollback(c.Context, &a.Console, auditedOptions(a, f, "cluster.rollback"), to, uninstall)
+		},
 	}
 }

@@ -3,11 +3,13 @@ package deploy
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"debug/elf"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
@@ -15,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // Sources names the directories with the files for the nodes.
@@ -22,7 +25,9 @@ type Sources struct {
 	Secrets string // the output of config init
 	PKI     string // the output of pki init and pki issue
 	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
-	Units   string // empty: deploy/systemd, or the installed package
+	Units   string // empty: deploy/systemd, here or beside the directory of the programs, or the installed package
+
+	KeepsPrograms bool // programs and units stay as they are on the nodes
 
 	root string // filesystem root of the installed package; empty means /
 }
@@ -95,8 +100,12 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 		arch = machine
 		files = append(files, f)
 	}
+	units := cmp.Or(s.Units, DefaultUnitsDir)
+	if beside := filepath.Join(bin, "..", DefaultUnitsDir); s.Units == "" && !term.Exists(units) && term.Exists(beside) {
+		units = beside
+	}
 	for _, u := range unitFiles {
-		dir := cmp.Or(s.Units, DefaultUnitsDir)
+		dir := units
 		pattern := u.pattern
 		if _, err := os.Stat(dir); s.Units == "" && errors.Is(err, fs.ErrNotExist) {
 			dir = s.installedPath(u.dir)
@@ -124,6 +133,19 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 		}
 	}
 	return files, arch, nil
+}
+
+// Version names the release of the programs. own is that of the running unibusctl.
+func (s Sources) Version(ctx context.Context, own string) string {
+	if s.Bin == "" {
+		return cmp.Or(own, "this release")
+	}
+	program, _ := filepath.Abs(filepath.Join(s.Bin, "unibusctl"))
+	output, _ := exec.CommandContext(ctx, program, "--version").Output() // it may be for another architecture
+	if words := strings.Fields(string(output)); len(words) > 1 {
+		return words[1]
+	}
+	return "the programs in " + s.Bin
 }
 
 // installedPath returns the local path of target, a file of the installed unibus package.

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodeconf"
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
@@ -79,14 +80,45 @@ func rolloutCommand(all []nodeReport) string {
 	return "upgrade"
 }
 
-func (d *deployment) printPlan(ctx context.Context, done bool) error {
+func (h *host) fileChanges() []fileChange {
+	changes := []fileChange{}
+	for _, c := range h.probe.Changes {
+		changes = append(changes, fileChange{c.Target.Path, c.Action})
+	}
+	return changes
+}
+
+// nextCommand returns the mildest command that activates the files of a stage. Call it before they are installed.
+func (d *deployment) nextCommand() string {
+	var restarted []nodeReport
+	needsStart, needsOrder := false, false
+	for _, h := range d.hosts {
+		needsStart = needsStart || h.level == 0
+		if len(h.restartMarks()) > 0 {
+			restarted = append(restarted, h.newReport(h.fileChanges(), true))
+		}
+		accounts := nodeconf.DeclaredAccounts(h.present[nodeconf.AccountsConf])
+		hasAccount := func(name bus.AppAccount) bool { return !h.isDeployed() || slices.Contains(accounts, name) }
+		needsOrder = needsOrder || nodes.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
+	}
+	activate := "unibusctl cluster rollout reload"
+	switch {
+	case len(restarted) > 0:
+		activate = "unibusctl cluster rollout " + rolloutCommand(restarted)
+	case needsOrder:
+		activate = "unibusctl cluster apply, which loads a new account before its share"
+	}
+	if needsStart {
+		return bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path) + "; on nodes that are running: " + activate
+	}
+	return activate
+}
+
+func (d *deployment) printPlan(ctx context.Context, done bool, next string) error {
 	all := []nodeReport{}
 	total := 0
 	for _, h := range d.hosts {
-		changes := []fileChange{}
-		for _, c := range h.probe.Changes {
-			changes = append(changes, fileChange{c.Target.Path, c.Action})
-		}
+		changes := h.fileChanges()
 		total += len(changes)
 		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
 	}
@@ -104,14 +136,15 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 			}
 		}
 		for _, unit := range all[i].Restart {
-			d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
+			if slices.ContainsFunc(h.restartMarks(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
+				d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
+			}
 		}
 	}
 	switch {
 	case total == 0:
 	case done:
-		d.Infof("Next: %s; on nodes that are running: unibusctl cluster rollout %s",
-			bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path), rolloutCommand(all))
+		d.Infof("Next: %s", next)
 	default:
 		d.Infof("Nothing was changed. Next: unibusctl deploy stage ... --yes")
 	}

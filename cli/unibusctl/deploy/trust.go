@@ -12,6 +12,8 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
+const newerKeysHint = "if another operator has replaced keys: unibusctl recovery use FILE, with their new file; or else: "
+
 // trustReport lists the secrets and CAs about to be deployed that one node does not recognize.
 type trustReport struct {
 	node           string
@@ -23,8 +25,11 @@ type trustReport struct {
 // staged, or has rotated out one of the CAs. A node that restarts with such secrets is cut off from
 // the cluster, and whoever has the key of such a CA would be trusted again.
 func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) error {
-	reports, err := nodes.MapConcurrently(d.allHosts, func(h *nodes.Host) (*trustReport, error) {
-		report, err := readTrustReport(ctx, h, sources)
+	reports, err := nodes.MapConcurrently(d.all, func(h *host) (*trustReport, error) {
+		if h.err != nil {
+			return nil, nil //nolint:nilerr,nilnil // it has not answered before, and does not change
+		}
+		report, err := readTrustReport(ctx, h.Host, sources)
 		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
 			return nil, nil //nolint:nilerr,nilnil // this node does not change, and the others are enough
 		}
@@ -37,12 +42,12 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) er
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.unknownSecrets }); len(what) > 0 {
 		return bus.E(bus.Conflict, "%s has a different %s than %s: a node that restarts with it would be cut off", sources.Secrets,
 			strings.Join(what, ", "), strings.Join(by, ", ")).
-			WithHint("unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
+			WithHint(newerKeysHint+"unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
 	}
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.untrustedCAs }); len(what) > 0 {
 		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key",
 			sources.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
-			WithHint("use the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
+			WithHint(newerKeysHint+"use the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
 				sources.PKI, d.inventory.Path)
 	}
 	return nil

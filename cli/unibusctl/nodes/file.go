@@ -137,6 +137,7 @@ var etcOwners = []struct {
 	{"nats/conf.d/*.conf", 0o640, "unibus-nats", false},
 	{"backup.json", 0o640, "unibus-membership", false},
 	{"tls/*.crt", 0o644, "root", false},
+	{"tls/metrics-access.json", 0o644, "root", false},
 	{"tls/server.key", 0o640, "unibus-nats", true},
 	{"tls/route.key", 0o640, "unibus-nats", true},
 	{"tls/api.key", 0o640, "unibus-membership", true},

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/storefault"
 )
 
 // Access says how to reach the nodes of an inventory: over ssh, or in a local directory.
@@ -59,6 +60,14 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 		seen[n.SSH] = n.Name
 	}
 	return out, nil
+}
+
+// HostAt returns the machine at [USER@]HOST, for a caller that has no inventory yet.
+func HostAt(address string, by Access) (*Host, error) {
+	if !sshPattern.MatchString(address) {
+		return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(address))
+	}
+	return &Host{Node: Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: by}, nil
 }
 
 // IsLocal reports whether the node is a directory of this machine. Such a node has
@@ -157,6 +166,16 @@ func (o ScriptOutput) Get(kind string) string {
 		}
 	}
 	return ""
+}
+
+// All is like Get, for every such line.
+func (o ScriptOutput) All(kind string) (texts []string) {
+	for _, l := range o {
+		if rest, ok := strings.CutPrefix(l, kind+" "); ok {
+			texts = append(texts, rest)
+		}
+	}
+	return texts
 }
 
 // Unit is a systemd unit of unibus on one node.
@@ -331,7 +350,7 @@ func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err 
 	} else {
 		_, err = h.Run(ctx, "store", "clear", stream)
 	}
-	if err != nil && strings.Contains(err.Error(), "still uses the damaged files") {
+	if storefault.InUse.Matches(err) {
 		return true, nil
 	}
 	return false, err

@@ -7,6 +7,7 @@ set -eu
 
 base=/var/lib/unibus-deploy
 incoming=$base/incoming
+volatile=$(echo "$base" | sed 's|^/var/lib/|/run/|') # also works on a full disk
 self=/etc/unibus/node.env
 etc=${self%/*}
 
@@ -107,6 +108,8 @@ backup() {
 }
 
 finish() {
+	# shellcheck disable=SC2046 # paths have no spaces
+	note_installed $(cut -d' ' -f2 "$base/backups/$id/entries") || rm -f "$base/installed" # the disk is full
 	sync
 	touch "$base/backups/$id/done"
 	mv "$base/unfinished" "$base/backups/$id/id"
@@ -306,6 +309,7 @@ report() {
 			# installation of the same package the file is newer, but the same.
 			program=$(readlink "/proc/$pid/exe")
 			[ "$(sum "/proc/$pid/exe")" = "$(sum "${program% (deleted)}" 2>/dev/null)" ] || old=program
+			[ "$old" = no ] || echo "replaced unibus-$unit"
 			# The unit may have more variables, from systemctl edit.
 			env=/etc/unibus/$unit.env
 			has=$(tr '\0' '\n' <"/proc/$pid/environ" 2>/dev/null || true)
@@ -318,6 +322,14 @@ report() {
 			done
 		fi
 		echo "unit $unit $(systemctl show -P ActiveState "unibus-$unit.service") $old $(systemctl show -P NRestarts "unibus-$unit.service") $(systemctl show -P StatusText "unibus-$unit.service")"
+	done
+}
+
+# statuses: prints what the two services say about themselves. It fails if one has given up.
+statuses() {
+	for unit in unibus-authcallout unibus-membership; do
+		! systemctl --quiet is-failed "$unit.service" || fault "$unit has failed"
+		echo "status $(systemctl show -P StatusText "$unit.service")"
 	done
 }
 
@@ -393,7 +405,7 @@ violations() {
 }
 
 # main NODE FUNCTION ARGUMENT...: calls a function, unless this machine is another node
-# than the inventory says. Only probe tells who it is.
+# than the inventory says. Any machine answers probe and applied_record.
 #
 # The call is inside a function, so sh reads the whole script before it runs
 # anything. If the connection breaks earlier, nothing happens. /dev/null keeps the
@@ -403,8 +415,9 @@ main() {
 	shift
 	echo begin # before it, the profile of the login shell may have said something
 	is=$(sed -n 's/^UNIBUS_NODE=//p' "$self" 2>/dev/null) || true
-	[ "$1" = probe ] || [ "${is:-$node}" = "$node" ] ||
+	[ "$1" = probe ] || [ "$1" = applied_record ] || [ "${is:-$node}" = "$node" ] ||
 		fault "this machine is node $is: correct the address of $node in the inventory"
+	[ -z "${lock_token:-}" ] || lock_check "$lock_token"
 	"$@" </dev/null
 	echo end
 	exit 0

@@ -64,6 +64,7 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	stdout := limitedBuffer{limit: maxStdoutBytes}
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	in.WriteString(nodeScript)
+	fmt.Fprintf(&in, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
 	in.WriteString("main")
 	for _, w := range append([]string{h.Name}, words...) {
 		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -144,6 +145,12 @@ func singleReplicas(list bus.AppAccountList, node string) (streams []bus.AppStre
 
 // warnOfRestart names the streams that a restart of a node's server interrupts or empties.
 func warnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
+	for _, warning := range restartWarnings(list, node) {
+		c.Infof("WARNING: %s", warning)
+	}
+}
+
+func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 	var onDisk, inMemory []bus.AppStream
 	for _, s := range singleReplicas(list, node) {
 		if s.Memory {
@@ -153,11 +160,13 @@ func warnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
 		}
 	}
 	if len(onDisk) > 0 {
-		c.Infof("WARNING: %s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk))
+		warnings = append(warnings, fmt.Sprintf("%s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk)))
 	}
 	if len(inMemory) > 0 {
-		c.Infof("WARNING: %s has the only replica of %s, in memory: a restart loses those messages", node, nodes.NameStreams(inMemory))
+		warnings = append(warnings,
+			fmt.Sprintf("%s has the only replica of %s, in memory: a restart loses those messages", node, nodes.NameStreams(inMemory)))
 	}
+	return warnings
 }
 
 // findLastCopies returns the streams of application accounts that a node holds, and of which no other node is known to have a

@@ -154,7 +154,7 @@ func (g *healthGate) warn(warnings ...string) {
 // runDoctor runs the checks of `unibusctl doctor`, and returns an error for any failure that is not caused by the node named
 // by except.
 func (g *healthGate) runDoctor(ctx context.Context, except string) error {
-	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Live: g.Live, Now: g.Now}
+	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
 	ctx, cancel := o.WithTimeout(ctx)
 	defer cancel()
 	for _, c := range doctor.Run(ctx, o).Checks {

@@ -3,10 +3,10 @@ package rollout
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/internal/storefault"
 )
 
 // recoverResult is what RecoverStream prints.
@@ -31,7 +31,7 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 		return err
 	}
 	if err := h.OverrideWait(ctx, name); err != nil {
-		if strings.Contains(err.Error(), "does not wait for another node") {
+		if storefault.NotWaiting.Matches(err) {
 			return bus.E(bus.Conflict, "%s does not wait for another node to recover %s", node, name).WithHint("unibusctl cluster status")
 		}
 		return err

@@ -74,6 +74,13 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	if err != nil {
 		return err
 	}
+	if c.Yes {
+		var unlock func()
+		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+			return err
+		}
+		defer unlock()
+	}
 	if o.From != "" {
 		if _, err := g.inventory.Node(o.From); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -10,9 +9,6 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 	"unibus.internal/cli/unibusctl/term"
 )
-
-// portTimeout is the default limit on reading the certificate of one port.
-const portTimeout = 5 * time.Second
 
 // DiskCertificates lists the certificates on the disks of the nodes. If dir is
 // not empty, it compares them with the PKI directory; if live is set, also with
@@ -24,7 +20,7 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 			return []pki.CertStatus{errorRow(h.Name, err)}, nil
 		}
 		if live {
-			if ports, err := inv.ProbePorts(ctx, h.Node); err == nil { // if it fails, the rows of the ports show the error
+			if ports, err := inv.ProbePorts(ctx, h.Node, h.Access()); err == nil { // if it fails, the rows of the ports show the error
 				s.SetServedCerts(ports)
 			}
 		}
@@ -37,8 +33,7 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 // empty, the certificates are compared with that PKI directory. A port that does not respond gets a row with the error.
 func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.CertStatus {
 	rows, _ := nodes.MapConcurrently(ports, func(port nodes.Port) (pki.CertStatus, error) {
-		ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, portTimeout))
-		defer cancel()
+		port.Timeout = timeout
 		shown, err := port.Probe(ctx)
 		if err != nil {
 			return errorRow(port.Address, err), nil
