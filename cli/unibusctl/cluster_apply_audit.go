@@ -94,7 +94,9 @@ func (l *changeLog) write(ctx context.Context, entry bus.AuditEntry, changes []s
 	for i, change := range changes {
 		entry.Request = fmt.Sprintf("%s%04d", l.request, i)
 		entry.Detail = fmt.Sprintf("by %s: %s", operator, change)
-		if err := live.Config.Audit.Record(ctx, entry); err != nil {
+		if entry.Kind == bus.AuditOutcome {
+			live.Config.Audit.RecordAsync(entry) // only this also reaches the log of access; Close waits for it
+		} else if err := live.Config.Audit.Record(ctx, entry); err != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,13 +25,16 @@ const (
 	settleTime = 25 * time.Second
 	// maxNamed is the number of differences that a warning names.
 	maxNamed = 3
+	// revisionFile is where unibusctl notes the last revision that it has applied to this node.
+	revisionFile = "/etc/unibus/revision"
+	applyCommand = "unibusctl cluster apply"
 )
 
 // Config is what a node tells the others about its server's configuration.
 type Config struct {
 	// Settings has values by kind and name. Nodes of different releases compare them, so their form must not change.
 	Settings       map[string]string `json:"settings"`
-	IsSettled      bool              `json:"settled"` // Settings have not changed for settleTime
+	IsSettled      bool              `json:"settled"` // Settings and Revision have not changed for settleTime
 	RoutePort      int               `json:"route_port"`
 	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
 	AccountsMemory int64             `json:"-"`
@@ -42,6 +46,8 @@ type varz struct {
 	Cluster    struct {
 		Port int `json:"cluster_port"`
 	} `json:"cluster"`
+
+	revision int // not from the server
 }
 
 // Reader follows the configuration of one server. The zero value is ready for use.
@@ -54,13 +60,20 @@ type Reader struct {
 func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
 	var v varz
 	if err := monitoring.Get(ctx, server, "/varz", &v); err == nil {
+		v.revision = readRevision()
 		r.update(v, now)
 	}
 	return r.last
 }
 
+func readRevision() int {
+	text, _ := os.ReadFile(revisionFile) // a node that was set up in another way has none
+	revision, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	return revision
+}
+
 func (r *Reader) update(v varz, now time.Time) {
-	c := Config{Settings: map[string]string{"max_payload": strconv.Itoa(v.MaxPayload)}, RoutePort: v.Cluster.Port}
+	c := Config{Settings: map[string]string{"max_payload": strconv.Itoa(v.MaxPayload)}, RoutePort: v.Cluster.Port, Revision: v.revision}
 	for name, limits := range sys.AppAccountsIn(v.Metadata) {
 		c.Settings["account "+string(name)] = sys.AppAccounts{name: limits}.String()
 		c.AccountsDisk += limits.Disk
@@ -69,7 +82,7 @@ func (r *Reader) update(v varz, now time.Time) {
 	for _, share := range sys.AppSharesIn(v.Metadata) {
 		c.Settings["share "+strconv.Quote(share.String())] = "on"
 	}
-	if !maps.Equal(c.Settings, r.last.Settings) {
+	if !maps.Equal(c.Settings, r.last.Settings) || c.Revision != r.last.Revision {
 		r.changedAt = now
 	}
 	c.IsSettled = now.Sub(r.changedAt) >= settleTime
@@ -104,18 +117,20 @@ func checkSpace(code bus.FaultCode, resource string, limits, available int64) []
 	}}
 }
 
-// Compare warns if a node has a setting that is not that of most nodes. all has the known configurations, by node.
+// Compare warns if a node has missed a revision, or has a setting that is not that of most nodes. all has the known configurations, by node.
 func Compare(node string, all map[string]Config) []bus.NodeFault {
 	own, isKnown := all[node]
 	if !isKnown {
 		return nil
 	}
+	newest := 0
 	anywhere := map[string]string{}
 	for _, c := range all {
 		if !c.IsSettled {
 			return nil
 		}
 		maps.Copy(anywhere, c.Settings)
+		newest = max(newest, c.Revision)
 	}
 	var differences []string
 	for _, name := range slices.Sorted(maps.Keys(anywhere)) {
@@ -134,15 +149,16 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 			differences = append(differences, "has another limit for "+name)
 		}
 	}
-	if len(differences) == 0 {
-		return nil
-	}
 	if more := len(differences) - maxNamed; more > 0 {
 		differences = append(differences[:maxNamed], fmt.Sprintf("and %d more", more))
 	}
-	return []bus.NodeFault{{
-		Code: bus.FaultConfigDiffers,
-		What: "its configuration differs from the others: it " + strings.Join(differences, ", "),
-		Next: "unibusctl cluster rollout reload",
-	}}
+	what := "its configuration differs from the others: it "
+	if own.Revision > 0 && own.Revision < newest {
+		what = "it is behind: it "
+		differences = slices.Insert(differences, 0, fmt.Sprintf("has revision %d of %d", own.Revision, newest))
+	}
+	if len(differences) == 0 {
+		return nil
+	}
+	return []bus.NodeFault{{Code: bus.FaultConfigDiffers, What: what + strings.Join(differences, ", "), Next: applyCommand}}
 }

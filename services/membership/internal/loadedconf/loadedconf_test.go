@@ -72,3 +72,15 @@ func TestCheckDisk(t *testing.T) {
 		t.Errorf("the accounts do not fit: %v", got)
 	}
 }
+
+// A node that has missed a revision is behind, also if the servers show no difference. One without a number is not judged.
+func TestCompareRevisions(t *testing.T) {
+	at := func(revision int) Config { return Config{Revision: revision, IsSettled: true} }
+	all := map[string]Config{"n1": at(5), "n2": at(0), "n3": at(4)}
+	if got := Compare("n3", all); len(got) != 1 || got[0].What != "it is behind: it has revision 4 of 5" {
+		t.Errorf("n3: %v", got)
+	}
+	if Compare("n1", all) != nil || Compare("n2", all) != nil {
+		t.Error("another node is blamed")
+	}
+}
