@@ -403,6 +403,9 @@ func runBackupKey(a *app, path string) error {
 	if err := term.WriteFile(pub, []byte(key.Recipient().String()+"\n"), 0o644, false); err != nil {
 		return err
 	}
+	if isAmongSecrets := term.Exists(filepath.Join(filepath.Dir(path), "ops.nk")); isAmongSecrets {
+		defer warnRecoveryOutdated(a)
+	}
 	return a.Print(map[string]string{"file": path, "recipients_file": pub}, func(t table.Writer) {
 		t.AppendRows([]table.Row{{"file", path}, {"recipients file", pub}})
 	})

@@ -105,7 +105,7 @@ func readAppliedFiles(file string) (map[string][]byte, error) {
 		return nil, err
 	}
 	var record struct {
-		Inventory string `json:"inventory"`
+		Inventory string `json:"nodes_env"`
 		NATSConf  string `json:"nats_conf"`
 	}
 	if err := json.Unmarshal(data, &record); err != nil {
