@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/audit"
+	"unibus.internal/cli/unibusctl/applied"
 	"unibus.internal/cli/unibusctl/backup"
 	"unibus.internal/cli/unibusctl/nodeconf"
 	"unibus.internal/cli/unibusctl/nodes"
@@ -104,11 +105,8 @@ func readAppliedFiles(file string) (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	var record struct {
-		Inventory string `json:"nodes_env"`
-		NATSConf  string `json:"nats_conf"`
-	}
-	if err := json.Unmarshal(data, &record); err != nil {
+	record, err := applied.Parse(data)
+	if err != nil {
 		return nil, err
 	}
 	return map[string][]byte{inventoryName: []byte(record.Inventory), nodeconf.CommonFile: []byte(record.NATSConf)}, nil

@@ -1160,6 +1160,57 @@ tests:
               summary: "a change of access in c1 has not been copied off the site for more than five minutes: a lost site would undo it"
               runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
       - {eval_time: 12m, alertname: UnibusStateBackupLate, exp_alerts: []}
+  # The backups of c1 have each problem for eight minutes. In c2 only a node that is cut off thinks so, and c3 has no backups.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_backup_problem{cluster="c1",node="n1",kind="late"}'
+        values: '0 1x7 0x3'
+      - series: 'unibus_backup_problem{cluster="c2",node="n1",kind="late"}'
+        values: '1x12'
+      - series: 'unibus_backup_problem{cluster="c2",node="n2",kind="late"}'
+        values: '0x12'
+      - series: 'unibus_backup_problem{cluster="c1",node="n1",kind="failed"}'
+        values: '0 1x7 0x3'
+      - series: 'unibus_backup_problem{cluster="c2",node="n1",kind="failed"}'
+        values: '1x12'
+      - series: 'unibus_backup_problem{cluster="c2",node="n2",kind="failed"}'
+        values: '0x12'
+      - series: 'unibus_backup_problem{cluster="c1",node="n1",kind="not_copied"}'
+        values: '0 1x7 0x3'
+      - series: 'unibus_backup_problem{cluster="c2",node="n1",kind="not_copied"}'
+        values: '1x12'
+      - series: 'unibus_backup_problem{cluster="c2",node="n2",kind="not_copied"}'
+        values: '0x12'
+      - series: 'unibus_backup_age_seconds{cluster="c3",node="n1"}'
+        values: '9000000x12'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: UnibusBackupLate, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusBackupLate
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a complete backup of c1 is overdue"
+              runbook_url: docs/operate/backups.md#when-a-backup-is-missing
+      - {eval_time: 10m, alertname: UnibusBackupLate, exp_alerts: []}
+      - {eval_time: 5m, alertname: UnibusBackupFailed, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusBackupFailed
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a node of c1 could not make a complete backup: unibusctl status says why"
+              runbook_url: docs/operate/backups.md#when-a-backup-is-missing
+      - {eval_time: 10m, alertname: UnibusBackupFailed, exp_alerts: []}
+      - {eval_time: 5m, alertname: UnibusBackupNotCopied, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusBackupNotCopied
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a full backup of c1 has not left the site: unibusctl status says why"
+              runbook_url: docs/operate/backups.md#when-a-backup-is-missing
+      - {eval_time: 10m, alertname: UnibusBackupNotCopied, exp_alerts: []}
   # n2 runs with a leaf node listener for two minutes.
   - interval: 1m
     input_series:

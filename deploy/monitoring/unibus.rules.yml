@@ -601,7 +601,7 @@ groups:
           summary: "the retention of a room in {{ $labels.cluster }} has removed unfinished jobs: unibusctl queue list"
           runbook_url: docs/use/queues.md#when-a-queue-falls-behind
 
-  # The metric exists only where state backups are set up.
+  # The metrics exist only where backups are set up.
   - name: unibus-backups
     rules:
       - alert: UnibusStateBackupLate
@@ -611,3 +611,28 @@ groups:
         annotations:
           summary: "a change of access in {{ $labels.cluster }} has not been copied off the site for more than five minutes: a lost site would undo it"
           runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
+      # The nodes judge one record. With min, one that is cut off and has an old reading raises nothing.
+      - alert: UnibusBackupLate
+        expr: min by (cluster) (unibus_backup_problem{kind="late"} and present_over_time(unibus_backup_problem[65s])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a complete backup of {{ $labels.cluster }} is overdue"
+          runbook_url: docs/operate/backups.md#when-a-backup-is-missing
+      - alert: UnibusBackupFailed
+        expr: min by (cluster) (unibus_backup_problem{kind="failed"} and present_over_time(unibus_backup_problem[65s])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a node of {{ $labels.cluster }} could not make a complete backup: unibusctl status says why"
+          runbook_url: docs/operate/backups.md#when-a-backup-is-missing
+      - alert: UnibusBackupNotCopied
+        expr: min by (cluster) (unibus_backup_problem{kind="not_copied"} and present_over_time(unibus_backup_problem[65s])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a full backup of {{ $labels.cluster }} has not left the site: unibusctl status says why"
+          runbook_url: docs/operate/backups.md#when-a-backup-is-missing

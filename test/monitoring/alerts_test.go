@@ -76,6 +76,8 @@ func alertFaults() []alertFault {
 		{"a job that has failed", []string{"UnibusQueueDeadLetters"}, nil, queueWithDeadLetter},
 		{"more jobs than a room keeps", nil, []string{"UnibusQueueJobsLost"}, queueOverflows},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
+		{"a timer of backups that has stopped", []string{"UnibusBackupLate"}, nil, backupTimerStops},
+		{"declared backups that fail", []string{"UnibusBackupFailed", "UnibusBackupNotCopied"}, nil, declaredBackupsFail},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a room without a leader", []string{"UnibusStreamUnavailable"}, nil, roomWithoutLeader},
 		{"a stream of an account without a leader", []string{"UnibusAppStreamLeaderless"}, nil, accountStreamWithoutLeader},
