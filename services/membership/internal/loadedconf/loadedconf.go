@@ -34,7 +34,8 @@ const (
 type Config struct {
 	// Settings has values by kind and name. Nodes of different releases compare them, so their form must not change.
 	Settings       map[string]string `json:"settings"`
-	IsSettled      bool              `json:"settled"` // Settings and Revision have not changed for settleTime
+	IsSettled      bool              `json:"settled"`            // Settings and Revision have not changed for settleTime
+	Revision       int               `json:"revision,omitempty"` // 0 is unknown
 	RoutePort      int               `json:"route_port"`
 	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
 	AccountsMemory int64             `json:"-"`
