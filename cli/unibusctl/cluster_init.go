@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/applied"
 	"unibus.internal/cli/unibusctl/install"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
@@ -24,6 +25,7 @@ type clusterInit struct {
 	files    clusterFiles
 	logins   []string
 	recovery recoveryTarget
+	backups  backupSetup
 
 	dir           string
 	name          string
@@ -58,12 +60,14 @@ func clusterInitCommand(a *app) *cli.Command {
 			term.DryRunFlag(&c.dryRun),
 			&cli.BoolFlag{Name: "inventory-only", Usage: "only write the inventory, so that you can edit it first", Destination: &c.inventoryOnly},
 			&cli.BoolFlag{Name: "skip-checks", Usage: "do not check system, clock, memory, disk and ports", Destination: &c.skipsChecks},
-		}, c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
+		}, c.backups.flags(), c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
 		Before: parseArgs(appendArg(&c.logins, parseString)),
 		Action: func(line *cli.Context) error {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
 				return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
+			case c.inventoryOnly && c.backups.command != "":
+				return term.Usagef("--inventory-only declares no backups: give --backup-command to the run that installs")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
 			}
@@ -85,6 +89,9 @@ func parseClusterName(s string) (string, error) {
 
 func (c *clusterInit) run(ctx context.Context) error {
 	a := c.app
+	if err := c.backups.check(); err != nil {
+		return err
+	}
 	if err := c.findInventory(ctx); err != nil {
 		return err
 	}
@@ -100,7 +107,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return c.writeInventoryOnly()
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
-	case !isUnfinished && term.Exists(c.files.Inventory+".seen"):
+	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
 		return bus.E(bus.Conflict, "%s belongs to a cluster that was installed before, and these machines have none of its data", c.files.Inventory).
 			WithHint("to bring it back: unibusctl recovery restore; after deploy stage: unibusctl deploy start; for a new cluster: another --dir")
 	}
@@ -109,6 +116,9 @@ func (c *clusterInit) run(ctx context.Context) error {
 		if err := c.recovery.refuseExisting(c.files); err != nil {
 			return err
 		}
+	}
+	if c.addsBackups() { // the check of the disks counts them
+		c.cluster.Inventory.Backup.Keep = nodes.DefaultBackupKeep
 	}
 	if !c.skipsChecks {
 		if err := c.cluster.Check(ctx); err != nil {
@@ -196,7 +206,7 @@ func (c *clusterInit) checkWrittenInventory() error {
 				WithHint("edit that file; or for another cluster: --dir DIR")
 		}
 	}
-	return nil
+	return c.checkBackupFlags()
 }
 
 func (c *clusterInit) writeInventoryOnly() error {
@@ -224,7 +234,7 @@ func (c *clusterInit) describePlan(steps []initStep, isUnfinished bool) (what st
 	if isUnfinished {
 		what = fmt.Sprintf("finish installing the cluster %s", inv.Cluster)
 	}
-	details = c.describeNodes()
+	details = append(c.describeNodes(), c.describeBackups()...)
 	for i, step := range steps {
 		details = append(details, fmt.Sprintf("%d. %s", i+1, step.plan))
 	}

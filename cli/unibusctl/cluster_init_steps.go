@@ -47,6 +47,9 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 	add(c.cluster.Start, "Starting the nodes", "start the nodes, now and at every boot")
 	add(c.becomeAdmin, "Making you the first admin", "register you as %s, and select your profile %s", c.handle, profile.Name)
 	add(c.verify, "Testing the cluster", "test the cluster")
+	if c.addsBackups() || c.cluster.Inventory.Backup.IsDeclared() {
+		add(c.makeFirstBackup, "Making the first backup", "make the first backup, and verify it")
+	}
 	return steps, nil
 }
 
@@ -78,12 +81,15 @@ func (c *clusterInit) writeFiles(context.Context) error {
 			return err
 		}
 	}
-	return c.cluster.MakeKeys()
+	if err := c.cluster.MakeKeys(); err != nil {
+		return err
+	}
+	return c.declareBackups()
 }
 
 // secretPaths returns what must stay out of Git.
 func (c *clusterInit) secretPaths() []string {
-	paths := []string{c.files.Secrets, c.files.PKI, c.recovery.file, c.recovery.passphraseFile}
+	paths := append([]string{c.files.Secrets, c.files.PKI, c.recovery.file, c.recovery.passphraseFile}, c.backups.secrets.Value()...)
 	return slices.DeleteFunc(paths, func(path string) bool { return path == "" })
 }
 

@@ -45,7 +45,7 @@ func addTokenMachine(ctx context.Context, a *app, b backend, m machineAccess) er
 			WithHint("unibusctl user set %s --machine; unibusctl account grant %s %s; then repeat the command", m.handle, account, m.handle)
 	}
 	extent := "full"
-	if m.change.Rights != nil {
+	if m.change.Rights != nil && !m.change.Rights.Equal(bus.AccountRights{}) {
 		extent = "limited"
 	}
 	a.Infof("Added the machine %s, with %s access to account %s.", m.handle, extent, account)

@@ -159,7 +159,16 @@ func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
 
 // Install copies programs and configuration to the machines, unless a node has started.
 func (c *Cluster) Install(ctx context.Context) error {
-	if err := c.Inspect(ctx); err != nil || c.HasStarted() { // the operator may have taken long to confirm
+	var hosts []*nodes.Host
+	for _, m := range c.Machines {
+		hosts = append(hosts, m.Host)
+	}
+	ctx, unlock, err := nodes.Lock(ctx, c.Console, hosts)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := c.Inspect(ctx); err != nil || c.HasStarted() { // another run may have come first
 		return err
 	}
 	return deploy.Stage(ctx, Silent(c.Console), c.Options, c.Sources)

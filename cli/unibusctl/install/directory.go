@@ -90,7 +90,7 @@ func IgnoreKeys(dir string, paths ...string) error {
 
 // MakeKeys makes the secrets, the CAs and the nodes' certificates, as far as they are missing.
 func (c *Cluster) MakeKeys() error {
-	if err := c.MakeSecrets(); err != nil {
+	if err := c.makeSecrets(); err != nil {
 		return err
 	}
 	issuer := pki.Issuer{Now: c.Now(), Rand: c.Rand}
@@ -110,8 +110,7 @@ func (c *Cluster) MakeKeys() error {
 	return issue(c.Sources.PKI)
 }
 
-// MakeSecrets is the part of MakeKeys that does not depend on the inventory.
-func (c *Cluster) MakeSecrets() error {
+func (c *Cluster) makeSecrets() error {
 	err := fillOnce(c.Sources.Secrets, func(dir string) error {
 		_, err := nodeconf.Init(dir, c.Rand, false)
 		return err
@@ -141,7 +140,8 @@ func fillOnce(dir string, fill func(dir string) error) error {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return fmt.Errorf("make %s: %w", dir, err)
 	}
-	pending, err := os.MkdirTemp(filepath.Dir(dir), UnfinishedPrefix)
+	prefix := UnfinishedPrefix + filepath.Base(dir) + "~"
+	pending, err := os.MkdirTemp(filepath.Dir(dir), prefix)
 	if err != nil {
 		return fmt.Errorf("make %s: %w", dir, err)
 	}
@@ -149,5 +149,14 @@ func fillOnce(dir string, fill func(dir string) error) error {
 	if err := fill(pending); err != nil {
 		return err
 	}
-	return os.Rename(pending, dir)
+	if err := os.Rename(pending, dir); err != nil {
+		return fmt.Errorf("make %s: %w", dir, err)
+	}
+	siblings, _ := os.ReadDir(filepath.Dir(dir))
+	for _, entry := range siblings {
+		if strings.HasPrefix(entry.Name(), prefix) { // of a killed run
+			_ = os.RemoveAll(filepath.Join(filepath.Dir(dir), entry.Name()))
+		}
+	}
+	return nil
 }

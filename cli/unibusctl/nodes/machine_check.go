@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -26,7 +27,7 @@ func (m *Machine) Check(inv *Inventory) term.Findings {
 	if m.isAnotherNode() {
 		return m.finding(term.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
 	}
-	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(inv), m.checkDisk(inv), m.checkPorts())
+	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv), m.checkAccounts(inv), m.checkPorts())
 }
 
 func (m *Machine) finding(s term.Severity, fix, format string, args ...any) term.Findings {
@@ -60,12 +61,8 @@ func (m *Machine) checkClock() term.Findings {
 	return nil
 }
 
-func (m *Machine) checkMemory(inv *Inventory) term.Findings {
-	wanted := int64(nodeMemoryBytes)
-	if len(inv.Accounts) > 0 {
-		wanted += int64(inv.AccountsMemoryMB) << 20
-	}
-	if m.MemoryBytes >= wanted-kernelMemoryBytes {
+func (m *Machine) checkMemory() term.Findings {
+	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes {
 		return nil
 	}
 	severity := term.Warning
@@ -73,16 +70,49 @@ func (m *Machine) checkMemory(inv *Inventory) term.Findings {
 		severity = term.Critical
 	}
 	return m.finding(severity, "use a larger machine", "it has %s of memory, and needs %s",
-		term.FormatSize(m.MemoryBytes), term.FormatSize(wanted))
+		term.FormatSize(m.MemoryBytes), term.FormatSize(nodeMemoryBytes))
 }
 
 func (m *Machine) checkDisk(inv *Inventory) term.Findings {
-	store := int64(inv.StorageGB+inv.AccountsDiskGB) << 30
+	store := int64(inv.StorageGB) << 30
 	if m.Store.UsableBytes() < store {
 		return m.finding(term.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
 			term.FormatSize(m.Store.UsableBytes()), m.Host.State, term.FormatSize(store))
 	}
-	return nil
+	return m.checkBackupDisk(inv)
+}
+
+// checkBackupDisk only warns: few stores are full, and a backup that does not fit fails without harm.
+func (m *Machine) checkBackupDisk(inv *Inventory) term.Findings {
+	const gib = 1 << 30
+	keep := inv.Backup.KeptOn(m.Host.Name)
+	if keep == 0 {
+		return nil
+	}
+	allowed := int64(inv.StorageGB) * gib
+	for _, account := range inv.Accounts {
+		allowed += account.Limits.Disk / stream.Replicas
+	}
+	space := m.Backups.UsableBytes()
+	needPerGiB := BackupDiskNeed(keep, gib)
+	if m.Backups.Device == m.Store.Device {
+		space += m.Store.HeldBytes
+		needPerGiB += gib
+	}
+	fittingGiB := space / needPerGiB
+	if fittingGiB >= allowed/gib {
+		return nil
+	}
+	return m.finding(term.Warning, "for more, mount a larger disk at "+machineBackupDir,
+		"keeping %s, its disk is enough for at most %d GiB of messages", term.Pluralize(keep, "backup"), fittingGiB)
+}
+
+func (m *Machine) checkAccounts(inv *Inventory) (findings term.Findings) {
+	for _, warning := range inv.SpaceWarnings(m) {
+		problem := "it" + strings.TrimPrefix(warning, m.Host.Name)
+		findings = append(findings, m.finding(term.Warning, "lower the limits, or use a larger machine", "%s", problem)...)
+	}
+	return findings
 }
 
 func (m *Machine) checkPorts() (findings term.Findings) {
