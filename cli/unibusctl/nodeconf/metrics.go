@@ -7,13 +7,13 @@ import (
 	"unibus.internal/internal/scrape"
 )
 
-// MetricsAccessFile says who may scrape a node. The membership service reads it at each scrape, so a change needs no reload.
-const MetricsAccessFile = "tls/" + scrape.AccessFile
+// metricsAccessFile says who may scrape a node. The membership service reads it at each scrape, so a change needs no reload.
+const metricsAccessFile = "tls/" + scrape.AccessFile
 
-// metricsFiles returns the files that let Prometheus scrape a node. They exist also while nobody may: an installation removes
+// metricsFiles returns the files that let Prometheus scrape a node. Without hashes it empties them: an installation removes
 // no file, so a secret would otherwise outlive its line in the inventory.
 func metricsFiles(inv *nodes.Inventory, n nodes.Node) []nodes.File {
 	access := scrape.Access{Hashes: inv.MetricsHashes, AuthcalloutPort: n.Ports.AuthcalloutAdmin}
 	data, _ := json.MarshalIndent(access, "", "  ") // strings and a number
-	return []nodes.File{{Name: MetricsAccessFile, Mode: 0o644, Data: append(data, '\n')}}
+	return []nodes.File{{Name: metricsAccessFile, Mode: 0o644, Data: append(data, '\n'), ReplaceOnly: len(inv.MetricsHashes) == 0}}
 }
