@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -41,14 +42,19 @@ func configInitCommand(a *app) *cli.Command {
 		Name: "init", Usage: "create the service keys, break-glass keys and route password",
 		Description: "DIR gets one file per key, mode 0600, and is all that a cluster keeps secret besides the two CAs:\n" +
 			"back it up, and keep it off the nodes. Whoever holds issuer.nk owns the bus.\n" +
-			"If the keys of a cluster that runs are lost, use config recover instead.\n\n" +
+			"If the keys of a cluster that runs are lost, use config recover instead. --force keeps the former\n" +
+			"keys in DIR/replaced.\n\n" +
 			"   unibusctl config init --dir secrets",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "directory for the keys", Destination: &dir},
 			forceFlag(&force),
 		},
 		Action: func(*cli.Context) error {
-			public, err := nodeconf.Init(dir, a.rand, force)
+			var public map[string]string
+			err := changeKeysIf(a, force, dir, func() (err error) {
+				public, err = nodeconf.Init(dir, a.rand, force)
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -92,11 +98,16 @@ func configRecoverCommand(a *app) *cli.Command {
 				return err
 			}
 			i := slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })
-			files, err := hosts[i].Read(c.Context, nodeconf.NodeSecretFiles()...)
+			files, err := hosts[i].Read(c.Context, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
 			if err != nil {
 				return err
 			}
-			got, open, err := nodeconf.ParseNodeSecrets(files).Recover(secrets, a.rand, force)
+			var got []nodeconf.Recovered
+			var open []string
+			_, err = preserveKeys(a, secrets, func() (err error) {
+				got, open, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.rand, force)
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -106,13 +117,28 @@ func configRecoverCommand(a *app) *cli.Command {
 					bus.Command("unibusctl config rotate %s --stage retire ...", open))
 			}
 			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
+				warnRecoveryOutdated(a)
 				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats unibus-authcallout, and unibusctl cluster wait")
+			} else {
+				warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
 			}
 			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got,
 				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
 					return table.Row{r.Secret, r.State}
 				})
 		},
+	}
+}
+
+// warnOfUnknownOperatorKeys warns of an ops or sys key that a node's accounts.conf does not list. No node can give these back, and
+// deploying the wrong ones would lock out all other operators.
+func warnOfUnknownOperatorKeys(a *app, secrets string, accountsConf []byte) {
+	for _, name := range []string{"ops.nk", "sys.nk"} {
+		path := filepath.Join(secrets, name)
+		if key, err := readKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
+			a.WarnAlways("the node does not know %s. Unless you mean to replace it, get the right one before you deploy: "+
+				"from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+		}
 	}
 }
 
@@ -149,6 +175,9 @@ func configRenderCommand(a *app) *cli.Command {
 }
 
 func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
+	if former, err := os.ReadFile(filepath.Join(out, nodeconf.JetStreamConf)); err == nil {
+		r.Inventory = nodeconf.KeepSpace(r.Inventory, former)
+	}
 	files, err := r.Files()
 	if err != nil {
 		return err
@@ -252,15 +281,16 @@ type configRotateOptions struct {
 
 func configRotateCommand(a *app) *cli.Command {
 	var o configRotateOptions
+	var named [][]nodeconf.Secret
 	return &cli.Command{
 		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
 		Description: "The stages, for issuer and xkey, for the key of a service, ops or sys, and for route-password:\n\n" +
 			"  trust   auth services or servers accept both; routes need only certificates\n" +
 			"  issue   servers, the service or all nodes use the new one\n" +
 			"  retire  the old one is refused; routes require the new password\n\n" +
-			"SECRET is one of: " + strings.Join(secretNames(), ", ") + ".\n" +
-			"Several secrets can go through a stage together. Changes only the secrets directory; `deploy stage`\n" +
-			"and the rollout that it names bring the stage to the nodes. The next stage is refused until every\n" +
+			"SECRET is all, or one of: " + strings.Join(secretNames(), ", ") + ".\n" +
+			"Several secrets can go through a stage together. Changes only the secrets directory; `cluster apply`\n" +
+			"brings the stage to the nodes. The next stage is refused until every\n" +
 			"node has the one before, on its disk and running. Without --yes it only shows what it would do.\n\n" +
 			"   unibusctl config rotate issuer --stage trust --secrets secrets --pki pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
 		Flags: []cli.Flag{
@@ -272,24 +302,42 @@ func configRotateCommand(a *app) *cli.Command {
 			sshConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
-		Before: parseArgs(appendArg(&o.secrets, parseSecret)),
-		Action: func(c *cli.Context) error { return runConfigRotate(c.Context, a, o) },
+		Before: parseArgs(appendArg(&named, parseSecrets)),
+		Action: func(c *cli.Context) error {
+			o.secrets = slices.Concat(named...)
+			return runConfigRotate(c.Context, a, o)
+		},
 	}
 }
 
-func parseSecret(name string) (nodeconf.Secret, error) {
+func parseSecrets(name string) ([]nodeconf.Secret, error) {
+	if name == "all" {
+		return nodeconf.Secrets(), nil
+	}
 	for _, s := range nodeconf.Secrets() {
 		if s.Name == name {
-			return s, nil
+			return []nodeconf.Secret{s}, nil
 		}
 	}
-	return nodeconf.Secret{}, term.Usagef("%s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+	return nil, term.Usagef("%s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
 }
 
 // rotatedSecret is one secret in the JSON output of config rotate.
 type rotatedSecret struct {
 	Secret         string `json:"secret"`
 	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
+}
+
+func applySecretsStage(a *app, o configRotateOptions) error {
+	for _, s := range o.secrets {
+		if err := s.ApplyStage(o.node.Secrets, o.stage, a.rand); err != nil {
+			return err
+		}
+		if s.Name == "membership-ctrl" && o.stage == pki.StageRetire {
+			a.Infof("The old membership-ctrl has signed the backups so far, and a new recovery file does not accept them: make a new full backup.")
+		}
+	}
+	return nil
 }
 
 func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
@@ -323,10 +371,9 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	act := ""
 	for _, s := range o.secrets {
 		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
-		if !a.Yes {
-			continue
-		}
-		if err := s.ApplyStage(dir, stage, a.rand); err != nil {
+	}
+	if a.Yes {
+		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
 			return err
 		}
 	}

@@ -340,8 +340,8 @@ func TestInitNeverLosesKeys(t *testing.T) {
 		t.Errorf("a refused init changed something: %d files", len(after))
 	}
 	l.mustRun(0, "config", "init", "--dir", l.path("secrets"), "--force")
-	if after := l.readTree("secrets"); len(after) != len(before) || after["ops.nk"] == before["ops.nk"] {
-		t.Error("--force did not replace all keys")
+	if after := l.readTree("secrets"); len(after) != len(before)+1 || after["ops.nk"] == before["ops.nk"] {
+		t.Error("--force did not replace all keys, and keep the former one")
 	}
 	l.mustRun(0, "config", "init", "--dir", l.path("more/secrets"))
 	l.chmod("more/secrets", 0o755)

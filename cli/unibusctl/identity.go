@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/recovery"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -25,8 +26,8 @@ func identityNewCommand(a *app) *cli.Command {
 	var force bool
 	return &cli.Command{
 		Name: "new", Usage: "create a key pair, and write its seed to a file",
-		Description: "The file is created with mode 0600 and never replaced without --force:\n" +
-			"a lost seed cannot be restored.\n\n" +
+		Description: "The file is created with mode 0600 and never replaced without --force,\n" +
+			"which keeps a copy of the former seed beside it.\n\n" +
 			"Example:\n  unibusctl identity new --out alice.nk",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "seed file to write; -: stdout", Destination: &out},
@@ -88,6 +89,15 @@ func makeIdentity(a *app, path string, force bool) (bus.UserKey, error) {
 	key, err := userKeyOf(pair)
 	if err != nil {
 		return bus.UserKey{}, err
+	}
+	if force && path != "-" {
+		kept, err := recovery.PreserveFile(path, a.Now())
+		if err != nil {
+			return bus.UserKey{}, err
+		}
+		if kept != "" {
+			a.Infof("%s keeps the former key. Delete it when you are sure that nothing needs it.", kept)
+		}
 	}
 	// The file has no line feed at the end, because nats.js and older versions of
 	// nats.py refuse one.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,41 +49,53 @@ type pkiInitOptions struct {
 	dir       pki.Dir
 	inventory string
 	force     bool
-	cert, key string // paths of an existing client CA
+	clientCA  externalCA
+}
+
+// externalCA names the files of a CA that unibus has not made.
+type externalCA struct{ cert, key string }
+
+func (e *externalCA) flags(usage string) []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: usage, Destination: &e.cert},
+		&cli.StringFlag{Name: "client-ca-key", TakesFile: true, Usage: "`FILE` of its key", Destination: &e.key},
+	}
+}
+
+// read returns the CA, or nil if none is named.
+func (e *externalCA) read(a *app) (*pki.KeyPair, error) {
+	if (e.cert == "") != (e.key == "") {
+		return nil, term.Usagef("--client-ca and --client-ca-key must be set together")
+	}
+	if e.cert == "" {
+		return nil, nil
+	}
+	ca, err := pki.ReadExternalCA(e.cert, e.key)
+	if err == nil && ca.Cert.KeyUsage == 0 {
+		a.Infof("WARNING: %s names no keyUsage, and some clients demand it (keyCertSign), such as those in Python 3.13", e.cert)
+	}
+	return ca, err
 }
 
 func pkiInitCommand(a *app) *cli.Command {
 	var o pkiInitOptions
 	return &cli.Command{
 		Name: "init", Usage: "create the two CAs, and the nodes' certificates",
-		Description: "If you replace a CA, every certificate that it has signed becomes useless. The client CA can be an\n" +
-			"existing one: clients of an older bus then trust this one without a change.\n\n" +
+		Description: "For a new cluster; pki rotate-ca replaces a CA of one that runs. The client CA can be an\n" +
+			"existing one: clients of an older bus then trust this one without a change. --force keeps the\n" +
+			"former CAs in DIR/replaced.\n\n" +
 			"Example:\n  unibusctl pki init --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
-		Flags: []cli.Flag{
-			pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory, false), forceFlag(&o.force),
-			&cli.StringFlag{
-				Name: "client-ca", TakesFile: true,
-				Usage: "`FILE` of an existing CA to use as the client CA", Destination: &o.cert,
-			},
-			&cli.StringFlag{Name: "client-ca-key", TakesFile: true, Usage: "`FILE` of its key", Destination: &o.key},
-		},
+		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory, false), forceFlag(&o.force)},
+			o.clientCA.flags("`FILE` of an existing CA to use as the client CA")...),
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
 	}
 }
 
-func runPKIInit(a *app, o pkiInitOptions) (err error) {
-	var client *pki.KeyPair
-	switch {
-	case (o.cert == "") != (o.key == ""):
-		return term.Usagef("--client-ca and --client-ca-key must be set together")
-	case o.cert != "":
-		if client, err = pki.ReadExternalCA(o.cert, o.key); err != nil {
-			return err
-		}
-		if client.Cert.KeyUsage == 0 {
-			a.Infof("WARNING: %s names no keyUsage, and some clients demand it (keyCertSign), such as those in Python 3.13", o.cert)
-		}
+func runPKIInit(a *app, o pkiInitOptions) error {
+	client, err := o.clientCA.read(a)
+	if err != nil {
+		return err
 	}
 	inv, err := readOptionalInventory(o.inventory)
 	if err != nil {
@@ -96,8 +109,13 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 			return err
 		}
 	}
-	if err := o.dir.Init(newMinter(a), client, o.force); err != nil {
+	hadCAs := term.Exists(o.dir.CAKey(pki.ClientCA))
+	err = changeKeysIf(a, o.force, string(o.dir), func() error { return o.dir.Init(newMinter(a), client, o.force) })
+	if err != nil {
 		return err
+	}
+	if hadCAs {
+		a.Infof("A cluster that runs does not trust the new CAs. For such a cluster, copy the former files back, and use pki rotate-ca.")
 	}
 	if o.inventory != "" {
 		return runPKIIssue(a, o.dir, o.inventory, "", o.force)
@@ -276,7 +294,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	switch {
 	case o.probePorts && o.inventory != "":
 		for _, n := range inv.Nodes {
-			ports = append(ports, inv.TLSPorts(n)...)
+			ports = append(ports, inv.TLSPorts(n, o.access)...)
 		}
 	case o.probePorts:
 		ports = append(ports, a.endpoints().TLSPorts()...)
@@ -343,7 +361,7 @@ func (o certificateOptions) runWithTimeout(
 	o.Rand = a.rand
 	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)
 	defer cancel()
-	return do(ctx, o.CertificateOptions)
+	return changeCertificates(ctx, a, o.CertificateOptions, func(ctx context.Context) error { return do(ctx, o.CertificateOptions) })
 }
 
 func pkiRenewCommand(a *app) *cli.Command {
@@ -366,7 +384,13 @@ func pkiRenewCommand(a *app) *cli.Command {
 			&cli.BoolFlag{Name: "all", Usage: "also those that are good for longer", Destination: &all}),
 		Action: func(c *cli.Context) error {
 			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
-				return rollout.Renew(ctx, &a.Console, o, only, all)
+				if err := rollout.Renew(ctx, &a.Console, o, only, all); err != nil {
+					return err
+				}
+				for _, f := range pki.VerifyCAs(o.Dir, o.Inventory, a.Now()) { // no certificate outlives its CA
+					a.WarnAlways("%s", formatPKIFinding(f))
+				}
+				return nil
 			})
 		},
 	}
@@ -376,10 +400,11 @@ func pkiRotateCommand(a *app) *cli.Command {
 	var o certificateOptions
 	var role pki.CA
 	var stage string
+	var successor externalCA
 	return &cli.Command{
 		Name: "rotate-ca", Usage: "replace a CA in three stages, while everything runs",
 		Description: "The stages:\n\n" +
-			"  trust   make a new CA, which every node trusts beside the old one\n" +
+			"  trust   make a new CA, or take that of --client-ca; every node trusts it beside the old one\n" +
 			"  issue   give every node certificates of the new CA\n" +
 			"  retire  stop trusting the old CA\n\n" +
 			"Each stage is confirmed on all nodes before the next is allowed: by their files, by what their ports show,\n" +
@@ -388,15 +413,32 @@ func pkiRotateCommand(a *app) *cli.Command {
 			"load balancers; nobody can ask them whether they have it.\n" +
 			"Without --yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
 			"   unibusctl pki rotate-ca --authority cluster --stage trust --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
-		Flags: append(certificateFlags(&o),
+		Flags: slices.Concat(certificateFlags(&o), []cli.Flag{
 			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: parseInto(&role, parseCA)},
-			stageFlag(&stage)),
-		Action: func(c *cli.Context) error {
+			stageFlag(&stage),
+		}, successor.flags("`FILE` of an existing CA that follows the client CA")),
+		Action: func(c *cli.Context) (err error) {
+			if successor.cert != "" && role != pki.ClientCA {
+				return term.Usagef("--client-ca needs --authority client: unibus always makes the CA of the routes itself")
+			}
+			if o.Successor, err = successor.read(a); err != nil {
+				return err
+			}
 			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
-				return rollout.RotateCA(ctx, &a.Console, o, role, stage)
+				return runPKIRotate(ctx, a, o, role, stage)
 			})
 		},
 	}
+}
+
+func runPKIRotate(ctx context.Context, a *app, o rollout.CertificateOptions, role pki.CA, stage string) error {
+	rotation, err := o.Dir.Rotation(role) // RotateCA reports an error
+	makesCA := err == nil && stage == pki.StageTrust && o.Successor == nil && !rotation.IsUnderWay()
+	if makesCA && rotation.IsExternal() {
+		a.Infof("WARNING: the client CA is your own, and one that unibus makes will follow it. " +
+			"For a successor of your own, run this stage with --client-ca and --client-ca-key")
+	}
+	return changeKeysIf(a, a.Yes, string(o.Dir), func() error { return rollout.RotateCA(ctx, &a.Console, o, role, stage) })
 }
 
 func parseCA(s string) (pki.CA, error) {

@@ -15,6 +15,14 @@ func changeKeys(a *app, dir string, change func() error) error {
 	return err
 }
 
+// changeKeysIf is changeKeys for a command that replaces keys only with --force or --yes.
+func changeKeysIf(a *app, mayReplace bool, dir string, change func() error) error {
+	if !mayReplace {
+		return change()
+	}
+	return changeKeys(a, dir, change)
+}
+
 // preserveKeys runs change, and says where the keys are that it has replaced.
 func preserveKeys(a *app, dir string, change func() error) (isChanged bool, err error) {
 	result, err := recovery.Preserve(dir, a.Now(), change)

@@ -492,7 +492,7 @@ func TestVerify(t *testing.T) {
 			func(f *fixture) { f.requireNoError(os.Rename(string(f.dir.Node("n2")), path(string(f.dir), "n9"))) },
 			2, "PKI/n9: belongs to no node of NODES: rm -r PKI/n9",
 		},
-		{"29 days left", func(f *fixture) { f.now = testStartTime.Add(368 * day) }, 1, "PKI/n1/server.crt: expires in 28 d: unibusctl pki issue"},
+		{"29 days left", func(f *fixture) { f.now = testStartTime.Add(368 * day) }, 1, "PKI/n1/server.crt: expires in 28 d: unibusctl pki renew"},
 		{"31 days left", func(f *fixture) { f.now = testStartTime.Add(366*day - time.Hour) }, 0, "ok - "},
 		{"6 days left", func(f *fixture) { f.now = testStartTime.Add(391 * day) }, 2, "PKI/n1/route.crt: expires in 5 d"},
 		{"expired", func(f *fixture) { f.now = testStartTime.Add(398 * day) }, 2, "PKI/n2/api.crt: has expired on 2027-04-02"},
