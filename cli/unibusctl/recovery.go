@@ -15,7 +15,7 @@ func recoveryCommand(a *app) *cli.Command {
 		Name: "recovery", Usage: "keep all keys of a cluster in one encrypted file",
 		Description: "The recovery file holds secrets/, with the backup key, and both CAs. With it another machine or operator\n" +
 			"takes over, and with the backups it brings back a lost cluster. Only a changed key outdates it.",
-		Subcommands: []*cli.Command{recoveryCreateCommand(a), recoveryVerifyCommand(a)},
+		Subcommands: []*cli.Command{recoveryCreateCommand(a), recoveryVerifyCommand(a), recoveryUseCommand(a), recoveryRestoreCommand(a)},
 	}
 }
 
@@ -81,7 +81,7 @@ func runRecoveryVerify(a *app, files clusterFiles, source recoverySource, compar
 	if err != nil {
 		return err
 	}
-	if len(f.BackupKeys()) == 0 {
+	if len(f.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("%s has no backup key, so it cannot read your backups", source.path)
 	}
 	result := map[string]any{"file": source.path, "created_at": f.CreatedAt, "keys": f.KeyNames(), "compared": compare}

@@ -150,7 +150,7 @@ func (t *recoveryTarget) write(a *app, files clusterFiles) error {
 	if err := a.WriteFile(t.path(files), text, 0o600, false); err != nil {
 		return err
 	}
-	if len(f.BackupKeys()) == 0 {
+	if len(f.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("%s has no backup key, so this file cannot read your backups. If you have one, move it there, and make a new file", files.Secrets)
 	}
 	a.Infof("The recovery file %s holds all keys of the cluster. Keep a copy away from this machine, the nodes and the backups.", t.path(files))

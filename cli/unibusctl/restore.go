@@ -45,12 +45,8 @@ func restoreCommand(a *app) *cli.Command {
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
 		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			busSeedFlag(&busSeed),
-			&cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: &o.Merge},
-			&cli.StringSliceFlag{
-				Name:   "revoked",
-				Usage:  "`USER` (handle or key) who was revoked or got a new key after the backup (repeat)",
-				Action: parseIntoList(&o.Revoked, parseString),
-			},
+			mergeFlag(&o.Merge),
+			revokedFlag(&o.Revoked),
 			reviveTokensFlag(&o.ReviveTokens),
 			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: parseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{Name: "account", Usage: "only the streams of the application account `NAME`", Action: parseInto(&account, bus.ParseAppAccount)},
@@ -59,10 +55,7 @@ func restoreCommand(a *app) *cli.Command {
 				Name: "as", Usage: "with --stream: restore it as a copy `NAME`, to read from",
 				Action: parseInto(&o.Accounts.As, streamio.ParseStreamName),
 			},
-			&cli.BoolFlag{
-				Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
-				Destination: &o.Accounts.ReplaceEmpty,
-			},
+			replaceEmptyFlag(&o.Accounts),
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
 		}),
 		Before: parseArgs(stringArg(&from.path)),
@@ -122,13 +115,9 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 	}
 	return withRawState(ctx, a, restoreTimeout, a.endpoints().DialOps, seed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-			if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
-				return err
-			}
-			o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
-			v, err := r.Restore(ctx, live, rooms, o, a.Infof)
+			v, err := restoreInto(ctx, a, live, rooms, r, o)
 			if err != nil {
-				return explainInterrupt(ctx, o, err)
+				return err
 			}
 			defer explainWithheldTokens(a, v.Tokens)
 			if o.Merge {
@@ -136,6 +125,19 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			}
 			return cmp.Or(printRestore(a, v), v.StreamsError())
 		})
+}
+
+// restoreInto writes a whole backup into the cluster of live.
+func restoreInto(ctx context.Context, a *app, live *admin.Live, rooms *backup.Rooms, r *backup.Restorable, o backup.Options) (backup.Report, error) {
+	if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
+		return backup.Report{}, err
+	}
+	o.Accounts.Login = accountLogin(ctx, a, live, a.settings.opsSeed)
+	report, err := r.Restore(ctx, live, rooms, o, a.Infof)
+	if err != nil {
+		return report, explainInterrupt(ctx, o, err)
+	}
+	return report, nil
 }
 
 func runRestoreRoom(ctx context.Context, a *app, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
@@ -254,10 +256,33 @@ func contentFlags(want *backup.Contents, accounts *backup.AccountOptions) []cli.
 	return []cli.Flag{
 		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms, and accounts' streams", Action: unless(&want.Messages)},
 		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
-		&cli.StringSliceFlag{
-			Name: "skip-account", Usage: "leave out the streams of the application account `NAME` (repeat)",
-			Action: parseIntoList(&accounts.Skip, bus.ParseAppAccount),
-		},
+		skipAccountFlag(accounts),
+	}
+}
+
+func skipAccountFlag(accounts *backup.AccountOptions) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name: "skip-account", Usage: "leave out the streams of the application account `NAME` (repeat)",
+		Action: parseIntoList(&accounts.Skip, bus.ParseAppAccount),
+	}
+}
+
+func replaceEmptyFlag(accounts *backup.AccountOptions) cli.Flag {
+	return &cli.BoolFlag{
+		Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
+		Destination: &accounts.ReplaceEmpty,
+	}
+}
+
+func mergeFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: to}
+}
+
+func revokedFlag(to *[]string) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name:   "revoked",
+		Usage:  "`USER` (handle or key) who was revoked or got a new key after the backup (repeat)",
+		Action: parseIntoList(to, parseString),
 	}
 }
 

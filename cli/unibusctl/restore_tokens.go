@@ -55,9 +55,13 @@ func printRestoredTokens(a *app, tokens []rescue.RestoredToken) {
 	}
 }
 
+func hasWithheldTokens(tokens []rescue.RestoredToken) bool {
+	return slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return !t.Revived && t.KnownTo == "" })
+}
+
 // explainWithheldTokens says how to get back the tokens that a restore has withheld.
 func explainWithheldTokens(a *app, tokens []rescue.RestoredToken) {
-	if slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return !t.Revived && t.KnownTo == "" }) {
+	if hasWithheldTokens(tokens) {
 		a.Infof("a token may have been revoked since the backup. For those that were not, repeat the restore with --merge and " +
 			"--revive-tokens ID, or all")
 	}

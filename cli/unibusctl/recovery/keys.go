@@ -21,18 +21,34 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Keys are the files at the top of secrets/ or of pki/, by name.
+// Keys are the files at the top of secrets/ or of pki/, and those in offsiteDir, by their relative paths.
 type Keys map[string][]byte
 
 // maxKeyBytes tells keys from the backups and programs that may lie beside them.
 const maxKeyBytes = 256 << 10
 
+// offsiteDir has the secrets with which the nodes reach the other site.
+const offsiteDir = "offsite/"
+
 func isKeyName(name string) bool {
+	name = strings.TrimPrefix(name, offsiteDir)
 	return filepath.IsLocal(name) && !strings.HasPrefix(name, ".") && !strings.ContainsAny(name, `/\`)
 }
 
 // ReadKeys reads the keys in dir. A directory that does not exist has none.
 func ReadKeys(dir string) (Keys, error) {
+	keys, err := readFiles(dir)
+	if err != nil {
+		return nil, err
+	}
+	offsite, err := readFiles(filepath.Join(dir, offsiteDir))
+	for name, data := range offsite {
+		keys[offsiteDir+name] = data
+	}
+	return keys, err
+}
+
+func readFiles(dir string) (Keys, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the keys: %w", err)
@@ -64,6 +80,22 @@ func (k Keys) differences(other Keys) []string {
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return isSameText(k[name], other[name]) })
 }
 
+// Conflicts returns the names under which both have different keys. The secrets of the other site do not count.
+func (k Keys) Conflicts(other Keys) []string {
+	return slices.DeleteFunc(k.differences(other), func(name string) bool {
+		return k[name] == nil || other[name] == nil || strings.HasPrefix(name, offsiteDir)
+	})
+}
+
+// TakeOffsiteFrom replaces the secrets of the other site with those that other has.
+func (k Keys) TakeOffsiteFrom(other Keys) {
+	for name, data := range other {
+		if strings.HasPrefix(name, offsiteDir) {
+			k[name] = data
+		}
+	}
+}
+
 func isSameText(a, b []byte) bool {
 	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
 }
@@ -78,7 +110,7 @@ func (k Keys) Install(dir string) error {
 		return err
 	}
 	for name := range k {
-		for _, other := range []string{pki.GenerationPath(name, "next"), pki.GenerationPath(name, "old")} {
+		for _, other := range generations(name) {
 			if present[other] == nil || k[other] != nil {
 				continue
 			}
@@ -91,15 +123,16 @@ func (k Keys) Install(dir string) error {
 }
 
 func (k Keys) write(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make a directory for keys: %w", err)
-	}
 	for name, data := range k {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			return fmt.Errorf("make a directory for keys: %w", err)
+		}
 		mode := fs.FileMode(0o600)
 		if filepath.Ext(name) == ".crt" {
 			mode = 0o644
 		}
-		if err := term.WriteFile(filepath.Join(dir, name), data, mode, true); err != nil {
+		if err := term.WriteFile(path, data, mode, true); err != nil {
 			return err
 		}
 	}
@@ -137,14 +170,21 @@ func Collect(inventory, secrets string, cas pki.Dir, now time.Time) (*File, erro
 }
 
 // BackupKeys returns the keys that read backups: that of backup.key, and earlier ones under any name.
-func (f *File) BackupKeys() []age.Identity {
+func (k Keys) BackupKeys() []age.Identity {
 	var all []age.Identity
-	for _, data := range f.Secrets {
+	for _, data := range k {
 		if identities, err := age.ParseIdentities(bytes.NewReader(bus.NormalizeText(data))); err == nil {
 			all = append(all, identities...)
 		}
 	}
 	return all
+}
+
+// ReadsBackupsOf reports whether the file holds a key for the backups that inv declares.
+func (f *File) ReadsBackupsOf(inv *nodes.Inventory) bool {
+	//nolint:staticcheck // operators may have X25519 keys of age
+	recipients, err := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n")))
+	return err == nil && slices.ContainsFunc(recipients, f.HasKeyFor)
 }
 
 // HasKeyFor reports whether the file holds a key that reads what is encrypted to recipient.
@@ -154,6 +194,6 @@ func (f *File) HasKeyFor(recipient age.Recipient) bool {
 	if err != nil || w.Close() != nil {
 		return false
 	}
-	_, err = age.Decrypt(&probe, f.BackupKeys()...)
+	_, err = age.Decrypt(&probe, f.Secrets.BackupKeys()...)
 	return err == nil
 }

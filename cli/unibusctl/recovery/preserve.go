@@ -55,6 +55,7 @@ func Preserve(dir string, now time.Time, change func() error) (KeyChange, error)
 		}
 	}
 	// These fail unless the directories are empty.
+	_ = os.Remove(filepath.Join(copies, offsiteDir))
 	_ = os.Remove(copies)
 	_ = os.Remove(filepath.Dir(copies))
 	return result, changeErr

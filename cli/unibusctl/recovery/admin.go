@@ -1,0 +1,32 @@
+package recovery
+
+import "unibus.internal/bus"
+
+// AdminAction is what makes an operator's key that of an admin.
+type AdminAction string
+
+const (
+	AdminKept     AdminAction = "kept"
+	AdminAdded    AdminAction = "added"
+	AdminReplaced AdminAction = "replaced"
+)
+
+// DecideAdmin decides how key becomes that of an admin. holder is the user who has the wanted handle, or nil. A mistyped handle
+// must not take over a user, promote one, or undo a revoke.
+func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminAction, error) {
+	switch {
+	case holder == nil:
+		return AdminAdded, nil
+	case holder.Status != bus.Active || holder.Expired:
+		return "", bus.E(bus.Conflict, "the access of %s has ended, or is suspended", holder.Handle).WithHint("choose another --handle")
+	case holder.Role != bus.Admin:
+		return "", bus.E(bus.Conflict, "%s exists, and is no admin", holder.Handle).
+			WithHint("choose another --handle, or first: unibusctl --direct user set %s --role admin", holder.Handle)
+	case holder.SignPub == key:
+		return AdminKept, nil
+	case !mayReplace:
+		return "", bus.E(bus.Conflict, "the admin %s has another key than this machine", holder.Handle).
+			WithHint("if that is you, name your key with --identity FILE, or revoke it with --replace-key; if not, choose another --handle")
+	}
+	return AdminReplaced, nil
+}
