@@ -27,6 +27,7 @@ func clusterRecoverCommand(a *app) *cli.Command {
 			if !isStreamName(name) {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS")
 			}
+			o.findInventory(a, c)
 			o.useLocalCluster(a, c)
 			return rollout.RecoverStream(c.Context, &a.Console, node, name, o.Options)
 		},
