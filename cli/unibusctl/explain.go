@@ -80,6 +80,8 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 		}
 	case command == "room delete-message" && len(a.Args) > 2:
 		return with("it deletes one message at a time, and queue discard gives up several dead letters", "unibusctl queue discard --help")
+	case command == "apply" && lacks("FILE"):
+		return with("apply is for users and rooms, and cluster apply for nodes.env", "unibusctl cluster apply --help, or unibusctl apply --help")
 	case command == "room add" && lacks("USER"):
 		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
 	case command == "room get" && lacks("NAME"):

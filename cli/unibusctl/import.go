@@ -2,9 +2,11 @@ package main
 
 import (
 	"cmp"
+	"path/filepath"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/importer"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -49,6 +51,10 @@ func importCommand(a *app) *cli.Command {
 			o.Write = a.Yes && !dryRun
 			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
+			if err != nil && filepath.Ext(o.File) == ".conf" {
+				return bus.E(bus.CodeOf(err), "%w; import reads users and rooms, and migrate a configuration of nats-server", err).
+					WithHint("unibusctl migrate plan %s", o.File)
+			}
 			if err != nil {
 				return err
 			}

@@ -58,7 +58,7 @@ func commandSyntax() term.Syntax {
 			"backup create": {"out"},
 			"backup key":    {"out"},
 		},
-		GuideFirst: map[string]bool{"sso": true},
+		GuideFirst: map[string]bool{"sso": true, "monitoring": true, "proxy": true},
 		FileVerbs:  map[string]string{"migrate": "plan"},
 		Hints:      guessHints(),
 		Groups:     commandGroups(),
@@ -70,11 +70,11 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
+			group("Existing NATS programs", "account", "token", "workload", "issuer", "share", "stream", "consumer", "proxy", "migrate"),
+			group("Users and access", "user", "invite", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
-			group("Existing NATS programs", "account", "share", "stream", "consumer", "proxy"),
-			group("Users and access", "user", "invite", "token", "workload", "issuer", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
-			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore", "recovery", "monitoring"),
-			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import", "migrate"),
+			group("Operate the cluster", "cluster", "status", "doctor", "monitoring", "backup", "recovery", "pki"),
+			group("Building blocks", "config", "deploy", "bootstrap", "check", "restore", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
 		},
 		"room": {
@@ -98,9 +98,10 @@ func commandGroups() map[string][]term.Group {
 		},
 		"cluster": {
 			group("Install and change", "init", "apply", "fetch", "replace"),
-			group("Health", "status", "check", "logs", "wait", "gate"),
-			group("Maintenance", "rollout", "reload", "balance", "replicas", "convert"),
-			group("Recovery", "refill", "recover", "forget", "repair", "accept"),
+			group("Health", "status", "check", "logs"),
+			group("Maintenance", "rollout", "balance"),
+			group("Repairs that status advises", "refill", "recover", "repair", "accept"),
+			group("Building blocks", "wait", "gate", "reload", "forget", "replicas", "convert"),
 		},
 	}
 }
@@ -117,7 +118,12 @@ func guessHints() map[string]term.UsageError {
 		"unibusctl profile --help", "logout", "signout")
 	add("a profile is a directory in ~/.config/unibus. Removing it also removes the key that join has made",
 		"unibusctl profile list", "profile rm", "profile delete", "profile remove")
-	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current", "config view", "config show")
+	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current")
+	add("a cluster's configuration is in nodes.env and nats.conf, which cluster fetch gets from the nodes; env shows your own settings",
+		"unibusctl cluster fetch --help", "config view", "config show")
+	add("a new row in nodes.env adds a node, and cluster replace replaces a lost one", "unibusctl cluster apply --help",
+		"cluster add", "cluster join", "cluster scale")
+	add("a node hands over its clients when it is stopped", "unibusctl help maintenance", "cluster drain", "cluster cordon", "drain")
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
 	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "channel", "channels")
