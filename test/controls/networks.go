@@ -11,7 +11,7 @@ var networks = []Control{
 	},
 	{
 		"websocket-one-login", "a user logs in a second time, with such a key",
-		[]Edit{{bridgeDir + "/protocol.go", `case hasVerb(line, "SUB"),`, `case hasVerb(line, "CONNECT"), hasVerb(line, "SUB"),`}},
+		[]Edit{{bridgeDir + "/protocol.go", `case natswire.HasVerb(line, "SUB"),`, `case natswire.HasVerb(line, "CONNECT"), natswire.HasVerb(line, "SUB"),`}},
 		[]Test{{Dir: "test/network", Name: "TestWebSocket/only_users", WantMessage: "a user logs in again"}},
 	},
 	{

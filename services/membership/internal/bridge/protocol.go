@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strconv"
 	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/internal/natswire"
 )
 
 // bufferSize is the size of each buffer, and so the longest line. nats-server accepts lines of 4 KiB.
@@ -34,30 +34,13 @@ func readLine(in *bufio.Reader) ([]byte, error) {
 	return line, err
 }
 
-// hasVerb reports whether a line begins with the operation verb, in any case.
-func hasVerb(line []byte, verb string) bool {
-	n := len(verb)
-	if len(line) <= n || strings.IndexByte(" \t\r", line[n]) < 0 {
-		return false
-	}
-	for i := range n {
-		isLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
-		if line[i] != verb[i] && !isLowerCase {
-			return false
-		}
-	}
-	return true
-}
-
-// payloadSize returns the number of bytes that follow a message's NATS control line: the size in the line's last field,
-// plus the trailing CRLF.
+// payloadSize returns the number of bytes that follow a message's control line.
 func payloadSize(line []byte) (int, error) {
-	line = bytes.TrimRight(line, " \t\r\n")
-	size, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
-	if err != nil {
+	size, ok := natswire.PayloadSize(line)
+	if !ok {
 		return 0, refusal(refusedProtocol)
 	}
-	return int(size) + len("\r\n"), nil
+	return size, nil
 }
 
 // checkClientLine validates a NATS protocol line from a logged-in client, and returns the size of the payload that
@@ -68,28 +51,12 @@ func checkClientLine(line []byte) (payload int, err error) {
 		return 0, refusal(refusedProtocol)
 	}
 	switch {
-	case hasVerb(line, "PUB"), hasVerb(line, "HPUB"):
+	case natswire.HasVerb(line, "PUB"), natswire.HasVerb(line, "HPUB"):
 		return payloadSize(line)
-	case hasVerb(line, "SUB"), hasVerb(line, "UNSUB"), hasVerb(line, "PING"), hasVerb(line, "PONG"):
+	case natswire.HasVerb(line, "SUB"), natswire.HasVerb(line, "UNSUB"), natswire.HasVerb(line, "PING"), natswire.HasVerb(line, "PONG"):
 		return 0, nil
 	}
 	return 0, refusal(refusedProtocol)
-}
-
-// copyPayload copies n bytes from in to out. It avoids io.CopyN, because reading from in may flush out.
-func copyPayload(out *bufio.Writer, in *bufio.Reader, n int) error {
-	for n > 0 {
-		if _, err := in.Peek(1); err != nil {
-			return err
-		}
-		part, _ := in.Peek(min(n, in.Buffered()))
-		if _, err := out.Write(part); err != nil {
-			return err
-		}
-		_, _ = in.Discard(len(part))
-		n -= len(part)
-	}
-	return nil
 }
 
 // connectOptions holds the fields of a client's CONNECT that the bridge forwards to nats-server. It has no user and no
@@ -119,7 +86,7 @@ func parseConnect(line []byte, from netip.Addr) (connectOptions, access.Credenti
 		User     string `json:"user"`
 		Password string `json:"pass"`
 	}{connectOptions: connectOptions{Verbose: true, Pedantic: true, Echo: true}} // the defaults of the server
-	if !hasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &sent) != nil {
+	if !natswire.HasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &sent) != nil {
 		return connectOptions{}, access.Credential{}, refusal(refusedProtocol)
 	}
 	o := sent.connectOptions
@@ -156,7 +123,7 @@ type serverInfo map[string]any
 // begin TLS, which the WebSocket has already, and the addresses of NATS ports.
 func parseInfo(line []byte) (serverInfo, error) {
 	var info serverInfo
-	if !hasVerb(line, "INFO") {
+	if !natswire.HasVerb(line, "INFO") {
 		return nil, errors.New("the server has sent no INFO")
 	}
 	decoder := json.NewDecoder(bytes.NewReader(line[len("INFO"):]))

@@ -11,6 +11,7 @@ import (
 	"github.com/coder/websocket"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natswire"
 )
 
 const (
@@ -165,7 +166,7 @@ func (s *session) login() (key bus.UserKey, err error) {
 	if line, err = readLine(s.fromClient); err != nil {
 		return key, err
 	}
-	if !hasVerb(line, "PING") {
+	if !natswire.HasVerb(line, "PING") {
 		return key, refusal(refusedProtocol)
 	}
 	_, _ = s.toServer.WriteString("PING\r\n")
@@ -192,14 +193,14 @@ func (s *session) awaitServer(verb string) error {
 		switch {
 		case err != nil:
 			return err
-		case hasVerb(line, verb):
+		case natswire.HasVerb(line, verb):
 			return nil
 		case string(line) == "-ERR 'Authorization Violation'\r\n":
 			return refusal(refusedLogin)
-		case hasVerb(line, "-ERR"):
+		case natswire.HasVerb(line, "-ERR"):
 			_, _ = s.toClient.Write(line)
 			return refusal(refusedServer)
-		case hasVerb(line, "PING"):
+		case natswire.HasVerb(line, "PING"):
 			_, _ = s.toServer.WriteString("PONG\r\n")
 			_ = s.toServer.Flush()
 		}
@@ -220,7 +221,7 @@ func (s *session) relayClient() error {
 		if _, err := s.toServer.Write(line); err != nil {
 			return err
 		}
-		if err := copyPayload(s.toServer, s.fromClient, payload); err != nil {
+		if err := natswire.CopyPayload(s.toServer, s.fromClient, payload); err != nil {
 			return err
 		}
 	}
@@ -235,7 +236,7 @@ func (s *session) relayServer() error {
 		if err != nil {
 			return err
 		}
-		if hasVerb(line, "INFO") {
+		if natswire.HasVerb(line, "INFO") {
 			if s.info, err = parseInfo(line); err != nil {
 				return err
 			}
@@ -243,7 +244,7 @@ func (s *session) relayServer() error {
 			continue
 		}
 		payload := 0
-		if hasVerb(line, "MSG") || hasVerb(line, "HMSG") {
+		if natswire.HasVerb(line, "MSG") || natswire.HasVerb(line, "HMSG") {
 			if payload, err = payloadSize(line); err != nil {
 				return err
 			}
@@ -252,7 +253,7 @@ func (s *session) relayServer() error {
 			return err
 		}
 		s.inMessage = true
-		if err := copyPayload(s.toClient, s.fromServer, payload); err != nil {
+		if err := natswire.CopyPayload(s.toClient, s.fromServer, payload); err != nil {
 			return err
 		}
 		s.inMessage = false

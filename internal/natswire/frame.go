@@ -1,0 +1,52 @@
+// Package natswire finds where the operations of the NATS client protocol begin and end, for programs that relay them.
+package natswire
+
+import (
+	"bufio"
+	"bytes"
+	"io"
+	"strconv"
+	"strings"
+)
+
+// HasVerb reports whether a line begins with the operation verb, in any case. verb is in upper case.
+func HasVerb(line []byte, verb string) bool {
+	n := len(verb)
+	if len(line) <= n || strings.IndexByte(" \t\r\n", line[n]) < 0 {
+		return false
+	}
+	for i := range n {
+		isLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
+		if line[i] != verb[i] && !isLowerCase {
+			return false
+		}
+	}
+	return true
+}
+
+// PayloadSize returns the number of bytes that follow a message's control line: the size in the line's last field, plus the
+// trailing CRLF. ok is false if that field is no size.
+func PayloadSize(line []byte) (size int, ok bool) {
+	line = bytes.TrimRight(line, " \t\r\n")
+	n, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
+	if err != nil {
+		return 0, false
+	}
+	return int(n) + len("\r\n"), true
+}
+
+// CopyPayload copies n bytes from in to out. It avoids io.CopyN, because reading from in may flush out.
+func CopyPayload(out io.Writer, in *bufio.Reader, n int) error {
+	for n > 0 {
+		if _, err := in.Peek(1); err != nil {
+			return err
+		}
+		part, _ := in.Peek(min(n, in.Buffered()))
+		if _, err := out.Write(part); err != nil {
+			return err
+		}
+		_, _ = in.Discard(len(part))
+		n -= len(part)
+	}
+	return nil
+}
