@@ -216,8 +216,12 @@ func warnIfSSOExpiresSoon(a *app, p client.Profile) {
 }
 
 // openProfile loads a credential, the named profile or the selected one into a.settings. The commands join, local, profile
-// and version work without a profile: they ignore its errors, and all but profile save ignore a credential.
+// and version work without a profile: they ignore its errors, and all but profile save ignore a credential. The proxy never has one,
+// because it lends its user to others.
 func openProfile(a *app, name string) (err error) {
+	if a.Command == term.Program+" proxy" {
+		return nil
+	}
 	words := strings.Fields(a.Command)
 	isOptional := len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1])
 	if !isOptional || a.Command == term.Program+" profile save" {

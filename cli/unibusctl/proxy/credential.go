@@ -1,0 +1,150 @@
+package proxy
+
+import (
+	"cmp"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/sig"
+)
+
+// Login says where the proxy connects, and as whom. Its files are read again for each connection.
+type Login struct {
+	Account        bus.AppAccount
+	CredentialFile string   // a machine's credential, or
+	TokenFile      string   // a login token or a platform's token
+	URLs           []string // if empty, those of the credential
+	CA             string   // if empty, that of the credential
+}
+
+// credential is what the files of a Login hold at one moment.
+type credential struct {
+	account   bus.AppAccount
+	key       *sig.Identity // nil with a token
+	token     string
+	addresses []string // of the nodes, as host:port
+	roots     *x509.CertPool
+}
+
+func (l Login) load() (c credential, err error) {
+	path := cmp.Or(l.CredentialFile, l.TokenFile)
+	text, err := bus.ReadSecret(path)
+	if err != nil {
+		return c, err
+	}
+	defer clear(text)
+	var profile client.Profile
+	if l.CredentialFile != "" {
+		c.key, profile, err = parseCredential(text)
+	} else {
+		c.token, err = parseToken(text)
+	}
+	if err != nil {
+		return c, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl help sidecar")
+	}
+	if len(l.URLs) > 0 {
+		profile.NATSURLs = l.URLs
+	}
+	if c.addresses, err = parseNodeURLs(profile.NATSURLs); err != nil {
+		return c, err
+	}
+	c.account = l.Account
+	c.roots, err = bus.LoadRootCAs(cmp.Or(l.CA, profile.CA))
+	return c, err
+}
+
+func parseCredential(text []byte) (*sig.Identity, client.Profile, error) {
+	if _, err := parseToken(text); err == nil {
+		return nil, client.Profile{}, errors.New("this is a token, which belongs in --token-file")
+	}
+	parsed, err := client.ParseCredential(text)
+	if err != nil {
+		return nil, client.Profile{}, err
+	}
+	return parsed.Identity, parsed.Profile, nil
+}
+
+// parseToken accepts only the form of a token, so that no other secret is sent by mistake.
+func parseToken(text []byte) (string, error) {
+	token := strings.TrimSpace(string(text))
+	_, isLoginToken := bus.LoginTokenID(token)
+	switch {
+	case token == "":
+		return "", errors.New("the file is empty")
+	case bus.ContainsCredential(token):
+		return "", errors.New("this is a credential, which belongs in --credential")
+	case !isLoginToken && !bus.IsWorkloadToken(token):
+		return "", errors.New("this is neither a login token nor a platform's token")
+	case len(token) > bus.MaxWorkloadTokenSize:
+		return "", fmt.Errorf("the token has %d bytes, and may have at most %d", len(token), bus.MaxWorkloadTokenSize)
+	}
+	return token, nil
+}
+
+func parseNodeURLs(urls []string) (addresses []string, err error) {
+	for _, text := range urls {
+		if !strings.Contains(text, "://") {
+			text = "tls://" + text
+		}
+		u, err := url.Parse(text)
+		isNATS := err == nil && (u.Scheme == "tls" || u.Scheme == "nats")
+		if !isNATS || u.Hostname() == "" || u.Port() == "" {
+			return nil, bus.E(bus.Invalid, "%s is not the NATS port of a node", bus.RedactSecrets(text)).WithHint("--nats-url tls://HOST:4250,...")
+		}
+		addresses = append(addresses, net.JoinHostPort(u.Hostname(), u.Port()))
+	}
+	if len(addresses) == 0 {
+		return nil, bus.E(bus.Invalid, "no node is named").WithHint("--nats-url tls://HOST:4250,...")
+	}
+	return addresses, nil
+}
+
+var errNoNonce = errors.New("it asks to sign something that is not a nonce")
+
+// prove returns the login for a node that has sent nonce.
+func (c credential) prove(nonce string) (loginFields, error) {
+	fields := loginFields{Account: c.account.NATSAccount(), Token: c.token}
+	if c.key == nil {
+		return fields, nil
+	}
+	if !bus.IsServerNonce([]byte(nonce)) { // other text could be a request to the API
+		return fields, errNoNonce
+	}
+	signature, err := c.key.Sign([]byte(nonce))
+	fields.NKey = c.key.Key().NKey()
+	fields.Signature = base64.RawURLEncoding.EncodeToString(signature)
+	return fields, err
+}
+
+// explainRefusal says what can be known here of a refusal. A node tells the reason only to admins.
+func (c credential) explainRefusal(now time.Time) string {
+	const next = "An admin sees which with: unibusctl conn problems"
+	if c.key != nil {
+		return fmt.Sprintf("the key %s is revoked, expired or replaced, or has no grant for account %s. %s", c.key.Key().NKey(), c.account, next)
+	}
+	if id, ok := bus.LoginTokenID(c.token); ok {
+		return fmt.Sprintf("the login token %s has ended, or is not for account %s. %s", id, c.account, next)
+	}
+	var claims struct {
+		Audience json.RawMessage `json:"aud"`
+		Expiry   float64         `json:"exp"`
+	}
+	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(c.token, ".")[1])
+	if json.Unmarshal(payload, &claims) != nil {
+		return "the platform's token cannot be read"
+	}
+	if expiry := time.Unix(int64(claims.Expiry), 0); claims.Expiry > 0 && expiry.Before(now) {
+		return fmt.Sprintf("the platform's token has expired at %s, and nothing has renewed its file", expiry.UTC().Format(time.RFC3339))
+	}
+	return fmt.Sprintf("no workload login for account %s admits the platform's token with the audience %.200s. "+
+		"An admin sees why with: unibusctl workload test FILE", c.account, claims.Audience)
+}

@@ -1,0 +1,130 @@
+package proxy
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// DefaultAddress is where NATS libraries look for a server.
+const DefaultAddress = "127.0.0.1:4222"
+
+// Listener says who may use the proxy. Its files are read again for each connection.
+type Listener struct {
+	Address     netip.AddrPort
+	AllowRemote bool // admit other machines without a client certificate
+
+	CertFile, KeyFile string   // if set, programs must use TLS
+	ClientCA          string   // if set, they need a certificate of this CA
+	ClientNames       []string // with one of these names
+}
+
+// ParseAddress reads an address to listen on. It resolves no name, which could lead off the loopback interface.
+func ParseAddress(text string) (netip.AddrPort, error) {
+	host, port, _ := net.SplitHostPort(text)
+	switch host {
+	case "":
+		host = "::"
+	case "localhost":
+		host = "127.0.0.1"
+	}
+	address, err := netip.ParseAddrPort(net.JoinHostPort(host, port))
+	if err != nil {
+		return address, fmt.Errorf("%q is not an IP address with a port, such as %s", text, DefaultAddress)
+	}
+	return netip.AddrPortFrom(address.Addr().Unmap(), address.Port()), nil
+}
+
+// Validate refuses settings that would admit more clients than the operator has asked for.
+func (l Listener) Validate() error {
+	switch {
+	case (l.CertFile == "") != (l.KeyFile == ""):
+		return errors.New("--tls-cert and --tls-key need each other")
+	case l.checksClients() != (len(l.ClientNames) > 0):
+		return errors.New("--client-ca and --client-name need each other")
+	case l.checksClients() && !l.hasTLS():
+		return errors.New("client certificates need TLS: add --tls-cert and --tls-key")
+	case l.ClientCA == bus.SystemCA:
+		return errors.New("--client-ca needs the file of your own CA")
+	case slices.Contains(l.ClientNames, ""):
+		return errors.New("--client-name is empty")
+	case !l.Address.Addr().IsLoopback() && !l.checksClients() && !l.AllowRemote:
+		return fmt.Errorf("other machines can reach %s, and would need no login: "+
+			"demand certificates with --client-ca and --client-name, or accept that with --allow-remote", l.Address)
+	}
+	return nil
+}
+
+func (l Listener) hasTLS() bool { return l.CertFile != "" }
+
+func (l Listener) checksClients() bool { return l.ClientCA != "" }
+
+// describeClients names those who can act as the proxy's user.
+func (l Listener) describeClients() string {
+	switch {
+	case l.checksClients():
+		return "whoever has a certificate for " + strings.Join(l.ClientNames, " or ")
+	case l.Address.Addr().IsLoopback():
+		return "every process on this machine"
+	}
+	return "whoever reaches this port over the network"
+}
+
+// network keeps 0.0.0.0 from also opening the port for IPv6.
+func (l Listener) network() string {
+	if l.Address.Addr().Is4() {
+		return "tcp4"
+	}
+	return "tcp"
+}
+
+// loadTLS returns nil if the listener has no TLS.
+func (l Listener) loadTLS() (*tls.Config, error) {
+	if !l.hasTLS() {
+		return nil, nil
+	}
+	certificate, err := bus.ReadText(l.CertFile)
+	if err != nil {
+		return nil, err
+	}
+	key, err := bus.ReadSecret(l.KeyFile)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(key)
+	pair, err := tls.X509KeyPair(certificate, key)
+	if err != nil {
+		return nil, fmt.Errorf("%s and %s: %w", l.CertFile, l.KeyFile, err)
+	}
+	config := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
+	if !l.checksClients() {
+		return config, nil
+	}
+	config.ClientAuth = tls.RequireAndVerifyClientCert
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		return checkClientName(state.PeerCertificates[0], l.ClientNames)
+	}
+	config.ClientCAs, err = bus.LoadRootCAs(l.ClientCA)
+	return config, err
+}
+
+// checkClientName decides whether a verified certificate has one of the listed names. A wildcard matches only itself.
+func checkClientName(certificate *x509.Certificate, listed []string) error {
+	names := slices.Concat([]string{certificate.Subject.CommonName}, certificate.DNSNames, certificate.EmailAddresses)
+	for _, uri := range certificate.URIs {
+		names = append(names, uri.String())
+	}
+	for _, name := range names {
+		if slices.Contains(listed, name) {
+			return nil
+		}
+	}
+	return fmt.Errorf("its certificate is for %.100q, which --client-name does not list", names)
+}

@@ -1,0 +1,212 @@
+package proxy
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/natswire"
+)
+
+const (
+	// maxLineSize is the size of each read buffer, and so all that the proxy reads from a program before the login.
+	maxLineSize = 8 << 10
+	// maxConnectSize is the nodes' max_control_line.
+	maxConnectSize = 4 << 10
+	// maxLabelSize limits the language and the version that a library reports.
+	maxLabelSize = 32
+)
+
+// protocolError says what a peer has sent wrongly. It never quotes the peer, whose line may hold a password.
+type protocolError string
+
+func (e protocolError) Error() string { return string(e) }
+
+const (
+	errHTTP        protocolError = "it has sent an HTTP request, as a web page does"
+	errNotNATS     protocolError = "it has sent a line that is no NATS operation"
+	errLongLine    protocolError = "it has sent a line of more than 8 KiB"
+	errBadConnect  protocolError = "it has sent a CONNECT that cannot be read"
+	errBadGreeting protocolError = "it does not greet as a NATS server does"
+)
+
+// readLine returns the next line with its end. The slice is valid until the next read.
+func readLine(in *bufio.Reader) ([]byte, error) {
+	line, err := in.ReadSlice('\n')
+	if errors.Is(err, bufio.ErrBufferFull) {
+		return nil, errLongLine
+	}
+	return line, err
+}
+
+// formatLine returns an operation whose argument is JSON.
+func formatLine(verb string, argument any) []byte {
+	data, _ := json.Marshal(argument) // it has only texts, numbers and truth values
+	return fmt.Appendf(nil, "%s %s\r\n", verb, data)
+}
+
+// isConnect reports whether a line is a CONNECT, which needs no space before its argument.
+func isConnect(line []byte) bool {
+	const verb = "CONNECT"
+	return len(line) > len(verb) && bytes.EqualFold(line[:len(verb)], []byte(verb))
+}
+
+// noOperation changes nothing, and like a CONNECT gets +OK on a verbose connection.
+const noOperation = "UNSUB unibus-proxy\r\n"
+
+// filterProgramLine returns what the node gets for a program's line, and the size of the payload that follows.
+//
+// A node would take a further CONNECT as a new login, which could lead out of the account. Some programs send one before each
+// message, so it is left out and not refused.
+func filterProgramLine(line []byte) (passed []byte, payload int, err error) {
+	if cr := bytes.IndexByte(line, '\r'); cr >= 0 && cr != len(line)-len("\r\n") {
+		return nil, 0, errNotNATS // the node could read another size from this line
+	}
+	switch {
+	case natswire.HasVerb(line, "PUB"), natswire.HasVerb(line, "HPUB"):
+		return passMessage(line)
+	case natswire.HasVerb(line, "SUB"), natswire.HasVerb(line, "UNSUB"), natswire.HasVerb(line, "PING"), natswire.HasVerb(line, "PONG"):
+		return line, 0, nil
+	case isConnect(line):
+		return []byte(noOperation), 0, nil
+	}
+	return nil, 0, errNotNATS
+}
+
+func passMessage(line []byte) (passed []byte, payload int, err error) {
+	payload, ok := natswire.PayloadSize(line)
+	if !ok {
+		return nil, 0, errNotNATS
+	}
+	return line, payload, nil
+}
+
+// programOptions are the fields of a program's CONNECT that reach the node. None of them takes part in a login.
+type programOptions struct {
+	Name         string `json:"name,omitempty"`
+	Lang         string `json:"lang,omitempty"`
+	Version      string `json:"version,omitempty"`
+	Protocol     int    `json:"protocol"`
+	Verbose      bool   `json:"verbose"`
+	Pedantic     bool   `json:"pedantic"`
+	Echo         bool   `json:"echo"`
+	Headers      bool   `json:"headers"`
+	NoResponders bool   `json:"no_responders"`
+}
+
+// parseFirstLine decides whether a connection is that of a NATS program, and returns its options. A server without logins needs no
+// CONNECT, so any operation may come first.
+func parseFirstLine(line []byte) (programOptions, error) {
+	options := programOptions{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
+	if isHTTPRequest(line) {
+		return options, errHTTP
+	}
+	if _, _, err := filterProgramLine(line); err != nil {
+		return options, err
+	}
+	if isConnect(line) && json.Unmarshal(line[len("CONNECT"):], &options) != nil {
+		return options, errBadConnect
+	}
+	return options, nil
+}
+
+// isHTTPRequest looks at the end of a line, because a web page can choose a method such as SUB.
+func isHTTPRequest(line []byte) bool {
+	words := bytes.Fields(line)
+	return len(words) == 3 && bytes.HasPrefix(words[2], []byte("HTTP/")) && !bytes.HasSuffix(words[2], []byte("}"))
+}
+
+// loginFields are the fields of a CONNECT that the proxy adds.
+type loginFields struct {
+	Account   string `json:"user"` // the auth service refuses a credential that leads elsewhere
+	Token     string `json:"auth_token,omitempty"`
+	NKey      string `json:"nkey,omitempty"`
+	Signature string `json:"sig,omitempty"`
+}
+
+// formatConnect returns the CONNECT for the node. A platform's token nearly fills that line, so a long name is cut.
+func formatConnect(options programOptions, login loginFields) []byte {
+	options.Protocol = 1 // the node then names the account after the login
+	options.Lang = bus.Truncate(options.Lang, maxLabelSize)
+	options.Version = bus.Truncate(options.Version, maxLabelSize)
+	for {
+		line := formatLine("CONNECT", struct {
+			programOptions
+			loginFields
+		}{options, login})
+		if len(line) <= maxConnectSize || options.Name == "" {
+			return line
+		}
+		options.Name = bus.Truncate(options.Name, len(options.Name)/2)
+	}
+}
+
+// serverFacts are the fields of a node's INFO that reach the program. They are listed, because the first INFO comes before TLS, and a
+// library would follow any address in it.
+type serverFacts struct {
+	ID            string `json:"server_id"`
+	Name          string `json:"server_name"`
+	Version       string `json:"version"`
+	GoVersion     string `json:"go"`
+	Protocol      int    `json:"proto"`
+	Headers       bool   `json:"headers"`
+	MaxPayload    int64  `json:"max_payload"`
+	JetStream     bool   `json:"jetstream,omitempty"`
+	APILevel      int    `json:"api_lvl,omitempty"`
+	ClientID      uint64 `json:"client_id,omitempty"`
+	Cluster       string `json:"cluster,omitempty"`
+	IsLameDuck    bool   `json:"ldm,omitempty"`
+	IsConnectInfo bool   `json:"connect_info,omitempty"`
+	Account       string `json:"remote_account,omitempty"` // only with IsConnectInfo
+}
+
+// serverInfo is an INFO of a node, or of the proxy.
+type serverInfo struct {
+	serverFacts
+	Host        string `json:"host"`
+	Port        uint16 `json:"port"`
+	ClientIP    string `json:"client_ip,omitempty"`
+	Nonce       string `json:"nonce,omitempty"`
+	TLSRequired bool   `json:"tls_required,omitempty"`
+	TLSVerify   bool   `json:"tls_verify,omitempty"`
+}
+
+// proxyNonce is there because a library with an nkey refuses a server without a nonce. Its signature is ignored.
+const proxyNonce = "unibusctl-proxy"
+
+func parseInfo(line []byte) (info serverInfo, err error) {
+	if !natswire.HasVerb(line, "INFO") || json.Unmarshal(line[len("INFO"):], &info) != nil {
+		return serverInfo{}, errBadGreeting
+	}
+	return info, nil
+}
+
+// readGreeting reads the INFO with which a connection begins.
+func readGreeting(in *bufio.Reader) (serverInfo, error) {
+	line, err := readLine(in)
+	if err != nil {
+		return serverInfo{}, err
+	}
+	return parseInfo(line)
+}
+
+// serverError is the text of a node's -ERR.
+type serverError string
+
+const errRefused serverError = "Authorization Violation"
+
+func parseServerError(line []byte) serverError {
+	return serverError(bytes.Trim(line[len("-ERR"):], " \t\r\n'"))
+}
+
+func (e serverError) Error() string { return string(e) }
+
+// endsLogin reports whether the error is about the proxy's login, and not about something that the program has done.
+func (e serverError) endsLogin() bool {
+	text := string(e)
+	return e == errRefused || strings.HasPrefix(text, "User Authentication") || strings.HasPrefix(text, "maximum account active connections")
+}
