@@ -51,7 +51,7 @@ chmod -R u=rwX,go=rX "$STAGE/docs"
 find "$STAGE/docs" -exec touch -d "@$SOURCE_DATE_EPOCH" {} + # nfpm keeps the times in a tree
 
 # A client needs only the user of pagers and forwarders.
-for kind in sysusers tmpfiles; do grep -E '^[a-z].*unibus-forward' "deploy/systemd/$kind.d/unibus.conf" >"$STAGE/$kind.conf"; done
+for kind in sysusers tmpfiles; do grep -E '^[a-z].*unibus-(forward|proxy)' "deploy/systemd/$kind.d/unibus.conf" >"$STAGE/$kind.conf"; done
 
 # package NAME PROGRAM...
 package() {

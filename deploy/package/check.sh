@@ -33,6 +33,7 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-backup.service 644
 /usr/lib/systemd/system/unibus-forward@.service 644
 /usr/lib/systemd/system/unibus-call@.service 644
+/usr/lib/systemd/system/unibus-proxy@.service 644
 /usr/lib/systemd/system/unibus-backup.timer 644
 /usr/lib/systemd/system/unibus-backup-state.service 644
 /usr/lib/systemd/system/unibus-backup-state.service.d/zzzz-keys.conf 644
@@ -61,6 +62,7 @@ want='/usr/bin/unibusctl 755
 want_client='/usr/bin/unibusctl
 /usr/lib/systemd/system/unibus-call@.service
 /usr/lib/systemd/system/unibus-forward@.service
+/usr/lib/systemd/system/unibus-proxy@.service
 /usr/lib/sysusers.d/unibusctl.conf
 /usr/lib/tmpfiles.d/unibusctl.conf'
 

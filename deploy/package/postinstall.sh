@@ -27,6 +27,10 @@ for unit in $(systemctl list-units --plain --no-legend --state=active 'unibus-ca
 		printf "unibus: %s did not restart: systemctl status '%s'\n" "$unit" "$unit" >&2
 	fi
 done
+# A restart of a proxy disconnects its programs, so the operator chooses the time.
+for unit in $(systemctl list-units --plain --no-legend --state=active 'unibus-proxy@*' | cut -d' ' -f1); do
+	printf "unibus: a proxy still runs the old program: systemctl restart '%s'\n" "$unit"
+done
 [ "$package" = unibus ] || exit 0
 
 if systemctl --quiet is-active unibus-local.service; then

@@ -24,9 +24,9 @@ if [ "$package" = unibus ]; then
 	refuse 'unibus.target unibus-nats' unibus-membership.service unibus-authcallout.service unibus-nats.service
 	refuse '' unibus-local.service
 fi
-# Pagers and forwarders go on if one package takes the place of the other. dpkg says so, and rpm
+# Pagers, forwarders and proxies go on if one package takes the place of the other. dpkg says so, and rpm
 # has already installed the other one.
 if [ "${2:-}" = in-favour ] || { [ "$1" = 0 ] && [ -e /usr/lib/sysusers.d/unibus.conf ] && [ -e /usr/lib/sysusers.d/unibusctl.conf ]; }; then
 	exit 0
 fi
-refuse '' 'unibus-call@*' 'unibus-forward@*'
+refuse '' 'unibus-call@*' 'unibus-forward@*' 'unibus-proxy@*'

@@ -2,8 +2,8 @@
 name: unibusctl
 description: |-
   client of the unibus message bus
-  unibusctl with its guides, and units for its pager and forwarder. It contains
-  no server. Nodes and unibusctl local need the package unibus instead.
+  unibusctl with its guides, and units for its pager, forwarder and proxy. It
+  contains no server. Nodes and unibusctl local need the package unibus instead.
 recommends:
   - ca-certificates
 conflicts:
@@ -18,5 +18,6 @@ scripts:
 contents:
   - {src: deploy/systemd/unibus-call@.service, dst: /usr/lib/systemd/system/unibus-call@.service, file_info: {mode: 0644}}
   - {src: deploy/systemd/unibus-forward@.service, dst: /usr/lib/systemd/system/unibus-forward@.service, file_info: {mode: 0644}}
+  - {src: deploy/systemd/unibus-proxy@.service, dst: /usr/lib/systemd/system/unibus-proxy@.service, file_info: {mode: 0644}}
   - {src: "${STAGE}/sysusers.conf", dst: /usr/lib/sysusers.d/unibusctl.conf, file_info: {mode: 0644}}
   - {src: "${STAGE}/tmpfiles.conf", dst: /usr/lib/tmpfiles.d/unibusctl.conf, file_info: {mode: 0644}}
