@@ -105,6 +105,8 @@ func startSession(t *testing.T, p *page) *session {
 		"PATH=" + cluster.Binaries(t) + ":" + tools + ":" + os.Getenv("PATH"), "HOMES=" + s.homes, "LC_ALL=C.UTF-8", "TZ=UTC",
 		"TERM=xterm", "NO_COLOR=1",
 	}
+	proxy := cluster.Loopback(cluster.FreePort(t)) // a developer may have a nats-server on the usual port
+	s.toReal = []string{"127.0.0.1:4222", proxy, "unibusctl proxy ", "unibusctl proxy --listen " + proxy + " "}
 	if !p.hasCluster {
 		s.reserveLocalPorts()
 		return s

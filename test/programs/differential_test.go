@@ -21,8 +21,10 @@ import (
 func TestDifferentialOneNodeFails(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, cluster.Options{})
+	startDifferential(t, cluster.Options{}).failOneNode()
+}
 
+func (d differential) failOneNode() {
 	d.gatherAt(1)
 	d.kill(1)
 	d.compare("a crashed node")
@@ -49,7 +51,10 @@ func TestDifferentialOneNodeFails(t *testing.T) {
 func TestDifferentialPowerCut(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, cluster.Options{})
+	startDifferential(t, cluster.Options{}).cutPower()
+}
+
+func (d differential) cutPower() {
 	d.kill(1, 2, 3)
 	d.start(1)
 	d.outlast(75 * time.Second)
@@ -61,10 +66,12 @@ func TestDifferentialPowerCut(t *testing.T) {
 func TestDifferentialWithoutQuorum(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, cluster.Options{})
+	startDifferential(t, cluster.Options{}).outlastQuorum()
+}
 
+func (d differential) outlastQuorum() {
 	d.loseQuorum()
-	cluster.Hold(t, 15*time.Second, "the open connections", d.unibus.requestAll)
+	cluster.Hold(d.t, 15*time.Second, "the open connections", d.unibus.requestAll)
 	d.onBoth(func(s *site) { s.dropConnections(1) })
 	d.outlast(2 * time.Minute)
 	d.start(2, 3)
@@ -76,7 +83,10 @@ func TestDifferentialWithoutQuorum(t *testing.T) {
 func TestDifferentialReloadWithoutQuorum(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, cluster.Options{})
+	startDifferential(t, cluster.Options{}).reloadWithoutQuorum()
+}
+
+func (d differential) reloadWithoutQuorum() {
 	for earlier, reload := range []struct {
 		by    string
 		begin func(*site)
@@ -99,10 +109,12 @@ func TestDifferentialReloadWithoutQuorum(t *testing.T) {
 func TestDifferentialSessionEnds(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, withShortSessions())
+	startDifferential(t, withShortSessions()).endSessions()
+}
 
+func (d differential) endSessions() {
 	before := d.unibus.countReconnects()
-	cluster.WaitFor(t, shortSession+returnTimeout, "the end of each session", func() error {
+	cluster.WaitFor(d.t, shortSession+returnTimeout, "the end of each session", func() error {
 		for i, count := range d.unibus.countReconnects() {
 			if e := d.unibus.echoes[i]; count == before[i] && !e.hasEnded() {
 				return fmt.Errorf("%s has not reconnected", e.name)
@@ -115,7 +127,7 @@ func TestDifferentialSessionEnds(t *testing.T) {
 	d.loseQuorum()
 	d.outlast(shortSession + 15*time.Second)
 	if open := d.unibus.listConnections(1); len(open) > 0 {
-		t.Errorf("%d connections have outlasted their sessions", len(open))
+		d.t.Errorf("%d connections have outlasted their sessions", len(open))
 	}
 	d.start(2, 3)
 	d.compare("a session's end without a quorum")
@@ -126,9 +138,12 @@ func TestDifferentialSessionEnds(t *testing.T) {
 func TestDifferentialRestore(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	d := startDifferential(t, cluster.Options{})
-	key := filepath.Join(t.TempDir(), "backup.key")
-	backup := filepath.Join(t.TempDir(), "site.backup")
+	startDifferential(t, cluster.Options{}).restore()
+}
+
+func (d differential) restore() {
+	key := filepath.Join(d.t.TempDir(), "backup.key")
+	backup := filepath.Join(d.t.TempDir(), "site.backup")
 	d.administer("backup", "key", "--out", key)
 	d.administer("--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
 

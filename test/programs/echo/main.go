@@ -3,7 +3,7 @@
 // "reconnected" after each reconnect, and reads these variables:
 //
 //	NATS_URL       the addresses, separated by commas
-//	NATS_CA        the file of the CA
+//	NATS_CA        the file of the CA; without it, the program uses no TLS
 //	NATS_PASSWORD  the password of the user app, or
 //	NATS_NKEY      the file of a seed, whose public key is NATS_NKEY_PUBLIC, or
 //	NATS_CREDS     a creds file
@@ -44,7 +44,10 @@ func respond(subject string) error {
 }
 
 func optionsFromEnvironment() ([]nats.Option, error) {
-	options := []nats.Option{nats.RootCAs(os.Getenv("NATS_CA")), nats.MaxReconnects(-1)}
+	options := []nats.Option{nats.MaxReconnects(-1)}
+	if file := os.Getenv("NATS_CA"); file != "" {
+		options = append(options, nats.RootCAs(file))
+	}
 	if password := os.Getenv("NATS_PASSWORD"); password != "" {
 		options = append(options, nats.UserInfo("app", password))
 	}

@@ -40,8 +40,10 @@ public final class Echo {
     Map<String, String> env = System.getenv();
     Options.Builder options = new Options.Builder()
         .servers(env.get("NATS_URL").split(","))
-        .sslContext(trust(Path.of(env.get("NATS_CA"))))
         .maxReconnects(-1);
+    if (env.containsKey("NATS_CA")) {
+      options.sslContext(trust(Path.of(env.get("NATS_CA"))));
+    }
     if (env.containsKey("NATS_PASSWORD")) {
       options.userInfo("app", env.get("NATS_PASSWORD"));
     }

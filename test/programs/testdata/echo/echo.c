@@ -54,8 +54,10 @@ int main(int, char **argv) {
   must(natsOptions_Create(&options));
   set_servers(options);
   set_credential(options);
-  must(natsOptions_SetSecure(options, true));
-  must(natsOptions_LoadCATrustedCertificates(options, getenv("NATS_CA")));
+  if (getenv("NATS_CA") != NULL) {
+    must(natsOptions_SetSecure(options, true));
+    must(natsOptions_LoadCATrustedCertificates(options, getenv("NATS_CA")));
+  }
   must(natsOptions_SetMaxReconnect(options, -1));
   must(natsOptions_SetReconnectedCB(options, on_reconnect, NULL));
   must(natsOptions_SetClosedCB(options, on_close, NULL));

@@ -7,7 +7,8 @@ const nats = require(process.env.NATS_MODULE);
 /** @returns {import("@nats-io/transport-node").NodeConnectionOptions} */
 function optionsFromEnvironment() {
   const env = process.env;
-  const options = { servers: env.NATS_URL.split(","), tls: { caFile: env.NATS_CA }, maxReconnectAttempts: -1 };
+  const options = { servers: env.NATS_URL.split(","), maxReconnectAttempts: -1 };
+  if (env.NATS_CA) options.tls = { caFile: env.NATS_CA };
   if (env.NATS_PASSWORD) Object.assign(options, { user: "app", pass: env.NATS_PASSWORD });
   if (env.NATS_NKEY) options.authenticator = nats.nkeyAuthenticator(readFileSync(env.NATS_NKEY));
   if (env.NATS_CREDS) options.authenticator = nats.credsAuthenticator(readFileSync(env.NATS_CREDS));

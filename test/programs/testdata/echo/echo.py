@@ -14,9 +14,10 @@ def options_from_environment() -> dict[str, Any]:
     env = os.environ
     options: dict[str, Any] = {
         "servers": env["NATS_URL"].split(","),
-        "tls": ssl.create_default_context(cafile=env["NATS_CA"]),
         "max_reconnect_attempts": -1,
     }
+    if "NATS_CA" in env:
+        options.update(tls=ssl.create_default_context(cafile=env["NATS_CA"]))
     if "NATS_PASSWORD" in env:
         options.update(user="app", password=env["NATS_PASSWORD"])
     if "NATS_NKEY" in env:

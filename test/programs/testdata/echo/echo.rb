@@ -4,11 +4,17 @@
 require "nats/client"
 require "openssl"
 
-# @return [Hash{Symbol => Object}]
-def options_from_environment
+# @return [OpenSSL::SSL::SSLContext]
+def tls_context
   context = OpenSSL::SSL::SSLContext.new
   context.set_params(ca_file: ENV.fetch("NATS_CA"))
-  options = {servers: ENV.fetch("NATS_URL").split(","), tls: {context: context}, max_reconnect_attempts: -1}
+  context
+end
+
+# @return [Hash{Symbol => Object}]
+def options_from_environment
+  options = {servers: ENV.fetch("NATS_URL").split(","), max_reconnect_attempts: -1}
+  options.update(tls: {context: tls_context}) if ENV.key?("NATS_CA")
   options.update(user: "app", pass: ENV["NATS_PASSWORD"]) if ENV.key?("NATS_PASSWORD")
   options.update(nkeys_seed: ENV["NATS_NKEY"]) if ENV.key?("NATS_NKEY")
   options.update(user_credentials: ENV["NATS_CREDS"]) if ENV.key?("NATS_CREDS")
