@@ -27,6 +27,10 @@ type applyOptions struct {
 	AsksOnlyIfHarmful bool         // a plan that only adds and raises needs no confirmation
 	NoResult          bool         // stdout is the caller's
 	Accepted          func() error // if set, it runs after the last refusal, before the first node changes
+
+	Question           string     // in place of the usual one
+	Lost               nodes.Node // the node that Successor replaces
+	DiscardsLastCopies bool
 }
 
 func clusterApplyCommand(a *app) *cli.Command {
@@ -78,8 +82,9 @@ func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 	log := &changeLog{app: a, reach: o.reach(a, inv), action: "cluster.apply"}
 	options := rollout.ApplyOptions{
 		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: log.reach, GateTimeout: a.Timeout, Live: a.openPatiently},
-		Files:   o.Options, Sources: o.Sources,
+		Files:   o.Options, Sources: o.Sources, Lost: o.Lost,
 	}
+	options.DiscardsLastCopies = o.DiscardsLastCopies
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)
 	}
@@ -115,7 +120,7 @@ func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 	if plan == nil {
 		return err
 	}
-	if err := a.Confirm("apply this?"); err != nil { // without the lock: an unanswered question must block nobody
+	if err := a.Confirm(cmp.Or(o.Question, "apply this?")); err != nil { // without the lock: an unanswered question must block nobody
 		return err
 	}
 	_, err = attempt(plan)

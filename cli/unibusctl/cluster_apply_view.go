@@ -102,6 +102,9 @@ func describeStep(s rollout.Step) string {
 	if s.Reload {
 		actions = append(actions, "reload")
 	}
+	if s.Joins {
+		actions = append(actions, "start, and copy the data of the others")
+	}
 	if len(s.Restart) > 0 {
 		actions = append(actions, "restart "+strings.Join(s.Restart, ", "))
 	}

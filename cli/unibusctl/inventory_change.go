@@ -65,15 +65,27 @@ type deployedCluster struct {
 }
 
 func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
-	_, err := declare.Edit(&c.app.Console, c, c.files.Inventory, edit)
+	d, err := declare.Edit(&c.app.Console, c, c.files.Inventory, edit)
 	if err != nil {
 		return err
 	}
-	return bus.E(bus.Invalid, "this command cannot apply %s", c.files.Inventory).WithHint(declareAccountsHint)
+	return applyCluster(ctx, c.app, applyOptions{clusterFiles: *c.files, Draft: d.File, AsksOnlyIfHarmful: true, NoResult: true})
 }
 
-func (c deployedCluster) Loaded(ctx context.Context) (nodes.AccountRows, error) {
-	return nodes.AccountRows{}, nil
+func (c deployedCluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err error) {
+	inv, err := nodes.ReadInventory(c.files.Inventory)
+	if err != nil {
+		return loaded, err
+	}
+	for _, n := range inv.Nodes {
+		varz, err := c.files.reach(c.app, inv).VarzOf(ctx, n)
+		if err != nil {
+			return loaded, bus.E(bus.Unavailable, "%s lacks it, but %s may still have it: %w", inv.Path, n.Name, err).
+				WithHint("unibusctl cluster apply")
+		}
+		loaded.AddLoaded(varz.Metadata)
+	}
+	return loaded, nil
 }
 
 func (c deployedCluster) Command(words string) bus.ShellLiteral {

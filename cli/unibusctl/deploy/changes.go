@@ -45,7 +45,7 @@ func (d *deployment) diffFrom(items applied.Items) []applied.Change {
 }
 
 func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Change {
-	if !h.isDeployed() {
+	if !h.isDeployed() || h.joins {
 		return []applied.Change{{Item: applied.Node.Item(h.Name), Effect: applied.Adds, Text: "install unibus on " + h.Name}}
 	}
 	has := d.wanted

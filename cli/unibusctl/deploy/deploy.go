@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"os/exec"
 	"path/filepath"
@@ -26,6 +27,7 @@ type Options struct {
 	Draft     *nodes.InventoryFile // if set, it takes the place of the file, and is saved before the first node changes
 	Overwrite bool                 // also undo changes that the directory has not seen
 	Operator  string               // for the record; empty: nodes.Operator
+	Successor string               // the node whose machine takes the place of a lost one, for Prepare
 	// Audit, if set, is told what Stage, Rollback or ChangeCertificates has changed.
 	Audit func(ctx context.Context, changes []string)
 }
@@ -44,6 +46,7 @@ type deployment struct {
 	isApply  bool         // the caller activates the files, and can do without a node that does not answer
 	programs []nodes.File // with the units; nil if the nodes keep theirs
 	withheld []bus.AppShare
+	draftPKI pki.Dir // the certificates, while a node joins
 
 	texts  applied.Files
 	wanted applied.Items
@@ -60,6 +63,7 @@ type host struct {
 	backupID string // id of the backup with the replaced files
 
 	installation
+	joins        bool // it is to become a node of a running cluster
 	trial        Trial
 	keptPrograms programLevels // those that the run does not replace
 	version      string        // of its programs
@@ -168,7 +172,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 	inv := nodeconf.KeepSpace(d.inventory, h.present[nodeconf.JetStreamConf])
 	inv.Shares = nodes.SharesNotIn(d.withheld, inv.Shares)
 	files, err := nodeconf.Node{
-		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: pki.Dir(sources.PKI),
+		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
 		Etc: h.EtcDir, State: h.State,
 	}.Files()
 	if err != nil {

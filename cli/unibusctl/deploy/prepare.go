@@ -44,6 +44,8 @@ type NodeState struct {
 	Host *nodes.Host
 	Err  error
 
+	Joins      bool
+	Join       nodes.JoinState
 	IsDeployed bool
 	Revision   int      // the last one that it has got in full; 0 is unknown
 	Version    string   // of the programs on its disk
@@ -97,7 +99,7 @@ func (s *Staging) Nodes() (all []NodeState) {
 		}
 		all = append(all, NodeState{
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.version, Files: nodes.Names(h.probe.Changes),
-			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial,
+			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil,
 		})
 	}
@@ -142,6 +144,9 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if err := d.adoptCertificates(pki.Dir(sources.PKI)); err != nil {
 		return err
 	}
+	if err := d.findJoining(pki.Dir(sources.PKI)); err != nil {
+		return err
+	}
 	if err := d.compare(ctx, sources); err != nil {
 		return err
 	}
@@ -183,7 +188,7 @@ func (d *deployment) examine(ctx context.Context, h *host) (err error) {
 		}
 		return h.err
 	}
-	if !h.isDeployed() {
+	if h.isEmpty() {
 		return nil
 	}
 	if h.keptPrograms, h.version, err = readPrograms(ctx, h.Host, ""); err != nil {
@@ -235,7 +240,7 @@ func (d *deployment) try(ctx context.Context, h *host) error {
 
 // restartMarks returns the restarts without which the changed files have no effect.
 func (h *host) restartMarks() []string {
-	if !h.isDeployed() {
+	if h.isEmpty() {
 		return nil
 	}
 	var changes []fileChange

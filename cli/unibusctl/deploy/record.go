@@ -28,6 +28,7 @@ type installation struct {
 	drifted  []string          // the paths of the files that something else has changed
 	present  map[string][]byte // its generated files and its own certificates, by name
 
+	join            nodes.JoinState
 	isRecordDamaged bool
 }
 
@@ -43,6 +44,7 @@ func readInstallation(ctx context.Context, h *nodes.Host) (i installation, err e
 	}
 	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 is unknown
 	i.level = parseStoreLevel(output)
+	i.join = output.JoinState()
 	i.drifted = output.All("drifted")
 	i.record, err = parseRecord(output)
 	if bus.CodeOf(err) == bus.Invalid {

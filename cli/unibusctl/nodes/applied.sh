@@ -10,6 +10,7 @@ applied_state() {
 	applied_record
 	[ ! -f "$etc/revision" ] || echo "revision $(cat "$etc/revision")"
 	store_level
+	join_state
 	[ -f "$base/installed" ] || return 0
 	interrupted=$base/backups/$(cat "$base/unfinished" 2>/dev/null || echo none)/entries
 	while read -r want path; do

@@ -252,11 +252,18 @@ func (f *InventoryFile) editRow(row span, before, after string) error {
 	return f.Set(row.key, strings.Join(words, " "))
 }
 
-// ReplaceNode gives the row of old the name and the addresses of n.
+// ReplaceNode gives the row of old the name and the addresses of n, which also takes over its backups.
 func (f *InventoryFile) ReplaceNode(old, n Node) error {
 	row, exists := f.namedRow("NODE_", old.Name)
 	if !exists {
 		return bus.E(bus.NotFound, "there is no node %s in %s", old.Name, f.Path)
+	}
+	backups, _ := f.find("BACKUP_NODES")
+	if names := splitSet(backups.value); slices.Contains(names, old.Name) && n.Name != old.Name {
+		names[slices.Index(names, old.Name)] = n.Name
+		if err := f.Set(backups.key, strings.Join(names, ",")); err != nil {
+			return err
+		}
 	}
 	return f.editRow(row, old.Row(), n.Row())
 }

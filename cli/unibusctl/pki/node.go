@@ -1,12 +1,16 @@
 package pki
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
+	"path/filepath"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
@@ -53,4 +57,74 @@ func (d Dir) Ensure(issuer Issuer, inv *nodes.Inventory, n nodes.Node) (replaced
 	}
 	_, _, err = d.Issue(issuer, inv.Path, []nodes.Node{n}, true)
 	return err == nil, err
+}
+
+// Draft fills another directory with the certificates that the nodes of inv need, and leaves d as it is. It copies those that
+// are right, and issues the others: a server certificate may name every node, so a new node outdates them all.
+func (d Dir) Draft(issuer Issuer, inv *nodes.Inventory, draft Dir) error {
+	check := &checker{dir: d, now: issuer.Now, inventory: inv.Path, trustedCAs: map[CA][]*x509.Certificate{}}
+	for _, ca := range CAs() {
+		if err := copyFile(d.CACert(ca), draft.CACert(ca), 0o644); err != nil {
+			return err
+		}
+		check.trustedCAs[ca], _ = ReadCerts(d.CACert(ca)) // the check of the configuration reports a damaged one
+	}
+	for _, n := range inv.Nodes {
+		for _, role := range LeafRoles() {
+			check.Findings = nil
+			check.checkLeaf(d.Node(n.Name), role, n)
+			var err error
+			if check.firstCritical() == nil {
+				err = copyLeaf(d.Node(n.Name), draft.Node(n.Name), role)
+			} else {
+				err = d.issueInto(draft, issuer, n, role)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (d Dir) issueInto(draft Dir, issuer Issuer, n nodes.Node, role LeafRole) error {
+	cas, err := d.Signers(issuer.Now)
+	if err != nil {
+		return err
+	}
+	if err := issuer.CheckCanIssue(cas[role.authority()], n, role); err != nil {
+		return err
+	}
+	_, err = draft.issueLeaf(issuer, cas, n, role, true)
+	return err
+}
+
+// Accept takes the certificates of a Draft into d.
+func (d Dir) Accept(inv *nodes.Inventory, draft Dir) error {
+	for _, n := range inv.Nodes {
+		for _, role := range LeafRoles() {
+			if err := copyLeaf(draft.Node(n.Name), d.Node(n.Name), role); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func copyLeaf(from, to LeafDir, role LeafRole) error {
+	if err := copyFile(from.Key(role), to.Key(role), 0o600); err != nil {
+		return err
+	}
+	return copyFile(from.Cert(role), to.Cert(role), 0o644)
+}
+
+func copyFile(from, to string, mode fs.FileMode) error {
+	data, err := os.ReadFile(from)
+	if err == nil {
+		err = os.MkdirAll(filepath.Dir(to), 0o700)
+	}
+	if err != nil {
+		return fmt.Errorf("copy a certificate: %w", err)
+	}
+	return term.WriteFile(to, data, mode, true)
 }

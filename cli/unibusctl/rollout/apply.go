@@ -20,6 +20,7 @@ type ApplyOptions struct {
 	Options
 	Files   deploy.Options
 	Sources deploy.Sources
+	Lost    nodes.Node // the node that Files.Successor replaces
 }
 
 // Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.
@@ -94,7 +95,7 @@ func (a *Application) WarnOfAccess(ctx context.Context) {
 
 // WaitForGate returns an error if the plan restarts something, and the cluster cannot spare the first node.
 func (a *Application) WaitForGate(ctx context.Context) error {
-	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 {
+	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil { // a join comes before them
 		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
 	}
 	return nil
@@ -104,6 +105,9 @@ func (a *Application) WaitForGate(ctx context.Context) error {
 func (a *Application) Run(ctx context.Context) error {
 	if a.Refusal != nil {
 		return a.Refusal
+	}
+	if err := a.prepareJoin(ctx); err != nil {
+		return err
 	}
 	hasTwoRounds := len(a.Plan.lateShares) > 0
 	if hasTwoRounds {
@@ -121,7 +125,7 @@ func (a *Application) Run(ctx context.Context) error {
 		}
 	}
 	a.reportAccounts(ctx)
-	return nil
+	return a.finishJoin(ctx)
 }
 
 // Finish marks the end of the run on the nodes. Until then, the next run takes up its changes.
@@ -148,6 +152,13 @@ func (a *Application) runRound(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
 		if s.Reload {
 			if err := a.reload(ctx, s); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
+	for _, s := range steps {
+		if s.Joins {
+			if err := a.join(ctx, a.factsOf(s).Host); err != nil {
 				return stoppedAt(s.Node, err)
 			}
 		}

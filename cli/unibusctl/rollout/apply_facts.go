@@ -24,6 +24,13 @@ func (a *Application) gatherFacts(ctx context.Context) (f clusterFacts, err erro
 	if f.nodes, err = nodes.MapConcurrently(states, func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
 		return f, err
 	}
+	joining, err := findJoining(f.nodes)
+	if joining != nil {
+		f.join, err = a.gatherJoinFacts(ctx, joining)
+	}
+	if err != nil {
+		return f, err
+	}
 	loaded := map[string]map[string]string{}
 	for _, n := range f.nodes {
 		loaded[n.Host.Name] = n.loaded
@@ -62,7 +69,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 		n.whyDown = state.Err.Error()
 		return n, nil //nolint:nilerr // the plan decides whether it can do without the node
 	}
-	if !state.IsDeployed {
+	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
 		n.whyDown = "it is an empty machine"
 		return n, nil
 	}

@@ -25,6 +25,7 @@ type clusterFacts struct {
 	members  []string // the nodes that the servers count; nil if they cannot tell
 	accounts bus.AppAccountList
 	nodes    []nodeFacts
+	join     *joinFacts // nil unless a machine is to become a node
 }
 
 // nodeFacts is what a node has on its disk, and what it runs.
@@ -59,6 +60,7 @@ type Step struct {
 	Files   []string `json:"files"`
 	Reload  bool     `json:"reload"`
 	Restart []string `json:"restart"`
+	Joins   bool     `json:"joins"`  // it starts without data, and copies those of the others
 	Why     string   `json:"why"`    // the reason for a restart of the server, or for Behind
 	Behind  bool     `json:"behind"` // the node will not run the new configuration
 
@@ -67,7 +69,7 @@ type Step struct {
 
 func (s Step) restarts() bool { return len(s.Restart) > 0 }
 
-func (s Step) hasWork() bool { return len(s.Files) > 0 || s.Reload || s.restarts() }
+func (s Step) hasWork() bool { return len(s.Files) > 0 || s.Reload || s.Joins || s.restarts() }
 
 // HasWork reports whether the cluster differs from the files in something that the plan mends.
 func (p Plan) HasWork() bool { return len(p.Changes) > 0 || slices.ContainsFunc(p.Steps, Step.hasWork) }
@@ -75,7 +77,8 @@ func (p Plan) HasWork() bool { return len(p.Changes) > 0 || slices.ContainsFunc(
 // IsHarmless reports whether the plan only adds and raises, and disturbs nobody.
 func (p Plan) IsHarmless() bool {
 	isHarmful := func(c applied.Change) bool { return !c.IsHarmless() }
-	return !slices.ContainsFunc(p.Changes, isHarmful) && !slices.ContainsFunc(p.Steps, Step.restarts)
+	disturbs := func(s Step) bool { return s.restarts() || s.Joins }
+	return !slices.ContainsFunc(p.Changes, isHarmful) && !slices.ContainsFunc(p.Steps, disturbs)
 }
 
 // Behind returns the nodes that the plan does not reach.
@@ -122,9 +125,12 @@ func makePlan(f clusterFacts) (Plan, error) {
 		}
 	}
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
+	if f.join != nil && len(f.join.lostCopies) > 0 {
+		p.Warnings = append(p.Warnings, f.join.describeLosses())
+	}
 	var refusal error
 	for _, n := range f.nodes {
-		step := f.planNode(n)
+		step := f.join.adjust(n, f.planNode(n))
 		if step.isDown && step.restarts() { // the others can be spared only once it is back
 			p.Steps = slices.Insert(p.Steps, 0, step)
 		} else {
@@ -134,7 +140,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 		p.Drift = append(p.Drift, f.driftOf(n)...)
 		refusal = cmp.Or(refusal, f.checkNode(n, step))
 	}
-	return p, cmp.Or(f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares())
+	return p, cmp.Or(f.checkJoin(), f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares())
 }
 
 func (f clusterFacts) addedShares() []bus.AppShare {
@@ -224,7 +230,7 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
 }
 
-// checkMembers refuses to forget a node, or to start one that has lost its data.
+// checkMembers refuses to forget a node, unless the operator replaces it.
 func (f clusterFacts) checkMembers() error {
 	known := slices.Clone(f.members)
 	for _, c := range f.changes {
@@ -233,15 +239,11 @@ func (f clusterFacts) checkMembers() error {
 		}
 	}
 	for _, name := range known {
-		if _, err := f.inventory.Node(name); err != nil {
+		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n nodes.Node) bool { return isMember(name, n.Name) })
+		isReplaced := f.join != nil && f.join.lost != "" && isMember(name, f.join.lost)
+		if !hasRow && !isReplaced {
 			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in %s", name, f.inventory.Path).
 				WithHint("put the row back. If the node is lost, then: unibusctl cluster replace %s HOST", name)
-		}
-	}
-	for _, n := range f.nodes {
-		if n.Err == nil && !n.IsDeployed {
-			return bus.E(bus.Conflict, "%s is an empty machine", n.Host.Name).
-				WithHint("unibusctl cluster replace %s %s", n.Host.Name, n.Host.SSH)
 		}
 	}
 	return nil
@@ -253,7 +255,7 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	var down []string
 	for i, s := range p.Steps {
 		isRevived := i == 0 && s.restarts() && !s.Behind
-		if s.isDown && !isRevived {
+		if s.isDown && !isRevived && !s.Joins {
 			down = append(down, s.Node)
 		}
 	}

@@ -53,3 +53,18 @@ func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node st
 	}
 	return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
 }
+
+// forgetNode removes a node that is known to be dead from the JetStream cluster, unless that has been done.
+func forgetNode(ctx context.Context, reach nodes.Reach, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
+	defer cancel()
+	nc, err := reach.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	if err := sys.RemovePeer(ctx, nc, node); bus.CodeOf(err) != bus.NotFound {
+		return err
+	}
+	return nil
+}
