@@ -248,6 +248,8 @@ main() {
 		  UserKnownHostsFile $work/known_hosts
 		  StrictHostKeyChecking yes
 		  LogLevel ERROR
+		  # The default costs far more processor time.
+		  KexAlgorithms curve25519-sha256
 	END
 	# ssh looks for its configuration in the home of the user, whatever HOME says.
 	mkdir "$work/path"
