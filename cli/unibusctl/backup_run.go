@@ -229,6 +229,7 @@ func (j *backupJob) runState(ctx context.Context, a *app) error {
 		cursorFile:     filepath.Join(dir, "cursor"),
 		always:         hasChanged || j.name == nodes.BackupJobStateNow,
 		isDeclared:     true,
+		node:           j.node,
 		applied:        j.applied,
 		afterCopy: func() error {
 			if !hasChanged {

@@ -35,6 +35,7 @@ type backupStateOptions struct {
 
 	// These are set for the backups that the inventory declares.
 	isDeclared bool
+	node       string
 	applied    map[string][]byte
 	afterCopy  func() error
 }
@@ -94,7 +95,7 @@ func backupStateCommand(a *app) *cli.Command {
 func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipients []string) (err error) {
 	o.command.Environ = commandEnviron()
 	o.command.Supervisor = new(supervisor.Supervisor)
-	copier := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
+	copier := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Node: o.node, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
 	if !o.disable {
 		if copier.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {
 			return err

@@ -68,7 +68,7 @@ func TestMissingBackupIsNoticed(t *testing.T) {
 	s.RunTimer(t, 1, true)
 
 	// A changed inventory leaves the site by itself.
-	if err := os.WriteFile(filepath.Join(s.WorkDir, "applied.json"), []byte(`{"nodes_env":"STORAGE_GB=32"}`), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(s.WorkDir, "applied.json"), []byte(`{"version":1,"nodes_env":"STORAGE_GB=32","items":{},"history":[{"revision":1}]}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s.RunJob(t, 1, "state", 0, "copied")

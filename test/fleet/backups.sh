@@ -49,7 +49,9 @@ first_backup() {
 	! grep -F -- "$(sed -n 's/^pass = //p' "$work/rclone.conf")" "$directory/nodes.env" || fail "the inventory has the password"
 	within 20 status_says 'It has left the site'
 	step "cluster init has made the first backups, and both kinds are at the other site"
+}
 
+start_monitoring() {
 	alice_runs monitoring config --yes
 	sed -i '/alert: UnibusBackup/,/for:/s/for: .*/for: 0s/' "$directory/monitoring/unibus.rules.yml"
 	start_prometheus "$directory/monitoring"
@@ -124,7 +126,7 @@ replaced_node() {
 	anew 3
 	comes_up 3 || fail "the new machine does not boot"
 	install_rclone 3
-	alice_runs cluster replace n3 --yes
+	alice_runs cluster replace n3 deploy@10.77.0.3 --yes
 	within 120 has_more_offsite '*-n3.backup' "$before"
 	within 20 verify_newest_offsite '*-n3.backup'
 	step "the only node with backups is replaced, and the new one goes on"
@@ -171,6 +173,7 @@ scenario() {
 	other_site
 	install_rclone 1 2 3
 	first_backup
+	start_monitoring
 	state_by_timer
 	retention
 	too_little_space

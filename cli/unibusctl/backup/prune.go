@@ -1,9 +1,6 @@
 package backup
 
 import (
-	"bufio"
-	"encoding/json"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -25,6 +22,14 @@ const (
 // FileName returns the file name of a backup that was made at the given time.
 func FileName(at time.Time) string {
 	return "unibus-" + at.UTC().Format(timeInName) + backupSuffix
+}
+
+// nameOnNode adds a node to the name of a backup, because two nodes may copy to one place in the same second.
+func nameOnNode(name, node string) string {
+	if node == "" {
+		return name
+	}
+	return strings.Replace(name, ".", "-"+node+".", 1)
 }
 
 func incompleteName(name string) string {
@@ -82,13 +87,6 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 // isNamedIfIncomplete reports whether the name of a backup tells if it is complete. Earlier releases named
 // complete and incomplete backups alike.
 func isNamedIfIncomplete(path string) bool {
-	f, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer f.Close() //nolint:errcheck // nothing was written
-	r := bufio.NewReader(io.LimitReader(f, maxHeadBytes))
-	first, _ := r.ReadString('\n')
-	var head Head
-	return first == magic && json.NewDecoder(r).Decode(&head) == nil && head.NamedIfIncomplete
+	head, err := ReadHead(path)
+	return err == nil && head.NamedIfIncomplete
 }

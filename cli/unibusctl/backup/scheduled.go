@@ -158,8 +158,7 @@ func (s Scheduler) copy(ctx context.Context, p *progress, b storedBackup) error 
 		return err
 	}
 	defer f.Close() //nolint:errcheck // only read
-	// All nodes copy to one place.
-	if err := s.Upload(ctx, strings.Replace(b.name, ".", "-"+s.Node+".", 1), f, b.size); err != nil {
+	if err := s.Upload(ctx, nameOnNode(b.name, s.Node), f, b.size); err != nil {
 		return err
 	}
 	p.CopiedName = b.name

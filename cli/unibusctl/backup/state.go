@@ -64,6 +64,7 @@ type StateCopier struct {
 	Recipients []age.Recipient
 	Signer     Signer
 	Applied    map[string][]byte // see Target.Applied
+	Node       string            // goes into the names of the files, unless it is empty
 	Always     bool              // copy even if nothing has changed
 	Now        func() time.Time
 	Warn       func(format string, args ...any)
@@ -151,7 +152,7 @@ func (s StateCopier) copyUntilNewest(
 		copied := snap.Cursor()
 		// The clocks of the nodes differ, and names must sort like their contents.
 		named = latest(snap.At.UTC().Truncate(time.Second), named.Add(time.Second), cursor.TakenAt.Add(time.Second))
-		copied.Name = StateName(named)
+		copied.Name = nameOnNode(StateName(named), s.Node)
 		copied.TakenAt = named
 		result, err := s.upload(ctx, copied.Name, snap)
 		if err != nil {
