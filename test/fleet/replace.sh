@@ -109,9 +109,15 @@ replace_is_refused() {
 	declines 'n3 still answers' node replace n3 deploy@10.77.0.3 --yes
 	declines 'is node n2 already' node replace n3 root@10.77.0.2 --yes
 	declines 'there is no node' node replace n9 root@10.77.0.4 --yes
-	on 3 'sudo systemctl kill -s STOP unibus-nats'
+	step "replace refuses a node that runs"
+}
+
+silence_is_not_enough() {
+	local replace=(node replace n3 root@10.77.0.4 --name n4)
+	ip -n "$id-sw" link set private-n3 down
 	within 40 declines 'it accepts connections' "${replace[@]}" --dry-run
-	on 3 'sudo systemctl kill -s CONT unibus-nats && sudo systemctl stop unibus-membership unibus-authcallout unibus-nats'
+	on 3 'sudo systemctl stop unibus-membership unibus-authcallout unibus-nats'
+	ip -n "$id-sw" link set private-n3 up
 	within 40 declines 'at its next boot' "${replace[@]}" --dry-run
 	declines 'has the data of a node' node replace n3 deploy@10.77.0.3 --yes
 	power_off 3
@@ -123,7 +129,7 @@ replace_is_refused() {
 	declines 'only copy of shop/SOLO:' "${replace[@]}" --yes
 	declines 'stays off' "${replace[@]}"
 	on 4 'test ! -e /etc/unibus' || fail "a refusal has installed something"
-	step "replace refuses a node that runs, is frozen or would return, an unhealthy peer, and an unconfirmed loss"
+	step "replace refuses a node that is cut off or would return, an unhealthy peer, and an unconfirmed loss"
 }
 
 # is_full_node NAME MACHINE NODES: the node works like the others.
@@ -197,6 +203,7 @@ scenario() {
 	install_cluster
 	declare_accounts
 	replace_is_refused
+	silence_is_not_enough
 	new_name_and_address
 	same_name_and_address
 	same_name_at_new_address
