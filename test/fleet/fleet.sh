@@ -124,7 +124,7 @@ laptop() {
 	local home=$work/$1
 	shift
 	mkdir -p "$home/cluster"
-	operator env -i -C "$home/cluster" PATH="$work/path:$bin:/usr/bin:/bin" HOME="$home" "$@"
+	operator env -i -C "$home/cluster" PATH="$work/path:$bin:/usr/bin:/bin" HOME="$home" XDG_CONFIG_HOME="$home/.config" "$@"
 }
 on() { operator ssh -F "$work/ssh_config" "n$1" "$2"; }
 deploy() {
