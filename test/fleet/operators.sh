@@ -58,7 +58,7 @@ install_cluster() {
 	ends 0 alice deploy start --yes --timeout 3m
 	said 'All 3 nodes are ready'
 	unsaid 'repair'
-	local settings=(--api-url "$api" --ca pki/client-ca.crt --ops-seed secrets/ops.nk)
+	local settings=(--api-url "$api" --nats-url "$nats" --ca pki/client-ca.crt --ops-seed secrets/ops.nk)
 	ends 0 alice "${settings[@]}" --direct bootstrap --handle alice --out ../admin.nk
 	ends 0 alice profile save admin "${settings[@]}" --identity ../admin.nk
 	ends 0 alice profile use admin

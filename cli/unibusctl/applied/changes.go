@@ -67,6 +67,8 @@ func describe(item Item, before, after string) (Effect, string) {
 		return describeNATSConf(before, after)
 	case Key:
 		return Alters, "change the secret " + item.Name()
+	case Offsite:
+		return Alters, "backups: install the secret " + item.Name()
 	case CA:
 		return Alters, "change the " + item.Name() + " CA"
 	case Program:

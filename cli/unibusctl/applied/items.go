@@ -27,6 +27,7 @@ const (
 // The values of these kinds are digests of files that are not in Git.
 const (
 	Key       Kind = "key"
+	Offsite   Kind = "offsite" // a secret of the site that keeps the backups
 	CA        Kind = "ca"
 	Program   Kind = "program"
 	Templates Kind = "templates"

@@ -18,7 +18,7 @@ import (
 func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Change {
 	var recorded, found []applied.Change
 	if d.record != nil {
-		recorded = d.diffFrom(d.record.Items)
+		recorded = append(d.diffFrom(d.record.Items), d.backupChanges(d.record)...)
 	}
 	on := map[applied.Change][]string{}
 	for _, h := range d.reached() {
@@ -41,7 +41,24 @@ func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Chan
 // diffFrom leaves out programs and templates: the files on the nodes tell better whether those change.
 func (d *deployment) diffFrom(items applied.Items) []applied.Change {
 	omitted := []applied.Kind{applied.Program, applied.Templates, applied.Rollback}
-	return applied.Diff(items.Without(omitted...), d.wanted.Without(omitted...))
+	changes := applied.Diff(items.Without(omitted...), d.wanted.Without(omitted...))
+	return slices.DeleteFunc(changes, func(c applied.Change) bool { return strings.HasPrefix(string(c.Item), string(backupSettings)) })
+}
+
+// backupSettings is how the items begin that backupChanges describes together.
+var backupSettings = applied.Setting.Item("BACKUP_")
+
+func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Change) {
+	var before nodes.BackupSettings
+	if since != nil {
+		if inv, err := nodes.ParseInventory(applied.Path, []byte(since.Inventory)); err == nil { // or else all settings are listed
+			before = inv.Backup
+		}
+	}
+	for _, c := range nodes.BackupChanges(before, d.inventory.Backup) {
+		changes = append(changes, applied.Change{Item: backupSettings, Effect: applied.Alters, Text: c.Text})
+	}
+	return changes
 }
 
 func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Change {
@@ -55,6 +72,7 @@ func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Chan
 	}
 	has = has.WithNATSConf(string(h.present[nodeconf.CommonConf]))
 	changes := d.diffFrom(has.WithMetadata(nodeconf.DeclaredMetadata(h.present[nodeconf.NodeConf])))
+	changes = append(changes, d.backupChanges(record)...)
 	templates := applied.Templates.Item("")
 	isExplained := len(changes) > 0 && record != nil && has[templates] == d.wanted[templates]
 	if loaded != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -29,6 +30,14 @@ func (d *deployment) readDirectory(sources Sources, programs []nodes.File) (err 
 	}
 	for name, digest := range secrets {
 		items[applied.Key.Item(name)] = digest
+	}
+	for _, name := range d.inventory.Backup.Secrets {
+		secret, err := bus.ReadSecret(filepath.Join(sources.Secrets, "offsite", name))
+		if err != nil {
+			return err
+		}
+		// It may be a password, which nobody must be able to guess from the seen file.
+		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secrets["xkey"]...))
 	}
 	for _, f := range programs { // units come in a fixed order
 		item := programItem(f.Name)
@@ -103,7 +112,7 @@ func (d *deployment) undoError(undone []applied.Change) error {
 	if has(applied.Account, applied.Share, applied.Node, applied.Setting, applied.NATSConf, applied.Rollback) {
 		ways = append(ways, "get the newer files with git pull or unibusctl cluster fetch")
 	}
-	if has(applied.Key, applied.CA) {
+	if has(applied.Key, applied.CA, applied.Offsite) {
 		ways = append(ways, "get the newer keys with unibusctl recovery use FILE")
 	}
 	if has(applied.Program, applied.Templates) {

@@ -269,6 +269,11 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 		if err := checkLevel(d.level, h.keptPrograms, "on "+h.Name, "unibusctl cluster apply --programs"); err != nil {
 			return err
 		}
+		if sources.KeepsPrograms && h.isDeployed() {
+			if err := h.CheckBackupUnits(ctx, d.inventory); err != nil {
+				return err
+			}
+		}
 	}
 	return d.checkSecretsAndCAs(ctx, sources)
 }

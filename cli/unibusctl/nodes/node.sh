@@ -109,7 +109,7 @@ backup() {
 
 finish() {
 	# shellcheck disable=SC2046 # paths have no spaces
-	note_installed $(cut -d' ' -f2 "$base/backups/$id/entries") || rm -f "$base/installed" # the disk is full
+	note_installed $(cut -d' ' -f2 "$base/backups/$id/entries" 2>/dev/null) || rm -f "$base/installed" # the disk is full
 	sync
 	touch "$base/backups/$id/done"
 	mv "$base/unfinished" "$base/backups/$id/id"
@@ -396,12 +396,13 @@ reload() {
 	systemctl reload unibus-nats.service || fault "nats-server does not reload: $(journalctl -q -n 1 -o cat -u unibus-nats)"
 }
 
-# violations SINCE BYTES: prints the last BYTES of the server's lines about permission violations and
-# slow consumers, from a Unix time on. Clients choose parts of them, so each gets a prefix.
+# violations SINCE BYTES: prints the last BYTES of the server's lines about faults of
+# clients, from a Unix time on. Clients choose parts of them, so each gets a prefix.
 violations() {
 	journalctl -q -n 0 -u unibus-nats || fault "the journal cannot be read"
 	journalctl -q --all -o short-unix --since "@$1" -u unibus-nats |
-		LC_ALL=C grep -a -e ' Violation - ' -e 'Slow Consumer Detected' | tail -c "$2" | LC_ALL=C sed 's/^/log /'
+		LC_ALL=C grep -a -e ' Violation - ' -e 'Slow Consumer Detected' -e 'maximum subscriptions exceeded' -e 'TLS handshake error' |
+		tail -c "$2" | LC_ALL=C sed 's/^/log /'
 }
 
 # main NODE FUNCTION ARGUMENT...: calls a function, unless this machine is another node
