@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"time"
 
+	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -42,5 +43,8 @@ func main() {
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
 		Getenv: os.Getenv, Now: time.Now, Version: version,
 	}, rand: rand.Reader, environ: os.Environ()}
-	os.Exit(a.run(ctx, os.Args[1:]))
+	ctx, endLogins := nodes.ShareLogins(ctx)
+	code := a.run(ctx, os.Args[1:])
+	endLogins()
+	os.Exit(code)
 }

@@ -70,11 +70,14 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
 	}
 	in.WriteString("\n")
-	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, rootShellCommand)...)
+	cmd := h.sshCommand(ctx, rootShellCommand)
 	cmd.Stdin = &in
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
 	err := cmd.Run()
+	if errors.Is(err, exec.ErrWaitDelay) { // the output tells whether it is complete
+		err = nil
+	}
 	if stdout.overflowed {
 		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
 			maxStdoutBytes>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
@@ -213,7 +216,7 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 	if err != nil {
 		return err
 	}
-	ssh := append([]string{"ssh"}, h.sshOptions()...)
+	ssh := append([]string{"ssh"}, h.sharedOptions(ctx)...)
 	args := []string{"-rt", "-z", "--checksum", "--partial", "--delete", "--chmod=D700,F600", "--timeout=60", "-e", rsyncShell(ssh)}
 	if output.Get("uid") != "0" {
 		args = append(args, "--rsync-path", "sudo -n rsync")
@@ -221,7 +224,8 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	cmd := exec.CommandContext(ctx, "rsync", append(args, dir+"/", rsyncHost(h.SSH)+":/var/lib/unibus-deploy/incoming/")...)
 	cmd.Stderr = &stderr
-	if err := cmd.Run(); err != nil {
+	cmd.WaitDelay = sshWaitDelay
+	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return h.commandError(ctx, "rsync", err, stderr.String())
 	}
 	return nil
