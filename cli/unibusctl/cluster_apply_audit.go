@@ -123,7 +123,7 @@ func changeCertificates(ctx context.Context, a *app, o rollout.CertificateOption
 	if err != nil {
 		return err
 	}
-	log := changeLog{app: a, reach: o.Endpoints.ForInventory(inv), action: "cluster.certificates"}
+	log := changeLog{app: a, reach: o.Endpoints.ForInventory(inv), action: "cluster.pki"}
 	log.reach.CA = o.Dir.CACert(pki.ClientCA)
 	if log.reach.OpsSeed == "" {
 		log.reach.OpsSeed = filepath.Join(filepath.Dir(log.reach.SysSeed), "ops.nk")

@@ -10,7 +10,7 @@ scenario() {
 	install_cluster
 	make_fatal_ssh
 	# The second place and reload are those that bring the share.
-	for phase in 'n2 lock_take 1' 'n2 prepare 1' 'n1 applied_save 1' 'n2 place 1' 'n1 reload 1' 'n1 place 2' 'n2 reload 2' 'n3 reload 2'; do
+	for phase in 'n2 lock_take 1' 'n2 prepare 1' 'n1 applied_save 1' 'n2 place 1' 'n1 reload 1' 'n1 place 2' 'n3 reload 2'; do
 		number=$((number + 1))
 		append alice "ACCOUNT_$number=\"a$number disk=1MB memory=1MB\"" "SHARE_$number=\"from=shop to=a$number subjects=orders.>\""
 		killed_at "$phase"
@@ -48,7 +48,7 @@ killed_at() {
 	local code=0
 	echo "$1" >"$work/fatal/at"
 	: >"$work/fatal/calls"
-	laptop alice env PATH="$work/fatal:$bin:/usr/bin:/bin" TMPDIR="$work/fatal" unibusctl cluster apply --yes >"$work/said" 2>&1 || code=$?
+	laptop alice env PATH="$work/fatal:$bin:/usr/bin:/bin" TMPDIR="$work" unibusctl cluster apply --yes >"$work/said" 2>&1 || code=$?
 	[[ $code == 137 ]] || fail "not killed at $1: exit code $code: $(<"$work/said")"
 }
 

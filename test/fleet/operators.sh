@@ -39,10 +39,9 @@ state_of() {
 	done
 }
 
-# install_cluster: Alice installs by the single steps, without a flag that has a default.
-install_cluster() {
-	laptop alice true
-	cat >"$work/alice/cluster/nodes.env" <<-END
+write_inventory() {
+	laptop "$1" true
+	cat >"$work/$1/cluster/nodes.env" <<-END
 		UNIBUS_CLUSTER=fleet
 		ROUTE_NETWORK=private
 		NODE_1="n1 ssh=root@10.77.0.1 public=10.77.0.1 private=10.88.0.1"
@@ -50,6 +49,11 @@ install_cluster() {
 		NODE_3="n3 ssh=deploy@10.77.0.3 public=10.77.0.3 private=10.88.0.3"
 		ACCOUNT_1="shop disk=1GB"
 	END
+}
+
+# install_cluster: Alice installs by the single steps, without a flag that has a default.
+install_cluster() {
+	write_inventory alice
 	ends 0 alice config init --dir secrets
 	ends 0 alice pki init --dir pki --inventory nodes.env
 	ends 1 alice cluster apply --yes

@@ -59,7 +59,7 @@ raises_level() {
 	! grep -qsxF "$(grep 'NewestLevel = ' "$repo/bus/stream/level.go")" "$(older "$FLEET_FROM")/tree/bus/stream/level.go"
 }
 
-# forward: the section "Upgrade".
+# forward: the section "Upgrade", in single steps.
 forward() {
 	local n verb
 	says Upgrade apt-get
@@ -77,6 +77,18 @@ forward() {
 		! raises_level || fail "the status does not remind of the end"
 	fi
 	step "every node runs this release: $verb"
+}
+
+# forward_at_once: the same section, with its one command.
+forward_at_once() {
+	local n
+	says Upgrade apt-get
+	desk "$line"
+	for n in 1 2 3; do node "$n" "$line"; done
+	says Upgrade 'unibusctl cluster apply'
+	desk "$line --yes"
+	desk "$line --check"
+	step "every node runs this release: cluster apply"
 }
 
 # back PACKAGE: the section "Go back".
@@ -142,7 +154,7 @@ upgrade() {
 	give "$package"
 	forward
 	back "${old##*/}"
-	forward
+	forward_at_once
 	says Finish 'unibusctl cluster rollout finish --yes'
 	desk "$line"
 	cp "$work/said" "$work/seen"

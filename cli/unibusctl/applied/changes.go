@@ -1,6 +1,7 @@
 package applied
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -117,9 +118,15 @@ func describeSetting(key, before, after string) (Effect, string) {
 	return Alters, "change " + text
 }
 
+// generatedMaxPayload is the value in the generated nats-server.conf.
+const generatedMaxPayload = "1MB"
+
 func describeNATSConf(before, after string) (Effect, string) {
 	was := parsePairs(strings.Split(before, "\n"))
 	is := parsePairs(strings.Split(after, "\n"))
+	for _, settings := range []Items{was, is} {
+		settings["max_payload"] = cmp.Or(settings["max_payload"], generatedMaxPayload)
+	}
 	isRaised, text := compareValues(was, is)
 	isNoLimit := func(key Item) bool { return !strings.HasPrefix(string(key), "max_") }
 	switch {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -32,9 +33,9 @@ func (d *deployment) readDirectory(sources Sources, programs []nodes.File) (err 
 		items[applied.Key.Item(name)] = digest
 	}
 	for _, name := range d.inventory.Backup.Secrets {
-		secret, err := bus.ReadSecret(filepath.Join(sources.Secrets, "offsite", name))
+		secret, err := os.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name))
 		if err != nil {
-			return err
+			return fmt.Errorf("read a file of BACKUP_SECRETS: %w", err)
 		}
 		// It may be a password, which nobody must be able to guess from the seen file.
 		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secrets["xkey"]...))

@@ -7,6 +7,7 @@ set -eu
 
 base=/var/lib/unibus-deploy
 incoming=$base/incoming
+# shellcheck disable=SC2034 # the scripts beside this one use it
 volatile=$(echo "$base" | sed 's|^/var/lib/|/run/|') # also works on a full disk
 self=/etc/unibus/node.env
 etc=${self%/*}
@@ -308,7 +309,7 @@ report() {
 			# The check compares contents, not times: after a rollback or a new
 			# installation of the same package the file is newer, but the same.
 			program=$(readlink "/proc/$pid/exe")
-			[ "$(sum "/proc/$pid/exe")" = "$(sum "${program% (deleted)}" 2>/dev/null)" ] || old=program
+			[ "$program" = "${program% (deleted)}" ] || [ "$(sum "/proc/$pid/exe")" = "$(sum "${program% (deleted)}" 2>/dev/null)" ] || old=program
 			[ "$old" = no ] || echo "replaced unibus-$unit"
 			# The unit may have more variables, from systemctl edit.
 			env=/etc/unibus/$unit.env

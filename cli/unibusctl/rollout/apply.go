@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/applied"
 	"unibus.internal/cli/unibusctl/deploy"
 	"unibus.internal/cli/unibusctl/nodes"
@@ -195,11 +196,7 @@ func (a *Application) reload(ctx context.Context, s Step) error {
 		}
 	}
 	a.Infof("%s: reload", h.Name)
-	output, err := h.Run(ctx, "reload")
-	if err != nil {
-		return err
-	}
-	if err := a.waitForDigest(ctx, h, output.Get("config")); err != nil || s.isDown {
+	if err := a.loadFiles(ctx, h); err != nil || s.isDown {
 		return err
 	}
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
@@ -224,11 +221,33 @@ func (a *Application) changes(kind applied.Kind, effect applied.Effect) bool {
 	return slices.ContainsFunc(a.Plan.Changes, func(c applied.Change) bool { return c.Item.Kind() == kind && c.Effect == effect })
 }
 
-func (a *Application) waitForDigest(ctx context.Context, h *nodes.Host, digest string) error {
+// loadFiles reloads a server, and waits until it reports the configuration on its disk.
+func (a *Application) loadFiles(ctx context.Context, h *nodes.Host) error {
+	reach := a.endpoints
+	reach.NATS = []string{h.NATSURL()}
+	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	nc, err := reach.DialSys(dialCtx) // beforehand, because a reload refuses the logins that it interrupts
+	cancel()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	readVarz := func() (sys.Varz, error) {
+		if !nc.IsConnected() {
+			return reach.VarzOf(ctx, h.Node)
+		}
+		ctx, cancel := context.WithTimeout(ctx, reloadTimeout/3)
+		defer cancel()
+		return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
+	}
+	output, err := h.Run(ctx, "reload")
+	if err != nil {
+		return err
+	}
 	for deadline := a.Now().Add(reloadTimeout); ; {
-		varz, err := a.endpoints.VarzOf(ctx, h.Node)
+		varz, err := readVarz()
 		switch {
-		case err == nil && configDigest(varz) == digest:
+		case err == nil && configDigest(varz) == output.Get("config"):
 			return nil
 		case a.Now().Before(deadline):
 		case err != nil:

@@ -1,0 +1,23 @@
+package fleet
+
+import (
+	"testing"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+func TestFleetOfSeveralOperators(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply")
+}
+
+func TestFleetFinishesKilledApply(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-killed")
+}
+
+func TestFleetUpgradesByApply(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-upgrade")
+}
