@@ -59,6 +59,8 @@ func troubleItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
 		item.Urgent = false // anybody can cause such a refusal
 		item.What = fmt.Sprintf("a client at %s was refused %s: %s", t.Address, when, t.Summary)
 		item.Next = "unibusctl conn problems"
+	case t.IsLockedOut && now.Sub(t.Last) >= time.Minute:
+		item.What = fmt.Sprintf("%s was refused%s %s, and has not connected since: %s", t.Handle, place, when, t.Summary)
 	default:
 		item.What = fmt.Sprintf("%s was refused%s %s: %s", t.Handle, place, when, t.Summary)
 	}
@@ -80,6 +82,9 @@ func removalItem(r streamaudit.Removal, by bus.Handle, now time.Time) bus.Attent
 func describeAge(d time.Duration) string {
 	if d < time.Minute {
 		return fmt.Sprintf("%ds ago", max(0, int(d.Seconds())))
+	}
+	if d >= 2*time.Hour {
+		return fmt.Sprintf("%dh ago", int(d.Hours()))
 	}
 	return fmt.Sprintf("%dm ago", int(d.Minutes()))
 }

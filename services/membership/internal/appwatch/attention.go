@@ -33,8 +33,8 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 			if !visible[s.Account] || !condition.NeedsAttention() {
 				continue
 			}
-			if s.Condition == condition {
-				items = append(items, streamItem(s))
+			if slices.Contains(s.Faults, condition) {
+				items = append(items, streamItem(s, condition))
 			}
 			// An unavailable consumer gets no item: the health of the nodes already reports the cause.
 			if consumers := faulty[fault{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
@@ -45,7 +45,7 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
 		items = append(items, accountItems(name, f.accounts[name], w.cfg.Reservations(name))...)
 	}
-	return items, f.coverage(visible)
+	return items, f.coverage(v, visible)
 }
 
 func fullName(account bus.AppAccount, stream string) string { return string(account) + "/" + stream }
@@ -54,10 +54,38 @@ func showCommand(account bus.AppAccount, stream string) string {
 	return bus.Command("unibusctl stream show %s", fullName(account, stream))
 }
 
-func streamItem(s *bus.AppStreamInfo) bus.AttentionItem {
+func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem {
 	item := bus.AttentionItem{Account: s.Account, Stream: s.Name, Next: showCommand(s.Account, s.Name), Urgent: true}
 	name := "Stream " + bus.ShellQuote(fullName(s.Account, s.Name))
-	switch s.Condition {
+	switch fault {
+	case bus.AppLosing:
+		item.Kind = bus.AttentionStreamLosing
+		item.What = fmt.Sprintf("%s loses jobs that no consumer matches: retention has removed at least %d.", name, s.Lost)
+	case appRestoring:
+		item.Kind = attentionStreamRestoring
+		item.What = name + " takes no messages, because a restore has not finished it."
+	case bus.AppUnmatched:
+		item.Kind = bus.AttentionStreamUnmatched
+		item.What = fmt.Sprintf("%s has jobs that no consumer matches: at least %d.", name, s.Unmatched)
+	case bus.AppConsumerVanished:
+		item.Kind = bus.AttentionConsumerVanished
+		item.Consumer = s.Vanished[0].Name
+		item.Urgent = s.Retention == "interest"
+		item.What = describeVanished(s)
+	case bus.AppSilent:
+		o := originWith(s, fault)
+		item.Kind = bus.AttentionStreamSilent
+		item.What = fmt.Sprintf("%s has heard nothing from its origin %s for %s.", name, bus.ShellQuote(o.Name),
+			formatMinutes(s.MeasuredAt.Sub(o.SilentSince)))
+	case bus.AppDiverged:
+		item.Kind = bus.AttentionStreamDiverged
+		item.What = fmt.Sprintf("%s is no true mirror: its origin %s was created again, and it skips the sequence numbers that it had.",
+			name, bus.ShellQuote(originWith(s, fault).Name))
+	case bus.AppBehind:
+		o := originWith(s, fault)
+		item.Kind = bus.AttentionStreamBehind
+		item.Urgent = false
+		item.What = fmt.Sprintf("%s falls behind its origin %s: %d messages are still to be copied.", name, bus.ShellQuote(o.Name), o.Lag)
 	case bus.AppFull:
 		item.Kind = bus.AttentionStreamFull
 		item.What = name + " is full, and refuses new messages."
@@ -69,6 +97,9 @@ func streamItem(s *bus.AppStreamInfo) bus.AttentionItem {
 			then = "discards messages that nobody has consumed"
 		}
 		item.What = fmt.Sprintf("%s is %d%% full. At its limit it %s.", name, s.PercentFull, then)
+		if s.Kind == bus.AppObjectStore {
+			item.What = fmt.Sprintf("%s is %d%% full, and refuses each object that is larger than the rest.", name, s.PercentFull)
+		}
 	default:
 		item.Kind = bus.AttentionStreamUnavailable
 		item.What = name + " is unavailable: it has no leader."
@@ -79,6 +110,43 @@ func streamItem(s *bus.AppStreamInfo) bus.AttentionItem {
 	return item
 }
 
+// originWith returns the first origin of s that has the condition.
+func originWith(s *bus.AppStreamInfo, condition bus.AppCondition) bus.AppOrigin {
+	for _, o := range s.Origins {
+		if o.Condition == condition {
+			return o
+		}
+	}
+	return bus.AppOrigin{}
+}
+
+func describeVanished(s *bus.AppStreamInfo) string {
+	v := s.Vanished[0]
+	text := fmt.Sprintf("Consumer %s of %s vanished %s ago, with a backlog of %d", bus.ShellQuote(v.Name),
+		bus.ShellQuote(fullName(s.Account, s.Name)), formatMinutes(max(time.Minute, s.MeasuredAt.Sub(v.LastSeenAt))), v.Backlog)
+	if s.Retention == "interest" {
+		text += ", which the stream does not keep for it"
+	}
+	if len(s.Vanished) > 1 {
+		text += ". Others have vanished too"
+	}
+	return text + "."
+}
+
+func describeLosses(c *consumerRecord) string {
+	var ways []string
+	if c.GivenUp > 0 {
+		ways = append(ways, fmt.Sprintf("it has given up at least %d at its max_deliver", c.GivenUp))
+	}
+	if c.Expired > 0 {
+		ways = append(ways, fmt.Sprintf("retention has removed at least %d before it acknowledged them", c.Expired))
+	}
+	if unread := excess(c.Lost, c.GivenUp+c.Expired); unread > 0 {
+		ways = append(ways, fmt.Sprintf("retention has removed at least %d before it read them", unread))
+	}
+	return strings.Join(ways, "; ")
+}
+
 // consumersItem describes consumers of one stream that have the same condition. consumers must be sorted with the worst first.
 func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 	c := consumers[0]
@@ -87,7 +155,7 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 	switch c.Condition {
 	case bus.AppLosing:
 		item.Kind = bus.AttentionConsumerLosing
-		fault = fmt.Sprintf("loses messages: retention has removed at least %d before it read them", c.Lost)
+		fault = "loses messages: " + describeLosses(c)
 	case bus.AppStalled:
 		item.Kind = bus.AttentionConsumerStalled
 		fault = fmt.Sprintf("is stalled: %d pending, %d unacknowledged, and no progress for %s", c.Pending, c.Unacked,
@@ -95,8 +163,9 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 	default:
 		item.Kind = bus.AttentionConsumerBehind
 		item.Urgent = false
-		fault = fmt.Sprintf("falls behind: its backlog has grown from %d to %d in %s", c.Growth.From, c.backlog(),
-			formatMinutes(c.MeasuredAt.Sub(c.Growth.Since)))
+		from, since := c.Growth.beginning()
+		fault = fmt.Sprintf("falls behind: its pending messages have grown from %d to %d in %s", from, c.Pending,
+			formatMinutes(c.MeasuredAt.Sub(since)))
 	}
 	item.What = fmt.Sprintf("Consumer %s of %s %s.", bus.ShellQuote(c.Name), bus.ShellQuote(fullName(c.Account, c.Stream)), fault)
 	if len(consumers) > 1 {

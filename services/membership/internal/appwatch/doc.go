@@ -4,8 +4,9 @@
 // server. Each node reads its own server in the background, with a bound on size, and sends what it leads to the other nodes.
 // Requests and scrapes use the merged copy, which says how old it is.
 //
-// A consumer's record contains what is needed to judge its next reading. So all nodes show the same verdict, and it survives a
-// change of the leader and the restart of a node. Nothing is stored on disk.
+// The record of a stream or consumer contains what is needed to judge its next reading. So all nodes show the same verdict, and it
+// survives a change of the leader and the restart of a node. Nothing is stored on disk.
 //
-// Subjects, filters, descriptions and metadata are never decoded, so no response can contain them.
+// Subjects, filters and descriptions are never decoded, and of the metadata only unibus's keys (intent.go), so no response can contain
+// them.
 package appwatch

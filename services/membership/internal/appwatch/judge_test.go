@@ -20,6 +20,7 @@ func newStream() *serverStream {
 func newConsumer(name string) *serverConsumer {
 	c := &serverConsumer{Name: name, Created: start, Group: jsapi.Cluster{Leader: "n1"}}
 	c.Config.AckWait = 30 * time.Second
+	c.Config.AckPolicy = "explicit"
 	return c
 }
 
@@ -35,6 +36,7 @@ func (sc *scene) publish(all, matching uint64) {
 	sc.s.State.LastSeq += all
 	sc.s.State.Messages += all
 	sc.c.Pending += matching
+	sc.c.Config.Filter = sc.c.Config.Filter || matching < all
 }
 
 // keep removes all but the newest messages, of which the consumer has yet to read pending.
@@ -51,9 +53,49 @@ func (sc *scene) finish(n uint64) {
 	sc.c.AckFloor = sc.c.Delivered
 }
 
+// take publishes messages, and delivers them at once.
+func (sc *scene) take(n uint64) {
+	sc.publish(n, n)
+	sc.c.Pending -= n
+	sc.c.Unacked += int(n)
+	sc.c.Delivered = serverPosition{sc.c.Delivered.Deliveries + n, sc.s.State.LastSeq, sc.now}
+}
+
+// giveUp publishes messages that fail three times.
+func (sc *scene) giveUp(n uint64) {
+	sc.c.Config.MaxDeliver = 3
+	sc.take(n)
+	sc.c.Delivered.Deliveries += 2 * n
+	sc.c.Unacked -= int(n)
+	sc.c.Redelivered += int(n)
+}
+
+// bursts publishes once a minute, and finishes some messages at each reading.
+func bursts(size, finished uint64) func(*scene) {
+	return func(sc *scene) {
+		if sc.now.Second() == 10 {
+			sc.publish(size, size)
+		}
+		sc.finish(finished)
+	}
+}
+
+// settleAt shows all messages as acknowledged at one time, once the stream has removed them.
+func settleAt(acked, removed time.Duration) func(*scene) {
+	return func(sc *scene) {
+		if sc.now.Sub(start) > removed {
+			sc.keep(0, 0)
+			sc.c.Unacked = 0
+			sc.c.AckFloor = sc.c.Delivered
+			sc.c.AckFloor.At = start.Add(acked)
+		}
+	}
+}
+
 func TestConsumerConditions(t *testing.T) {
 	waiting := func(sc *scene) { sc.publish(50, 50) }
 	taken := func(sc *scene) { sc.publish(1, 0); sc.c.Unacked, sc.c.Delivered = 1, serverPosition{1, 1, start} }
+	expiring := func(sc *scene) { sc.take(1); sc.s.Config.MaxAge = 45 * time.Second }
 	limited := func(sc *scene) { sc.s.Config.MaxMsgs = 50; sc.publish(50, 50) }
 	for _, tt := range []struct {
 		name        string
@@ -77,11 +119,40 @@ func TestConsumerConditions(t *testing.T) {
 		}, 60, bus.AppStalled, 0},
 		{"acknowledges out of order", waiting, func(sc *scene) { sc.c.AckFloor.At = sc.now }, 600, bus.AppOK, 0},
 		{"its worker has died", taken, nil, 60, bus.AppStalled, 0},
-		{"a long job within its ack wait", func(sc *scene) { taken(sc); sc.c.Config.AckWait = 10 * time.Minute }, nil, 900, bus.AppOK, 0},
+		{"a long job within its ack wait", func(sc *scene) { taken(sc); sc.c.Config.AckWait = 10 * time.Minute }, nil, 590, bus.AppOK, 0},
+		{"a job beyond its ack wait", func(sc *scene) { taken(sc); sc.c.Config.AckWait = 10 * time.Minute }, nil, 600, bus.AppStalled, 0},
+		{"named, and kept for a day", func(sc *scene) { waiting(sc); sc.c.Config.InactiveThreshold = 24 * time.Hour }, nil, 60, bus.AppStalled, 0},
+		{"rests as it has said", func(sc *scene) { waiting(sc); sc.c.Config.Metadata.MaxRest = "15m" }, nil, 890, bus.AppOK, 0},
+		{"rests as its stream has said", func(sc *scene) { waiting(sc); sc.s.Config.Metadata.MaxRest = "1d" }, nil, 890, bus.AppOK, 0},
+		{"rests for longer", func(sc *scene) { waiting(sc); sc.c.Config.Metadata.MaxRest = "15m" }, nil, 900, bus.AppStalled, 0},
+		{"a mistyped rest", func(sc *scene) { waiting(sc); sc.c.Config.Metadata.MaxRest = "15" }, nil, 60, bus.AppStalled, 0},
+		{"delays every message", func(sc *scene) { sc.c.Pulls = 1 }, func(sc *scene) { sc.take(20) }, 600, bus.AppOK, 0},
+		{"a backlog that grows in bursts", nil, bursts(300, 5), 250, bus.AppBehind, 0},
+		{"the same, just before a burst", nil, bursts(300, 5), 600, bus.AppBehind, 0},
+		{"bursts that it nearly works off", nil, bursts(300, 40), 600, bus.AppBehind, 0},
+		{"bursts that it works off", waiting, bursts(300, 50), 600, bus.AppOK, 0},
+		{"gives up every message", nil, func(sc *scene) { sc.giveUp(5) }, 100, bus.AppLosing, 50},
+		{"gives up as many as leave the stream", nil, func(sc *scene) {
+			sc.giveUp(5)
+			sc.keep(20, 0)
+			sc.c.Redelivered = int(sc.s.State.Messages)
+		}, 2000, bus.AppLosing, 1000},
+		{"gave up some before it was watched", func(sc *scene) { sc.giveUp(5); sc.c.Created = start.Add(-time.Hour) }, nil, 100, bus.AppIdle, 0},
+		{"gave up some long ago", func(sc *scene) { sc.giveUp(5) }, nil, 900, bus.AppIdle, 5},
+		{"gives up on purpose", func(sc *scene) { sc.c.Config.Metadata.Losses = "intended" }, func(sc *scene) { sc.giveUp(5) }, 100, bus.AppIdle, 50},
+		{"a burst passes between two readings", func(sc *scene) { limited(sc); sc.finish(50) }, func(sc *scene) {
+			sc.publish(80, 80)
+			sc.keep(50, 50)
+			sc.finish(50)
+		}, 10, bus.AppLosing, 30},
+		{"its job expires", expiring, settleAt(45*time.Second, 45*time.Second), 60, bus.AppLosing, 1},
+		{"its job is done just in time", expiring, settleAt(43*time.Second, 45*time.Second), 60, bus.AppIdle, 0},
+		{"its job is purged", expiring, settleAt(25*time.Second, 25*time.Second), 60, bus.AppIdle, 0},
 		{"a long job in progress", taken, func(sc *scene) { sc.c.Delivered.At = sc.now }, 600, bus.AppOK, 0},
 		{"a message that was put off", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, nil, 600, bus.AppOK, 0},
 		{"fails on each delivery", func(sc *scene) { taken(sc); sc.c.Pulls = 1 }, func(sc *scene) {
 			sc.c.Delivered.Deliveries++
+			sc.c.Redelivered = 1
 			sc.c.Delivered.At = sc.now
 		}, 60, bus.AppStalled, 0},
 		{"retention overtakes it", limited, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 70, bus.AppLosing, 70},
@@ -96,7 +167,7 @@ func TestConsumerConditions(t *testing.T) {
 		{"a loss is forgotten", func(sc *scene) { waiting(sc); sc.s.Config.MaxAge = 10 * time.Second }, func(sc *scene) { sc.keep(0, 0) }, 920, bus.AppIdle, 50},
 		{"a purge", func(sc *scene) { limited(sc); sc.s.Config.MaxAge = time.Hour }, func(sc *scene) { sc.keep(0, 0) }, 20, bus.AppIdle, 0},
 		{"a bucket replaces values", func(sc *scene) { limited(sc); sc.s.Config.MaxPerSubject = 1 }, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppOK, 0},
-		{"paused, and overtaken", func(sc *scene) { limited(sc); sc.c.IsPaused = true }, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppPaused, 30},
+		{"paused, and overtaken", func(sc *scene) { limited(sc); sc.c.IsPaused = true }, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppLosing, 30},
 	} {
 		sc := &scene{newStream(), newConsumer("billing"), start}
 		if tt.first != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"unibus.internal/bus"
@@ -34,7 +35,7 @@ func (f *figures) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.
 	return visible, nil
 }
 
-func (f *figures) coverage(visible map[bus.AppAccount]bool) bus.AppCoverage {
+func (f *figures) coverage(v Visibility, visible map[bus.AppAccount]bool) bus.AppCoverage {
 	c := bus.AppCoverage{Missing: append([]string{}, f.missing...), Incomplete: []bus.AppAccount{}}
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
 		a := f.accounts[name]
@@ -47,9 +48,21 @@ func (f *figures) coverage(visible map[bus.AppAccount]bool) bus.AppCoverage {
 			c.MeasuredAt = a.measuredAt
 		}
 	}
+	c.Revision = f.revision(v)
 	slices.Sort(c.Missing)
 	c.Missing = slices.Compact(c.Missing)
 	return c
+}
+
+// revision names the readings of the accounts that v allows. It is the same on each node that has them, whatever a query selects.
+func (f *figures) revision(v Visibility) string {
+	sum := uint64(0)
+	for name, a := range f.accounts {
+		if v(name) {
+			sum += a.revision
+		}
+	}
+	return strconv.FormatUint(sum, 36)
 }
 
 // selects reports whether q asks for the stream or consumer with this name.
@@ -67,9 +80,9 @@ func isOnPage(q bus.AppFiguresQuery, index int) bool {
 func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamList, error) {
 	f := w.current()
 	visible, err := f.visibleAccounts(v, q)
-	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: f.coverage(visible)}
+	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: f.coverage(v, visible)}
 	if q.Stream == "" && visible[q.Account] {
-		list.History = w.samples.Load().accounts[q.Account]
+		list.History = w.samples.Load().upToNow(q.Account, f)
 	}
 	for _, s := range f.streams {
 		if !visible[s.Account] || !selects(q, s.Name, s.Name) {
@@ -91,7 +104,7 @@ func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamLis
 func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsumerList, error) {
 	f := w.current()
 	visible, err := f.visibleAccounts(v, q)
-	list := bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{}, AppCoverage: f.coverage(visible)}
+	list := bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{}, AppCoverage: f.coverage(v, visible)}
 	for _, c := range f.consumers {
 		if !visible[c.Account] || !selects(q, c.Stream, c.Name) {
 			continue
@@ -99,7 +112,9 @@ func (w *Watcher) Consumers(q bus.AppFiguresQuery, v Visibility) (bus.AppConsume
 		if isOnPage(q, list.Total) {
 			info := c.AppConsumerInfo
 			if q.Stream != "" {
-				info.Backlog = w.samples.Load().backlogs[c.key()]
+				past := w.samples.Load().consumers[c.key()]
+				info.Backlog = past.backlogs.values()
+				info.DeliveryHistory = past.deliveries.values()
 			}
 			list.Consumers = append(list.Consumers, info)
 		}

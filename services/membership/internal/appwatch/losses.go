@@ -1,76 +1,72 @@
 package appwatch
 
-import "time"
+import (
+	"time"
 
-// nats-server does not count the messages that retention removes before a consumer has read them. Nor does a stream's first
-// sequence number prove a loss when it passes a consumer's position, because the consumer's filter may not have matched the removed
-// messages. So a record notes how many messages were pending at one reading. Those that have neither been delivered since, nor can
-// still be in the stream, are lost. That is a lower bound.
+	"unibus.internal/bus"
+)
 
-// lossMemory is how long a consumer counts as losing after a loss.
+// nats-server counts no loss. A message leaves a consumer's backlog unacknowledged in three ways that two readings can show:
+// retention removes it before its delivery (losses_unread.go) or after it (losses_expired.go), or it reaches max_deliver
+// (losses_given_up.go). docs/use/watching.md lists every other way.
+
+// lossMemory is how long a consumer or stream counts as losing after a loss.
 const lossMemory = 15 * time.Minute
 
-// unread describes the messages that were pending for a consumer at one reading.
-type unread struct {
-	Count      uint64    `json:"count"`
-	FirstSeq   uint64    `json:"first_seq"` // of the stream, as are FirstAt and LastSeq
-	FirstAt    time.Time `json:"first_at"`
-	LastSeq    uint64    `json:"last_seq"`
-	Deliveries uint64    `json:"deliveries"`
-	Unacked    int       `json:"unacked"`
-}
-
-// countLosses adds to r.Lost, and sets r.Unread.
+// countLosses sets the counts of lost messages, and what the next reading needs for them.
 func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *consumerRecord) {
-	u := last.Unread
-	// A consumer that was reset has new numbers.
-	isComparable := u.Count > 0 && r.Deliveries >= last.Deliveries && r.Deliveries >= u.Deliveries
-	missing := uint64(0)
-	if isComparable {
-		missing = u.countMissing(s, c)
+	before := last
+	if wasReset := r.Deliveries < last.Deliveries; wasReset {
+		before = &consumerRecord{}
 	}
-	if missing > 0 && s.hasAppliedRetention(u, r.MeasuredAt) {
-		r.Lost += missing
+	unread := max(r.followUnread(s, c, before), r.followPosition(s, c, before))
+	expired := r.followOldest(s, c, before)
+	givenUp := r.followAbandoned(s, c, before)
+	r.Expired = last.Expired + expired
+	r.GivenUp = last.GivenUp + givenUp
+	r.Lost = last.Lost + unread + expired + givenUp
+	r.LostAt = last.LostAt
+	if r.Lost > last.Lost {
 		r.LostAt = r.MeasuredAt
 	}
-	isSettled := missing > 0 || c.Delivered.StreamSeq >= u.LastSeq || s.State.FirstSeq > u.LastSeq
-	// Fewer pending messages than the deliveries explain: some were deleted singly, or the filter has changed.
-	hasShrunk := r.Pending+r.Deliveries < u.Count+u.Deliveries
-	switch {
-	case r.Pending == 0:
-	case isComparable && !isSettled && !hasShrunk:
-		r.Unread = u
-	default:
-		r.Unread = unread{r.Pending, s.State.FirstSeq, s.State.FirstTime, s.State.LastSeq, r.Deliveries, r.Unacked}
-	}
 }
 
-// countMissing returns how many of the messages have left the start of the stream without a delivery.
-func (u unread) countMissing(s *serverStream, c *serverConsumer) uint64 {
-	if s.State.FirstSeq <= u.FirstSeq {
-		return 0
-	}
-	remaining := uint64(0)
-	if s.State.FirstSeq <= u.LastSeq {
-		remaining = u.LastSeq - s.State.FirstSeq + 1
-	}
-	delivered := c.Delivered.Deliveries - u.Deliveries
-	// The pending count can be used only while the consumer is at rest, because it falls before the
-	// replicas have counted a delivery.
-	isAtRest := delivered == 0 && c.Unacked <= u.Unacked
-	if isAtRest && s.State.FirstSeq > c.Delivered.StreamSeq+1 {
-		remaining = min(remaining, c.Pending)
-	}
-	return u.Count - min(u.Count, delivered+remaining)
+// hasAppliedRetention reports whether a limit can have removed messages since the oldest one was from firstAt. If not, the missing
+// messages were purged, deleted or replaced, which somebody has asked for.
+func (s *serverStream) hasAppliedRetention(firstAt, now time.Time) bool {
+	return s.hasAppliedMaxAge(firstAt, now) || s.isPushingOut()
 }
 
-// hasAppliedRetention reports whether a limit of the stream can have removed messages since u. If not, the missing messages were
-// purged. A stream that keeps few messages of each subject, as a bucket does, is meant to replace unread ones.
-func (s *serverStream) hasAppliedRetention(u unread, now time.Time) bool {
-	if s.Config.MaxPerSubject > 0 {
+func (s *serverStream) hasAppliedMaxAge(firstAt, now time.Time) bool {
+	isBucket := streamKind(s.Name) != bus.AppPlainStream // its values are meant to expire
+	if isBucket || s.Config.MaxAge <= 0 || now.Sub(firstAt) < s.Config.MaxAge {
 		return false
 	}
-	haveExpired := s.Config.MaxAge > 0 && now.Sub(u.FirstAt) >= s.Config.MaxAge
-	isPushingOut := s.Config.Discard == "old" && (s.isAtLimit() || s.percentFull() > nearlyFullPercent)
-	return haveExpired || isPushingOut
+	return !s.isReplacing() || s.isAboutToExpire(s.removedUpTo(), now)
 }
+
+func (s *serverStream) isPushingOut() bool {
+	isFull := s.isAtLimit() || s.percentFull() > nearlyFullPercent
+	return isFull && s.Config.Discard == "old" && !s.isReplacing()
+}
+
+// isReplacing reports whether the stream keeps few messages of each subject, and so is meant to replace unread ones.
+func (s *serverStream) isReplacing() bool {
+	return s.Config.MaxPerSubject > 0 && !s.Config.RefusesPerSubject
+}
+
+// removedUpTo returns a time by which all messages before the first one were published.
+func (s *serverStream) removedUpTo() time.Time {
+	if s.State.Messages == 0 {
+		return s.State.LastTime
+	}
+	return s.State.FirstTime
+}
+
+// isAboutToExpire reports whether max_age removes a message by the next reading, if it has not done so yet.
+func (s *serverStream) isAboutToExpire(publishedAt, now time.Time) bool {
+	return s.Config.MaxAge > 0 && now.Sub(publishedAt) >= s.Config.MaxAge-readInterval
+}
+
+// countHeldUpTo returns how many messages up to a sequence number the stream can still have.
+func (s *serverStream) countHeldUpTo(seq uint64) uint64 { return excess(seq+1, s.State.FirstSeq) }

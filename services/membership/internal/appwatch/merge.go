@@ -2,8 +2,8 @@ package appwatch
 
 import (
 	"cmp"
-	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -35,20 +35,23 @@ type figures struct {
 	accounts  map[bus.AppAccount]*accountFigures
 	streams   []*bus.AppStreamInfo // the worst first, as are the consumers
 	consumers []*consumerRecord
-	byKey     map[consumerKey]*consumerRecord
 	missing   []string
+
+	byKey        map[consumerKey]*consumerRecord // as their leaders have read them
+	streamsByKey map[streamKey]*streamRecord
 }
 
 type accountFigures struct {
 	limits, usage bus.AppAccountLimits
 	measuredAt    time.Time // of the oldest current reading
+	revision      uint64    // the sum of the times of the current readings
 	isIncomplete  bool
 	unreadOn      []string // current nodes whose reading has not arrived
 }
 
 // merge combines the reports of all nodes, which are sorted by name.
-func merge(reports []nodeReport) *figures {
-	f := &figures{accounts: map[bus.AppAccount]*accountFigures{}, byKey: map[consumerKey]*consumerRecord{}}
+func merge(reports []nodeReport, now time.Time) *figures {
+	f := &figures{accounts: map[bus.AppAccount]*accountFigures{}}
 	var current, outdated []nodeReport
 	for _, r := range reports {
 		if r.isCurrent {
@@ -61,9 +64,11 @@ func merge(reports []nodeReport) *figures {
 	}
 	streams := f.mergeStreams(current, outdated)
 	f.mergeConsumers(current, outdated, streams)
+	f.streamsByKey = streams
 	f.addUp(streams)
-	f.streams = slices.SortedFunc(maps.Values(streams), compareStreams)
-	f.consumers = slices.SortedFunc(maps.Values(f.byKey), compareConsumers)
+	f.addFaults(current, now)
+	slices.SortFunc(f.streams, compareStreams)
+	slices.SortFunc(f.consumers, compareConsumers)
 	return f
 }
 
@@ -82,6 +87,7 @@ func (f *figures) addAccounts(r nodeReport) {
 		}
 		a.usage.Disk = max(a.usage.Disk, read.Disk)
 		a.usage.Memory = max(a.usage.Memory, read.Memory)
+		a.revision += uint64(read.At.UnixNano())
 		a.isIncomplete = a.isIncomplete || read.IsIncomplete
 		if a.measuredAt.IsZero() || read.At.Before(a.measuredAt) {
 			a.measuredAt = read.At
@@ -102,13 +108,13 @@ func (f *figures) eachReading(reports []nodeReport, do func(node string, r *read
 
 // mergeStreams takes each stream from its leader, or else from another replica. A stream that only outdated reports have is
 // unavailable, unless a current node should have it too: then it was deleted.
-func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*bus.AppStreamInfo {
-	streams := map[streamKey]*bus.AppStreamInfo{}
+func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*streamRecord {
+	streams := map[streamKey]*streamRecord{}
 	ranks := map[streamKey]int{}
 	f.eachReading(current, func(node string, r *reading) {
 		for _, s := range r.Streams {
 			key := streamKey{s.Account, s.Name}
-			rank := replicaRank(s, node)
+			rank := replicaRank(s.Leader, node)
 			isNewer := rank == ranks[key] && s.MeasuredAt.After(streams[key].MeasuredAt)
 			if rank > ranks[key] || isNewer {
 				streams[key], ranks[key] = &s, rank
@@ -130,8 +136,8 @@ func (f *figures) mergeStreams(current, outdated []nodeReport) map[streamKey]*bu
 }
 
 // replicaRank says how much node knows about a stream: most as its leader, and least if it knows no leader. The result is above 0.
-func replicaRank(s bus.AppStreamInfo, node string) int {
-	switch s.Leader {
+func replicaRank(leader, node string) int {
+	switch leader {
 	case node:
 		return 3
 	case "":
@@ -142,7 +148,10 @@ func replicaRank(s bus.AppStreamInfo, node string) int {
 
 // mergeConsumers takes the newest record of each consumer. From an outdated report it takes only durable consumers: those that no
 // other node can know, and those whose new leader may not have reported yet.
-func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*bus.AppStreamInfo) {
+func (f *figures) mergeConsumers(current, outdated []nodeReport, streams map[streamKey]*streamRecord) {
+	count := 0
+	f.eachReading(current, func(_ string, r *reading) { count += len(r.Consumers) })
+	f.byKey = make(map[consumerKey]*consumerRecord, count)
 	f.eachReading(current, func(_ string, r *reading) {
 		for _, c := range r.Consumers {
 			if key := c.key(); streams[key.streamKey] != nil && c.supersedes(f.byKey[key]) {
@@ -173,10 +182,16 @@ func (r *consumerRecord) supersedes(other *consumerRecord) bool {
 	return r.MeasuredAt.Equal(other.MeasuredAt) && other.Leader == ""
 }
 
-// addUp counts the consumers of each stream, and the streams of each account.
-func (f *figures) addUp(streams map[streamKey]*bus.AppStreamInfo) {
+// addUp lists and counts the consumers of each stream, and the streams of each account.
+func (f *figures) addUp(streams map[streamKey]*streamRecord) {
+	f.consumers = make([]*consumerRecord, 0, len(f.byKey))
 	for key, c := range f.byKey {
 		s := streams[key.streamKey]
+		if c.Pending > s.Messages { // they were read at different moments
+			c = new(*c)
+			c.Pending = s.Messages
+		}
+		f.consumers = append(f.consumers, c)
 		s.Consumers++
 		if c.Durable {
 			s.MaxPending = max(s.MaxPending, c.Pending)
@@ -192,6 +207,7 @@ func (f *figures) addUp(streams map[streamKey]*bus.AppStreamInfo) {
 		}
 	}
 	for key, s := range streams {
+		f.streams = append(f.streams, &s.AppStreamInfo)
 		if a := f.accounts[key.account]; a != nil {
 			a.usage.Streams++
 			a.usage.Consumers = max(a.usage.Consumers, s.Consumers)
@@ -199,9 +215,28 @@ func (f *figures) addUp(streams map[streamKey]*bus.AppStreamInfo) {
 	}
 }
 
+// addFaults completes the conditions of the streams with what needs the readings of all nodes.
+func (f *figures) addFaults(current []nodeReport, now time.Time) {
+	for _, r := range current {
+		for account, reported := range r.Accounts {
+			if reported.Reading != nil {
+				f.addNotices(account, reported.Reading.Notices)
+			}
+		}
+	}
+	for _, s := range f.streamsByKey {
+		f.keepCurrentNotices(s, now)
+		s.Origins = s.listOrigins(f.streamsByKey)
+		if s.Faults = s.listFaults(); len(s.Faults) > 0 {
+			s.Condition = s.Faults[0]
+		}
+	}
+}
+
 // conditionOrder has the worst condition first.
 var conditionOrder = []bus.AppCondition{
-	bus.AppLosing, bus.AppFull, bus.AppUnavailable, bus.AppStalled, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
+	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppDiverged, bus.AppSilent, bus.AppStalled, bus.AppUnmatched,
+	bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
 }
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }
@@ -228,9 +263,23 @@ func compareStreams(a, b *bus.AppStreamInfo) int {
 		cmp.Compare(a.Account, b.Account), cmp.Compare(a.Name, b.Name))
 }
 
+// compareConsumers stops at the first difference, because it sorts many thousands for each merge.
 func compareConsumers(a, b *consumerRecord) int {
-	if order := cmp.Or(cmp.Compare(conditionRank(a.Condition), conditionRank(b.Condition)), cmp.Compare(b.backlog(), a.backlog())); order != 0 {
-		return order
+	switch {
+	case a.Condition != b.Condition:
+		return cmp.Compare(conditionRank(a.Condition), conditionRank(b.Condition))
+	case a.backlog() != b.backlog():
+		return cmp.Compare(b.backlog(), a.backlog())
 	}
-	return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Name, b.Name))
+	return compareNames(a, b)
+}
+
+func compareNames(a, b *consumerRecord) int {
+	switch {
+	case a.Account != b.Account:
+		return cmp.Compare(a.Account, b.Account)
+	case a.Stream != b.Stream:
+		return strings.Compare(a.Stream, b.Stream)
+	}
+	return strings.Compare(a.Name, b.Name)
 }

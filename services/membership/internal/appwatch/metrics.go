@@ -15,6 +15,7 @@ import (
 const (
 	maxExportedStreams   = 100
 	maxExportedConsumers = 200
+	maxExportedVanished  = 50
 )
 
 func streamDesc(name, help string, labels ...string) *prometheus.Desc {
@@ -27,13 +28,14 @@ var (
 	storedDesc     = streamDesc("unibus_app_stream_stored_total", "Messages that a stream has ever stored: its last sequence number.")
 	fillDesc       = streamDesc("unibus_app_stream_fill_ratio", "How full a stream is, by max_bytes or max_msgs; 0 without these limits.")
 	maxPendingDesc = streamDesc("unibus_app_stream_max_pending", "Pending messages of that durable consumer of a stream that has the most.")
-	conditionDesc  = streamDesc("unibus_app_stream_condition", "1 if a stream is full, nearly_full or unavailable.", "condition")
+	conditionDesc  = streamDesc("unibus_app_stream_condition", "1 if a stream has this fault. Only full, nearly_full and unavailable are 0 otherwise.", "condition")
 	faultyDesc     = streamDesc("unibus_app_stream_faulty_consumers", "Durable consumers of a stream that are losing, stalled or behind.", "condition")
 
-	pendingDesc     = streamDesc("unibus_app_consumer_pending", "Messages that a durable consumer has not delivered yet.", "consumer")
-	unackedDesc     = streamDesc("unibus_app_consumer_unacked", "Delivered messages that are not acknowledged.", "consumer")
-	redeliveredDesc = streamDesc("unibus_app_consumer_redelivered", "Unacknowledged messages that were delivered more than once.", "consumer")
-	lostDesc        = streamDesc("unibus_app_consumer_lost_total", "At least so many messages were removed by retention before they were read.", "consumer")
+	pendingDesc           = streamDesc("unibus_app_consumer_pending", "Messages that a durable consumer has not delivered yet.", "consumer")
+	unackedDesc           = streamDesc("unibus_app_consumer_unacked", "Delivered messages that are not acknowledged.", "consumer")
+	redeliveredDesc       = streamDesc("unibus_app_consumer_redelivered", "Unacknowledged messages that were delivered more than once.", "consumer")
+	lostDesc              = streamDesc("unibus_app_consumer_lost_total", "At least so many messages were given up, or removed by retention unfinished.", "consumer")
+	consumerConditionDesc = streamDesc("unibus_app_consumer_condition", "1 while a durable consumer has this fault, and absent otherwise.", "consumer", "condition")
 
 	omittedDesc = prometheus.NewDesc("unibus_app_account_omitted",
 		"Streams or durable consumers of an application account that have no series, because it has too many.", []string{"app_account", "kind"}, nil)
@@ -47,7 +49,7 @@ var (
 func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
 	for _, desc := range []*prometheus.Desc{
 		messagesDesc, bytesDesc, storedDesc, fillDesc, maxPendingDesc, conditionDesc, faultyDesc,
-		pendingDesc, unackedDesc, redeliveredDesc, lostDesc, omittedDesc, ageDesc, incompleteDesc,
+		pendingDesc, unackedDesc, redeliveredDesc, lostDesc, consumerConditionDesc, omittedDesc, ageDesc, incompleteDesc,
 	} {
 		to <- desc
 	}
@@ -73,6 +75,7 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	for name, a := range f.accounts {
 		out.streams(name, streams[name])
 		out.consumers(name, consumers[name])
+		out.vanished(name, streams[name])
 		out.gauge(incompleteDesc, oneIf(a.isIncomplete || len(a.unreadOn) > 0 || len(f.missing) > 0), string(name))
 		if !a.measuredAt.IsZero() {
 			out.gauge(ageDesc, max(0, w.cfg.Now().Sub(a.measuredAt).Seconds()), string(name))
@@ -101,8 +104,11 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 		e.counter(storedDesc, s.LastSeq, account, stream)
 		e.gauge(fillDesc, float64(s.PercentFull)/100, account, stream)
 		e.gauge(maxPendingDesc, float64(s.MaxPending), account, stream)
-		for _, condition := range []bus.AppCondition{bus.AppFull, bus.AppNearlyFull, bus.AppUnavailable} {
-			e.gauge(conditionDesc, oneIf(s.Condition == condition), account, stream, string(condition))
+		for _, condition := range conditionOrder {
+			isAlwaysExported := condition == bus.AppFull || condition == bus.AppNearlyFull || condition == bus.AppUnavailable
+			if hasFault := slices.Contains(s.Faults, condition); hasFault || isAlwaysExported {
+				e.gauge(conditionDesc, oneIf(hasFault), account, stream, string(condition))
+			}
 		}
 		e.gauge(faultyDesc, float64(s.LosingConsumers), account, stream, string(bus.AppLosing))
 		e.gauge(faultyDesc, float64(s.StalledConsumers), account, stream, string(bus.AppStalled))
@@ -115,7 +121,10 @@ func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 	account := string(name)
 	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
 	slices.SortFunc(durable, func(a, b *consumerRecord) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Name, b.Name))
+		if a.Condition != b.Condition && rank(a) != rank(b) {
+			return cmp.Compare(rank(a), rank(b))
+		}
+		return compareNames(a, b)
 	})
 	exported := durable[:min(len(durable), maxExportedConsumers)]
 	e.gauge(omittedDesc, float64(len(durable)-len(exported)), account, "consumers")
@@ -125,6 +134,23 @@ func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 		e.gauge(unackedDesc, float64(c.Unacked), labels...)
 		e.gauge(redeliveredDesc, float64(c.Redelivered), labels...)
 		e.counter(lostDesc, c.Lost, labels...)
+		if c.Condition.NeedsAttention() {
+			e.gauge(consumerConditionDesc, 1, append(labels, string(c.Condition))...)
+		}
+		if c.Condition == bus.AppLosing && !c.StalledSince.IsZero() {
+			e.gauge(consumerConditionDesc, 1, append(labels, string(bus.AppStalled))...)
+		}
+	}
+}
+
+// vanished exports the vanished consumers of an account, up to maxExportedVanished.
+func (e exporter) vanished(name bus.AppAccount, streams []*bus.AppStreamInfo) {
+	left := maxExportedVanished
+	for _, s := range streams {
+		for _, v := range s.Vanished[:min(len(s.Vanished), left)] {
+			e.gauge(consumerConditionDesc, 1, string(name), labelOf(s.Name), labelOf(v.Name), "vanished")
+			left--
+		}
 	}
 }
 

@@ -25,12 +25,13 @@ const (
 
 // reading is what one node has read of one account. It never changes once it is made.
 type reading struct {
-	At           time.Time           `json:"at"`
-	IsIncomplete bool                `json:"incomplete,omitzero"`
-	Disk         int64               `json:"disk"`
-	Memory       int64               `json:"memory"`
-	Streams      []bus.AppStreamInfo `json:"streams"`   // the streams of which this node has a replica
-	Consumers    []*consumerRecord   `json:"consumers"` // the consumers that this node leads or has just led, and those without a leader
+	At           time.Time         `json:"at"`
+	IsIncomplete bool              `json:"incomplete,omitzero"`
+	Disk         int64             `json:"disk"`
+	Memory       int64             `json:"memory"`
+	Streams      []streamRecord    `json:"streams"`   // the streams of which this node has a replica
+	Consumers    []*consumerRecord `json:"consumers"` // the consumers that this node leads or has just led, and those without a leader
+	Notices      []notice          `json:"notices,omitempty"`
 }
 
 // accountReader reads one account from the node's own server.
@@ -45,9 +46,8 @@ type accountReader struct {
 	consumersDueAt, allDueAt time.Time // when to ask again after a response that was too large
 }
 
-// readIfDue returns a new reading of the account, or nil if the last reading is still valid. history has the newest
-// record of each consumer.
-func (a *accountReader) readIfDue(ctx context.Context, history map[consumerKey]*consumerRecord) *reading {
+// readIfDue returns a new reading of the account, or nil if the last reading is still valid.
+func (a *accountReader) readIfDue(ctx context.Context, h *history) *reading {
 	began := a.now()
 	if began.Before(a.dueAt) {
 		return nil
@@ -57,7 +57,7 @@ func (a *accountReader) readIfDue(ctx context.Context, history map[consumerKey]*
 	a.dueAt = began.Add(min(restFactor*a.now().Sub(began), maxReadInterval) - readInterval/2)
 	switch {
 	case err == nil:
-		a.last = a.interpret(held, history, began)
+		a.last = a.interpret(held, h, began)
 		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
 	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // keep the last reading, whose time shows its age
 		return nil
@@ -88,8 +88,9 @@ func (a *accountReader) fetch(ctx context.Context) (held serverAccount, isComple
 	return serverAccount{}, false, nil
 }
 
-func (a *accountReader) interpret(held serverAccount, history map[consumerKey]*consumerRecord, now time.Time) *reading {
+func (a *accountReader) interpret(held serverAccount, h *history, now time.Time) *reading {
 	r := &reading{At: now, Disk: held.Disk, Memory: held.Memory, IsIncomplete: len(held.Streams) > maxStreams}
+	r.Notices = a.listNotices(held, h, now)
 	wasLeaderless := map[string]bool{}
 	if a.last != nil {
 		for _, s := range a.last.Streams {
@@ -98,10 +99,11 @@ func (a *accountReader) interpret(held serverAccount, history map[consumerKey]*c
 	}
 	for i := range min(len(held.Streams), maxStreams) {
 		s := &held.Streams[i]
-		r.Streams = append(r.Streams, describeStream(a.account, s, a.node, wasLeaderless[s.Name], now))
+		info := describeStream(a.account, s, a.node, wasLeaderless[s.Name], now)
+		r.Streams = append(r.Streams, judgeStream(info, s, a.node, h))
 		for j := range s.Consumers {
 			c := &s.Consumers[j]
-			record := a.recordOf(s, c, history[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)
+			record := a.recordOf(s, c, h.consumers[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)
 			switch {
 			case record == nil:
 			case len(r.Consumers) == maxConsumers:
@@ -121,7 +123,7 @@ func (a *accountReader) recordOf(s *serverStream, c *serverConsumer, last *consu
 		return judgeConsumer(a.account, s, c, last, now)
 	case "":
 		if last == nil {
-			last = describeConsumer(a.account, s.Name, c, now)
+			last = describeConsumer(a.account, s, c, now)
 		}
 		return last.asUnavailable()
 	}

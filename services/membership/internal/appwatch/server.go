@@ -30,12 +30,33 @@ type serverStream struct {
 	Group   jsapi.Cluster `json:"cluster"`
 	Config  struct {
 		jsapi.Removal
-		Storage  string `json:"storage"`
-		Replicas int    `json:"num_replicas"`
-		Sealed   bool   `json:"sealed"`
+		Storage           string   `json:"storage"`
+		Replicas          int      `json:"num_replicas"`
+		Sealed            bool     `json:"sealed"`
+		RefusesPerSubject bool     `json:"discard_new_per_subject"`
+		Metadata          metadata `json:"metadata"`
 	} `json:"config"`
 	State     jsapi.StreamState `json:"state"`
 	Consumers []serverConsumer  `json:"consumer_detail"`
+	Mirror    *serverOrigin     `json:"mirror"` // only the leader follows its origins
+	Sources   []serverOrigin    `json:"sources"`
+}
+
+func (s *serverStream) hasLimits() bool {
+	return s.Config.MaxAge > 0 || s.Config.MaxMsgs > 0 || s.Config.MaxBytes > 0
+}
+
+// isRemovingAcked reports whether an acknowledgement can remove a message.
+func (s *serverStream) isRemovingAcked() bool { return s.Config.Retention != "limits" }
+
+type serverOrigin struct {
+	Name     string        `json:"name"`
+	External *struct{}     `json:"external"`
+	Lag      uint64        `json:"lag"`
+	Silence  time.Duration `json:"active"` // negative if this server has never heard of it
+	Error    struct {
+		Code int `json:"err_code"` // its description can name a subject
+	} `json:"error"`
 }
 
 type serverConsumer struct {
@@ -43,12 +64,16 @@ type serverConsumer struct {
 	Created time.Time     `json:"created"`
 	Group   jsapi.Cluster `json:"cluster"`
 	Config  struct {
-		Durable           isPresent       `json:"durable_name"`
-		Push              isPresent       `json:"deliver_subject"`
-		InactiveThreshold time.Duration   `json:"inactive_threshold"`
-		AckWait           time.Duration   `json:"ack_wait"`
-		Backoff           []time.Duration `json:"backoff"`
-		MaxUnacked        int             `json:"max_ack_pending"`
+		Durable           isPresent     `json:"durable_name"`
+		Push              isPresent     `json:"deliver_subject"`
+		InactiveThreshold time.Duration `json:"inactive_threshold"`
+		AckWait           time.Duration `json:"ack_wait"`
+		AckPolicy         string        `json:"ack_policy"`
+		MaxDeliver        int           `json:"max_deliver"`
+		Filter            isPresent     `json:"filter_subject"`
+		Filters           []isPresent   `json:"filter_subjects"`
+		Metadata          metadata      `json:"metadata"`
+		MaxUnacked        int           `json:"max_ack_pending"`
 	} `json:"config"`
 	Delivered   serverPosition `json:"delivered"`
 	AckFloor    serverPosition `json:"ack_floor"`
@@ -74,9 +99,20 @@ func (p *isPresent) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// isDurable reports whether the consumer stays while nobody uses it, or was given a durable name.
+// maxEphemeralThreshold is far above the inactive_threshold that libraries give to the consumers that they create by themselves.
+const maxEphemeralThreshold = time.Hour
+
+// isDurable reports whether the consumer was given a durable name, or is meant to keep its messages while its program is away.
 func (c *serverConsumer) isDurable() bool {
-	return bool(c.Config.Durable) || c.Config.InactiveThreshold <= 0
+	isLongLived := c.Config.InactiveThreshold > maxEphemeralThreshold && c.Config.AckPolicy != "none"
+	return bool(c.Config.Durable) || c.Config.InactiveThreshold <= 0 || isLongLived
+}
+
+func (c *serverConsumer) isFiltered() bool { return bool(c.Config.Filter) || len(c.Config.Filters) > 0 }
+
+func (c *serverConsumer) mayGiveUp() bool {
+	isAckedByProgram := c.Config.AckPolicy == "explicit" || c.Config.AckPolicy == "all"
+	return c.Config.MaxDeliver > 0 && isAckedByProgram
 }
 
 // source is a node's own nats-server.

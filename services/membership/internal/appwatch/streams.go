@@ -12,6 +12,85 @@ import (
 // nearlyFullPercent is the usage from which a stream counts as nearly full. The alerts about other limits use the same threshold.
 const nearlyFullPercent = 80
 
+// A replica counts as current while it answers and lacks few entries. The server says otherwise whenever a message is on its way.
+const (
+	maxReplicaSilence = 3 * time.Second
+	maxReplicaLag     = 100
+)
+
+// A stream is restoring until unibusctl restore has given it its subjects back.
+const (
+	appRestoring             bus.AppCondition  = "restoring"
+	attentionStreamRestoring bus.AttentionKind = "stream_restoring"
+)
+
+// streamRecord has the figures of a stream, and what its next reading is compared with. In a reading, its Condition tells only of
+// its limits and its leader, because nodes of earlier releases take any other for unavailable. The merge adds the rest.
+type streamRecord struct {
+	bus.AppStreamInfo
+	FirstAt  time.Time      `json:"first_at,omitzero"`
+	StoredAt time.Time      `json:"stored_at,omitzero"` // of an empty mirror: the time of the last message that it had
+	Waiting  *unmatched     `json:"waiting,omitempty"`
+	Followed []originRecord `json:"followed,omitempty"`
+
+	IsRestoring bool `json:"restoring,omitzero"`
+}
+
+func (r *streamRecord) key() streamKey { return streamKey{r.Account, r.Name} }
+
+// judgeStream returns the record for node's reading of a stream. Any node but the leader repeats the last verdict, which thus
+// outlasts an election.
+func judgeStream(info bus.AppStreamInfo, s *serverStream, node string, h *history) streamRecord {
+	r := streamRecord{AppStreamInfo: info, IsRestoring: bool(s.Config.Metadata.IsRestoring)}
+	switch {
+	case s.State.Messages > 0:
+		r.FirstAt = s.State.FirstTime
+	case s.Mirror != nil:
+		r.StoredAt = s.State.LastTime
+	}
+	last := h.streams[r.key()]
+	if last == nil || r.CreatedAt.After(last.MeasuredAt) {
+		last = &streamRecord{}
+	}
+	r.Lost, r.LostAt = last.Lost, last.LostAt
+	if r.Leader != node {
+		r.Unmatched, r.Waiting = last.Unmatched, last.Waiting
+		r.Followed = last.Followed
+		return r
+	}
+	r.followUnmatched(s, last, h.consumers)
+	r.followOrigins(s, last)
+	return r
+}
+
+// listFaults returns all that is wrong with a merged stream, the worst first.
+func (r *streamRecord) listFaults() (faults []bus.AppCondition) {
+	for _, condition := range conditionOrder {
+		if condition.NeedsAttention() && r.hasCondition(condition) {
+			faults = append(faults, condition)
+		}
+	}
+	return faults
+}
+
+func (r *streamRecord) hasCondition(condition bus.AppCondition) bool {
+	switch {
+	case r.Condition == condition:
+		return true
+	case condition == bus.AppConsumerVanished:
+		return len(r.Vanished) > 0
+	case r.Condition == bus.AppUnavailable: // its other figures are old
+		return false
+	case condition == appRestoring:
+		return r.IsRestoring
+	case condition == bus.AppLosing:
+		return isLosing(r.AppIntent, r.LostAt, r.MeasuredAt)
+	case condition == bus.AppUnmatched:
+		return r.hasUnmatchedJobs()
+	}
+	return slices.ContainsFunc(r.Origins, func(o bus.AppOrigin) bool { return o.Condition == condition })
+}
+
 // describeStream returns the figures of node's replica of a stream, without those of its consumers. wasLeaderless says that the
 // previous reading found no leader either: a single reading may have met an election.
 func describeStream(account bus.AppAccount, s *serverStream, node string, wasLeaderless bool, now time.Time) bus.AppStreamInfo {
@@ -21,7 +100,7 @@ func describeStream(account bus.AppAccount, s *serverStream, node string, wasLea
 		MaxBytes: max(s.Config.MaxBytes, 0), MaxMessages: max(s.Config.MaxMsgs, 0), MaxAgeSeconds: int64(s.Config.MaxAge / time.Second),
 		Messages: s.State.Messages, Bytes: uint64(s.State.Bytes), PercentFull: int(s.percentFull()), Subjects: s.State.NumSubjects,
 		FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
-		Replicas: max(s.Config.Replicas, 1), Leader: s.Group.Leader, Condition: s.condition(),
+		Replicas: max(s.Config.Replicas, 1), Leader: s.Group.Leader, Condition: s.condition(), AppIntent: s.Config.Metadata.intent(),
 	}
 	info.Reserved = info.MaxBytes * int64(info.Replicas)
 	if s.State.Messages > 0 {
@@ -55,7 +134,9 @@ func groupMembers(g jsapi.Cluster, node string) (names []string, current int) {
 		if !strings.Contains(p.Node, " ") { // for a peer that it has not met since its start, the server gives a sentence as the name
 			names = append(names, p.Node)
 		}
-		if p.Current {
+		isAnswering := !p.Offline && p.Silence > 0 && p.Silence < maxReplicaSilence
+		isKeepingUp := isAnswering && p.Lag <= maxReplicaLag
+		if p.Current || isKeepingUp {
 			current++
 		}
 	}

@@ -43,7 +43,7 @@ type Watcher struct {
 
 	// Only Run uses these.
 	readers map[bus.AppAccount]*accountReader
-	records map[consumerKey]*consumerRecord
+	history *history
 
 	samples atomic.Pointer[samples]
 
@@ -63,7 +63,7 @@ func New(cfg Config) *Watcher {
 	w := &Watcher{
 		cfg: cfg, server: monitorSource{cfg.Monitor},
 		readers: map[bus.AppAccount]*accountReader{}, received: map[string]receivedReport{},
-		records: map[consumerKey]*consumerRecord{},
+		history: newHistory(),
 	}
 	w.samples.Store(&samples{})
 	return w
@@ -119,7 +119,7 @@ func (w *Watcher) readServer(ctx context.Context) (report, error) {
 		if w.readers[name] == nil {
 			w.readers[name] = &accountReader{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now}
 		}
-		r.Accounts[name] = accountReport{limit, connections[name], w.readers[name].readIfDue(ctx, w.records)}
+		r.Accounts[name] = accountReport{limit, connections[name], w.readers[name].readIfDue(ctx, w.history)}
 	}
 	w.receive(w.cfg.Node, r)
 	return r, nil
@@ -170,17 +170,13 @@ func (w *Watcher) current() *figures {
 		r := w.received[node]
 		reports = append(reports, nodeReport{r.report, node, !isSilent[node] && now.Sub(r.at) < maxReportAge})
 	}
-	w.merged, w.mergedAt = merge(reports), now
+	w.merged, w.mergedAt = merge(reports, now), now
 	return w.merged
 }
 
-// remember updates the records with which the next readings are compared. A record that f lacks is kept for a while,
-// because its leader may just have died.
+// remember keeps what the next readings and the graphs need of f.
 func (w *Watcher) remember(f *figures) {
 	now := w.cfg.Now()
-	maps.DeleteFunc(w.records, func(_ consumerKey, r *consumerRecord) bool {
-		return !r.Durable || now.Sub(r.MeasuredAt) > maxHistoryGap
-	})
-	maps.Copy(w.records, f.byKey)
+	w.history.update(f, now)
 	w.samples.Store(w.samples.Load().with(f, now))
 }

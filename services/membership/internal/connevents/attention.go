@@ -17,6 +17,9 @@ const (
 	AttentionWindow = 15 * time.Minute
 	// recoveredWindow takes its place once the user has connected again.
 	recoveredWindow = time.Minute
+	// lockoutWindow takes its place for a machine that has not come back. Most libraries give up after a few refusals, and leave
+	// their program running without a connection.
+	lockoutWindow = 24 * time.Hour
 	// minRunCount is the number of refusals from which logins keep being refused.
 	minRunCount = 3
 	// maxRefusedSeries bounds the series of the metric of refused machines, for each node.
@@ -26,8 +29,9 @@ const (
 // Trouble is an event that somebody should look at now.
 type Trouble struct {
 	bus.ConnectionEvent
-	RunStart time.Time // since when it has happened without a long pause
-	RunCount int       // how often since then
+	RunStart    time.Time // since when it has happened without a long pause
+	RunCount    int       // how often since then
+	IsLockedOut bool      // it is a machine that should run, and has not connected since
 }
 
 // IsRepeated reports whether the trouble has happened again and again.
@@ -40,10 +44,10 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 		if e.Kind == bus.Disconnect { // the client reconnects at once, but the messages are lost
 			return e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow
 		}
-		return e.isCurrent(now) && isOwnFault(e)
+		return isOwnFault(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
 	for _, e := range events {
-		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount}
+		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now)}
 		isProgram := trouble.Machine || e.Token != ""
 		keepsSendingToken := e.User == "" && trouble.IsRepeated()
 		if e.Kind == bus.Disconnect || isProgram || keepsSendingToken {
@@ -51,6 +55,42 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 		}
 	}
 	return troubles
+}
+
+// isLockedOut reports whether e is the refusal of a machine that has not come back, although no admin has put it out of service.
+func isLockedOut(state access.State, e event, now time.Time) bool {
+	if e.Kind != bus.Refusal || e.Unverified || e.LastLogin.After(e.Last) || now.Sub(e.Last) >= lockoutWindow {
+		return false
+	}
+	key, err := bus.ParseUserKey(e.User)
+	if err != nil {
+		return false
+	}
+	u, _, isUser := state.User(key)
+	if !isUser || !u.Kind().IsMachine() || u.Status != bus.Active {
+		return false
+	}
+	return !isGrantRevoked(u, e) && !hasReplacedToken(u, e, now)
+}
+
+// isGrantRevoked reports whether an admin has taken u out of the account. A grant that has expired was nobody's decision.
+func isGrantRevoked(u bus.User, e event) bool {
+	return slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool {
+		return g.Account == e.Account && g.EndedAt != nil && g.RevokedBy != ""
+	})
+}
+
+// hasReplacedToken reports whether an admin has revoked the refused token after u got a newer one and logged in. That is how a
+// token is replaced without a gap, and the refusal comes from the old process.
+func hasReplacedToken(u bus.User, e event, now time.Time) bool {
+	refused, isKnown := u.LoginToken(e.Token)
+	if !isKnown || refused.Ended != bus.TokenRevoked {
+		return false
+	}
+	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
+		isSuccessor := t.Account == refused.Account && !t.CreatedAt.Before(refused.CreatedAt) && u.TokenEnd(t, now) == ""
+		return isSuccessor && e.LastLogin.After(t.CreatedAt)
+	})
 }
 
 // isOwnFault reports whether a refusal lasts until somebody changes the program or its access. Those in an outage pass by
@@ -67,8 +107,8 @@ func isOwnFault(e event) bool {
 
 // refusedCollector exports the machines whose logins keep being refused.
 type refusedCollector struct {
-	tracker         *Tracker
-	seconds, number *prometheus.Desc
+	tracker                    *Tracker
+	seconds, number, lockedOut *prometheus.Desc
 }
 
 // Collector returns the metrics of refused machines. Every node exports the same.
@@ -79,16 +119,41 @@ func (t *Tracker) Collector() prometheus.Collector {
 			"For how long the logins of a machine have been refused again and again; only the 50 longest.",
 			[]string{"user", "app_account", "reason"}, nil),
 		number: prometheus.NewDesc("unibus_machines_refused", "Machines whose logins are being refused again and again.", nil, nil),
+		lockedOut: prometheus.NewDesc("unibus_machine_locked_out_seconds",
+			"Time since the last refusal of a machine that has not connected since; for a day, and only the 50 newest.",
+			[]string{"user", "app_account", "reason"}, nil),
 	}
 }
 
 func (c refusedCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.seconds
 	ch <- c.number
+	ch <- c.lockedOut
 }
 
 func (c refusedCollector) Collect(ch chan<- prometheus.Metric) {
-	troubles := slices.DeleteFunc(c.tracker.Troubles(c.tracker.state()), func(t Trouble) bool {
+	troubles := c.tracker.Troubles(c.tracker.state())
+	c.collectLockedOut(ch, troubles)
+	c.collectRepeated(ch, troubles)
+}
+
+func (c refusedCollector) collectLockedOut(ch chan<- prometheus.Metric, newestFirst []Trouble) {
+	exported := map[[2]string]bool{}
+	for _, t := range newestFirst {
+		machine := [2]string{string(t.Handle), string(t.Account)}
+		if !t.IsLockedOut || exported[machine] || len(exported) == maxRefusedSeries {
+			continue
+		}
+		exported[machine] = true
+		seconds := max(0, c.tracker.cfg.Now().Sub(t.Last).Seconds())
+		if m, err := prometheus.NewConstMetric(c.lockedOut, prometheus.GaugeValue, seconds, machine[0], machine[1], t.Reason); err == nil {
+			ch <- m
+		}
+	}
+}
+
+func (c refusedCollector) collectRepeated(ch chan<- prometheus.Metric, troubles []Trouble) {
+	troubles = slices.DeleteFunc(troubles, func(t Trouble) bool {
 		return t.Kind != bus.Refusal || t.Handle == "" || !t.IsRepeated()
 	})
 	slices.SortStableFunc(troubles, func(a, b Trouble) int { return cmp.Or(a.RunStart.Compare(b.RunStart), cmp.Compare(a.Handle, b.Handle)) })

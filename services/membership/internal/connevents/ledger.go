@@ -36,7 +36,9 @@ type event struct {
 	RunStart time.Time `json:"run_start"`
 	RunCount int       `json:"run_count"`
 
-	Recovered bool `json:"recovered,omitempty"` // set only in the copies that the ledger returns
+	// These are set only in the copies that the ledger returns.
+	Recovered bool      `json:"recovered,omitempty"`
+	LastLogin time.Time `json:"last_login,omitzero"` // to this account; if there was none, to any
 }
 
 func (e event) isSameAs(other event) bool {
@@ -57,11 +59,16 @@ func (e event) isCurrent(now time.Time) bool {
 type history struct {
 	events      []event
 	connectedAt map[bus.AppAccount]time.Time // the last login to each account; "" stands for the rooms
+	lastLogin   time.Time
 	changedAt   time.Time
 }
 
 func (h *history) withRecovery(e event) event {
-	e.Recovered = h.connectedAt[e.Account].After(e.Last)
+	e.LastLogin = h.connectedAt[e.Account]
+	e.Recovered = e.LastLogin.After(e.Last)
+	if e.LastLogin.IsZero() { // the program may have named the wrong account
+		e.LastLogin = h.lastLogin
+	}
 	return e
 }
 
@@ -115,7 +122,9 @@ func count(isTrue bool) int {
 func (l *ledger) noteLogin(nkey string, account bus.AppAccount, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.historyLocked(nkey, now).connectedAt[account] = now
+	h := l.historyLocked(nkey, now)
+	h.connectedAt[account] = now
+	h.lastLogin = now
 }
 
 // add records e.Count occurrences at e.Last.
@@ -171,6 +180,12 @@ func (l *ledger) merge(events []event, knownSince time.Time) {
 		h := l.historyLocked(e.User, e.Last)
 		if e.Recovered && !h.connectedAt[e.Account].After(e.Last) {
 			h.connectedAt[e.Account] = e.Last.Add(time.Millisecond)
+		}
+		switch {
+		case e.LastLogin.After(e.Last) && e.LastLogin.After(h.lastLogin):
+			h.lastLogin = e.LastLogin
+		case e.LastLogin.Before(e.Last) && e.LastLogin.After(h.connectedAt[e.Account]):
+			h.connectedAt[e.Account] = e.LastLogin
 		}
 		e.Recovered = false
 		if i := slices.IndexFunc(h.events, e.isSameAs); i >= 0 {

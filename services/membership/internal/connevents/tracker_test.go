@@ -77,7 +77,9 @@ func TestRefusalNeedsAttentionUntilItIsMended(t *testing.T) {
 	f.pass(14 * time.Minute)
 	f.wantTroubles("a pod that restarts rarely", "billing no_grant 3;")
 	f.pass(time.Minute)
-	f.wantTroubles("a quarter of an hour later", "")
+	f.wantTroubles("it has given up", "billing no_grant 3;")
+	f.pass(24*time.Hour - 15*time.Minute)
+	f.wantTroubles("a day later", "")
 
 	f.refuse(login)
 	f.pass(time.Second)
@@ -160,10 +162,13 @@ func TestFloodsAreBounded(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(f.Collector())
 	families, err := registry.Gather()
-	if err != nil || len(families) != 2 {
+	if err != nil || len(families) != 3 {
 		t.Fatalf("%d metrics: %v", len(families), err)
 	}
-	if series, machines := len(families[0].GetMetric()), families[1].GetMetric()[0].GetGauge().GetValue(); series != 50 || machines != 80 {
+	if series := len(families[0].GetMetric()); series != 50 {
+		t.Errorf("%d series of machines that are locked out", series)
+	}
+	if series, machines := len(families[1].GetMetric()), families[2].GetMetric()[0].GetGauge().GetValue(); series != 50 || machines != 80 {
 		t.Errorf("%d series for %v machines", series, machines)
 	}
 }
@@ -190,4 +195,51 @@ func TestCatchingUp(t *testing.T) {
 	if len(got) != 1 || got[0].Count != 5 || got[0].RunCount != 5 || got[0].Last.Sub(got[0].RunStart) != 4*time.Minute || !since.Equal(began) {
 		t.Errorf("%+v since %s", got, since)
 	}
+}
+
+// A machine whose library has given up stays on the list, unless an admin has meant that.
+func TestLockedOutMachine(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		change   func(u *bus.User, now time.Time)
+		isListed bool
+	}{
+		{"only its token is revoked", func(*bus.User, time.Time) {}, true},
+		{"it is suspended", func(u *bus.User, _ time.Time) { u.Status = bus.Suspended }, false},
+		{"it is revoked", func(u *bus.User, now time.Time) { u.Status, u.RevokedAt = bus.Revoked, &now }, false},
+		{"it is a person", func(u *bus.User, _ time.Time) { u.Machine = false }, false},
+		{"its grant has expired", func(u *bus.User, now time.Time) { (*u.Grants)[0].EndedAt = &now }, true},
+		{"its grant is revoked", func(u *bus.User, now time.Time) { (*u.Grants)[0].EndedAt, (*u.Grants)[0].RevokedBy = &now, "direct" }, false},
+		{"it has logged in since it got a new token", func(u *bus.User, now time.Time) { addToken(u, now.Add(-time.Minute), "") }, false},
+		{"it has not used its new token", func(u *bus.User, now time.Time) { addToken(u, now.Add(time.Minute), "") }, true},
+	} {
+		f := newFixture(t)
+		u := accesstest.User(accesstest.Key(t), "billing")
+		u.Machine = true
+		full := bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}
+		u.Grants = &[]bus.AccountGrant{{AccountAccess: full, GrantedAt: f.records.T, GrantedBy: "direct"}}
+		revoked := addToken(&u, f.records.T.Add(-time.Hour), bus.TokenRevoked)
+		tt.change(&u, f.records.T)
+		f.records.Put(1, u.Key.Hex(), accesstest.Encode(t, u))
+		f.serverEvent(u.Key.NKey(), 1, "")
+		f.pass(time.Second)
+		f.refuse(connreport.Login{User: u.Key.NKey(), Account: "shop", Token: revoked, Reason: "token_ended"})
+		f.wantTroubles(tt.name, "billing token_ended 1;")
+		f.pass(18 * time.Minute)
+		events, since := f.ledger.find(f.records.T, func(event) bool { return true })
+		f.ledger = newLedger(f.records.T) // the node restarts, and catches up
+		f.ledger.merge(events, since)
+		if troubles := f.Troubles(f.state()); (len(troubles) == 1) != tt.isListed {
+			t.Errorf("%s: %+v", tt.name, troubles)
+		}
+		f.serverEvent(u.Key.NKey(), 2, "")
+		f.wantTroubles(tt.name+", and it is back", "")
+	}
+}
+
+func addToken(u *bus.User, createdAt time.Time, ended bus.TokenEnd) (id string) {
+	_, token := bus.GenerateLoginToken()
+	token.Account, token.CreatedAt, token.CreatedBy, token.Ended = "shop", createdAt, "direct", ended
+	u.Tokens = new(append(u.LoginTokens(), token))
+	return token.ID
 }

@@ -1,0 +1,155 @@
+package appwatch
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// verdicts is all that the watchers have ever said about one trial.
+type verdicts struct {
+	said map[string]bool // kinds of items, and "neighbour" for any fault of that consumer
+	lost uint64
+}
+
+// Workers of many habits run against random settings on three real servers, and record what becomes of each message. Every loss and
+// every dead worker is reported, unless the guide says that it cannot be seen, and no healthy worker is. UNIBUS_SEED repeats the
+// settings.
+func TestVerdictsAgreeWithTheOracle(t *testing.T) {
+	if os.Getenv("UNIBUS_FULL") == "" {
+		t.Skip("left to make soak; UNIBUS_FULL=1 runs it too")
+	}
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("UNIBUS_SEED"), "1"), 10, 64)
+	must(t, err)
+	random := rand.New(rand.NewPCG(seed, 0))
+	clock := fastClock{time.Now().Round(0)}
+	nodes := newTrio(t)
+	nc := nodes.startServers(clock)
+	var trials []*trial
+	found := map[string]*verdicts{}
+	for i := range 8 * len(habits) {
+		tr := &trial{
+			settings: pickSettings(random, habits[i%len(habits)]), name: fmt.Sprint("S", i), nc: nc, clock: clock, fates: map[uint64]*fate{},
+		}
+		tr.create(t)
+		trials = append(trials, tr)
+		found[tr.name] = &verdicts{said: map[string]bool{}}
+	}
+	watch := func(rounds int) {
+		for range rounds {
+			nodes.now = clock.now().Add(-readInterval)
+			nodes.run(1, trioNodes...)
+			collectVerdicts(nodes.watchers["n2"], found)
+			pass(t.Context(), readInterval-clock.now().Sub(nodes.now))
+		}
+	}
+	watch(1)
+	defer startTrials(t, trials)()
+	watch(32)
+	lostInTime := map[*trial]uint64{}
+	for _, tr := range trials {
+		lostInTime[tr] = tr.countLost(t)
+	}
+	watch(4)
+	reported := 0
+	for _, tr := range trials {
+		v := found[tr.name]
+		lost := tr.countLost(t)
+		for _, fault := range append(tr.listMissed(v, lostInTime[tr]), tr.listFalseAlarms(v, lost)...) {
+			t.Errorf("%s: %v has lost %d; the verdicts are %v", fault, tr, lost, *v)
+		}
+		reported += min(len(v.said), 1)
+	}
+	t.Logf("seed %d: %d of %d trials were reported", seed, reported, len(trials))
+}
+
+func startTrials(t *testing.T, trials []*trial) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	for _, tr := range trials {
+		for _, run := range []func(context.Context) error{tr.publish, tr.work} {
+			running.Go(func() {
+				if err := run(ctx); err != nil {
+					t.Errorf("%v: %v", tr, err)
+				}
+			})
+		}
+	}
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+func collectVerdicts(w *Watcher, found map[string]*verdicts) {
+	items, _ := w.Attention(all)
+	for _, item := range items {
+		if item.Kind != bus.AttentionStreamNearlyFull {
+			found[item.Stream].said[string(item.Kind)] = true
+		}
+	}
+	list, _ := w.Consumers(bus.AppFiguresQuery{Limit: bus.MaxAppFigures}, all)
+	for _, c := range list.Consumers {
+		v := found[c.Stream]
+		if !c.StalledSince.IsZero() {
+			v.said["consumer_stalled"] = true
+		}
+		if c.Name == "worker" {
+			v.lost = c.Lost
+		} else if c.Condition.NeedsAttention() && c.Condition != bus.AppUnavailable {
+			v.said["neighbour"] = true
+		}
+	}
+}
+
+// isLossHidden has the rows of the guide's table of what cannot be seen that these trials can meet.
+func (tr *trial) isLossHidden() bool {
+	isSingleAttemptAmongGood := tr.MaxDeliver == 1 && tr.Habit == choking
+	return isSingleAttemptAmongGood
+}
+
+func (tr *trial) listMissed(v *verdicts, lost uint64) (faults []string) {
+	isFinishingNothing := tr.Habit == failing || tr.Habit == hanging
+	isPutOff := tr.HasBackoff // by an hour, from the second delivery on
+	for kind, isDue := range map[string]bool{
+		"consumer_losing":   lost > 0 && tr.Habit != mistyped && tr.Habit != vanishing && !tr.isLossHidden(),
+		"consumer_stalled":  tr.Habit == dead || (isFinishingNothing && lost == 0 && !isPutOff),
+		"consumer_vanished": tr.Habit == vanishing,
+		"stream_unmatched":  tr.Habit == mistyped && (tr.MaxAge == 0 || tr.MaxAge > time.Minute),
+		"stream_losing":     tr.Habit == mistyped && lost > 0,
+	} {
+		if isDue && !v.said[kind] {
+			faults = append(faults, "missed "+kind)
+		}
+	}
+	return faults
+}
+
+func (tr *trial) listFalseAlarms(v *verdicts, lost uint64) (faults []string) {
+	isBroken := map[habit]bool{failing: true, hanging: true, choking: true, dead: true, vanishing: true}[tr.Habit]
+	hasOrphans := tr.Habit == mistyped || tr.Habit == vanishing || (tr.MaxDeliver == 1 && lost > 0)
+	isTrue := map[string]bool{
+		"consumer_losing":   lost > 0 || tr.hasNearMiss(),
+		"consumer_stalled":  isBroken || (tr.Habit == slow && lost > 0), // the server ignores "in progress" for a removed message
+		"consumer_vanished": tr.Habit == vanishing,
+		"stream_unmatched":  hasOrphans,
+		"stream_losing":     hasOrphans && lost > 0,
+	}
+	for kind := range v.said {
+		if !isTrue[kind] {
+			faults = append(faults, "false "+kind)
+		}
+	}
+	if v.lost > lost && !tr.hasNearMiss() {
+		faults = append(faults, "false count")
+	}
+	return faults
+}
