@@ -251,9 +251,10 @@ linters:
             - unibus.internal/cli/unibusctl/alerts
             - unibus.internal/cli/unibusctl/messaging
             - unibus.internal/cli/unibusctl/nodes
+            - unibus.internal/cli/unibusctl/selftest
           deny:
             - pkg: unibus.internal/cli
-              desc: the web UI only reads the health of nodes, and imports only term, consequence, alerts, messaging and nodes
+              desc: the web UI only reads the health of nodes, and imports only term, consequence, alerts, messaging, nodes and selftest
             - pkg: unibus.internal/bus/lease
               desc: the web UI acts as a user, through the API and the SDK
             - pkg: unibus.internal/bus/stream

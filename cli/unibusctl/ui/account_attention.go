@@ -16,6 +16,13 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionConsumerLosing:    "losing",
 	bus.AttentionConsumerStalled:   "stalled",
 	bus.AttentionConsumerBehind:    "behind",
+	bus.AttentionConsumerVanished:  "vanished",
+	bus.AttentionStreamLosing:      "losing",
+	bus.AttentionStreamUnmatched:   "unmatched",
+	bus.AttentionStreamSilent:      "silent",
+	bus.AttentionStreamDiverged:    "diverged",
+	bus.AttentionStreamBehind:      "behind",
+	"stream_restoring":             "restoring",
 	bus.AttentionStreamFull:        "stream full",
 	bus.AttentionStreamNearlyFull:  "nearly full",
 	bus.AttentionStreamUnavailable: "unavailable",
@@ -40,7 +47,8 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 		page = "happened"
 	}
 	what := strings.TrimSuffix(term.Printable(item.What), ".")
-	return attentionItem{finding: finding{Label: cmp.Or(attentionLabels[item.Kind], "problem"), Text: what, IsBad: item.Urgent}, Page: page}
+	label := cmp.Or(attentionLabels[item.Kind], "problem")
+	return attentionItem{finding: finding{Label: label, Text: what, IsBad: item.Urgent}, Page: page, User: item.User}
 }
 
 // loadAttention returns what the nodes have found in the accounts, or nil if the node is of an earlier release.
@@ -55,10 +63,19 @@ func (s *server) loadAttention(ctx context.Context) (*bus.Attention, error) {
 	return &found, nil
 }
 
-// loadAccountAttention returns what the overview says about accounts and their programs.
+// accountsOverview is what the overview says about accounts and their programs.
+type accountsOverview struct {
+	attention
+	Worst *bus.AppStreamList `json:"worst"`
+}
+
 func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 	page, found, err := s.loadAccounts(ctx)
-	return accountAttention(page.Accounts, found), err
+	var worst *bus.AppStreamList
+	if found != nil {
+		worst, found, err = s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Limit: overviewStreams}, found)
+	}
+	return accountsOverview{accountAttention(page.Accounts, found), worst}, err
 }
 
 // accountAttention lists what the nodes have found, and the problems of accounts that the nodes do not

@@ -47,14 +47,6 @@ func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.A
 	return &list, nil
 }
 
-// loadWorstStreams returns the streams for the overview.
-func (s *server) loadWorstStreams(ctx context.Context) (any, error) {
-	if !s.manager.hasAccounts() {
-		return nil, nil
-	}
-	return s.loadStreams(ctx, bus.AppFiguresQuery{Limit: overviewStreams})
-}
-
 // accountFigures is the part of an account's page that the nodes measure in the background.
 type accountFigures struct {
 	List      *bus.AppStreamList `json:"list"` // nil: the user may not see it, or the node is of an earlier release
@@ -69,10 +61,8 @@ func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount)
 	if !s.manager.maySeeFigures(account) {
 		return figures, nil
 	}
-	if figures.List, err = s.loadStreams(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}); figures.List == nil {
-		return figures, err
-	}
-	found, err := s.loadAttention(ctx)
+	list, found, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
+	figures.List = list
 	if found != nil {
 		for _, item := range found.Items {
 			if item.Account == account {
@@ -105,7 +95,7 @@ type streamPage struct {
 	HasGrant bool               `json:"has_grant"`
 }
 
-func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (any, error) {
+func (s *server) loadStreamPage(ctx context.Context, account bus.AppAccount, name string) (streamPage, error) {
 	var page streamPage
 	_, page.HasGrant = s.manager.grantFor(account)
 	if !s.manager.maySeeFigures(account) {
@@ -127,19 +117,36 @@ type consumerPage struct {
 	Consumers []bus.AppConsumerInfo `json:"consumers"`
 	Offset    int                   `json:"offset"`
 	Total     int                   `json:"total"` // of those that match
+
+	// Beside is a new streamPage or accountFigures, if the browser's is of another revision than the consumers.
+	Beside any `json:"beside,omitempty"`
+
+	revision string
 }
 
 // listConsumers returns a page of the consumers whose name contains the request's text.
 func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	var page consumerPage
+	err := loadUntilAgreed(func() (isAgreed bool, err error) {
+		if page, err = s.loadConsumerPage(ctx, in); err != nil || page.revision == in.Revision {
+			return true, err
+		}
+		return s.loadBeside(ctx, in, &page)
+	})
+	return page, err
+}
+
+func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consumerPage, error) {
 	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
 	list, err := s.API.AppConsumers(ctx, q)
 	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // consumers have gone
 		q.Offset = clampOffset(q.Offset, list.Total, consumersPerPage)
 		list, err = s.API.AppConsumers(ctx, q)
 	}
-	return consumerPage{Consumers: append([]bus.AppConsumerInfo{}, list.Consumers...), Offset: q.Offset, Total: list.Total}, err
+	consumers := append([]bus.AppConsumerInfo{}, list.Consumers...)
+	return consumerPage{Consumers: consumers, Offset: q.Offset, Total: list.Total, revision: list.Revision}, err
 }
 
 // clampOffset returns offset, or the start of the last page if it is beyond that.

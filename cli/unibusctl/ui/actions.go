@@ -17,6 +17,8 @@ const changeTimeout = 40 * time.Second
 
 // actionRequest is the body of a POST to /do/. Each action uses some of its fields.
 type actionRequest struct {
+	Revision string `json:"revision"` // of the figures of accounts that the page shows
+
 	Room      bus.RoomID        `json:"room"`
 	User      string            `json:"user"`
 	Role      string            `json:"role"` // a room role, or a user role
@@ -333,7 +335,9 @@ func fileHandler(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.Blo
 	return func(w http.ResponseWriter, r *http.Request) {
 		id, err := bus.ParseRoomID(r.PathValue("room"))
 		name, nameErr := bus.ParseBlobName(r.PathValue("name"))
-		err = cmp.Or(err, nameErr)
+		if nameErr != nil {
+			err = cmp.Or[error](err, fileNameError{nameErr, r.PathValue("name")})
+		}
 		if err == nil {
 			err = do(w, r, id, name)
 		}

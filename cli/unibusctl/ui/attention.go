@@ -12,8 +12,9 @@ import (
 // attentionItem is a problem outside the nodes, with the page that shows more.
 type attentionItem struct {
 	finding
-	Subject string `json:"subject"` // empty: the finding's text is a whole sentence
-	Page    string `json:"page"`    // the part of its address after #/
+	Subject string     `json:"subject"`        // empty: the finding's text is a whole sentence
+	Page    string     `json:"page"`           // the part of its address after #/
+	User    bus.Handle `json:"user,omitempty"` // with whose handle the sentence begins
 }
 
 // attention is what the overview says about queues, consumers and accounts.
@@ -46,7 +47,7 @@ func queueAttention(page queuesPage) attention {
 
 func (a *attention) add(f finding, subject, page string) {
 	if f != (finding{}) {
-		a.Items = append(a.Items, attentionItem{f, subject, page})
+		a.Items = append(a.Items, attentionItem{finding: f, Subject: subject, Page: page})
 	}
 }
 

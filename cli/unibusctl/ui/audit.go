@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/selftest"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -185,6 +186,9 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, q bus.AuditQ
 	all, oldest, err := readNewestAudit(ctx, s.API.Audit, q, now)
 	if err != nil {
 		return nil, err
+	}
+	if q.User == "" && q.Room == "" {
+		all = slices.DeleteFunc(all, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
 	}
 	out := auditPage{Since: oldest, Until: now, Events: toAuditEvents(all, names), Truncated: oldest.After(begin)}
 	if len(out.Events) > maxAuditEvents {

@@ -47,6 +47,7 @@ type nodeStatus struct {
 	Label  string     `json:"word"`
 	Detail string     `json:"more"`
 	Since  *time.Time `json:"since,omitempty"`
+	Facts  []string   `json:"facts,omitempty"` // its version and its free disk, as far as they are known
 }
 
 // problem is a cluster problem shown in the web UI, with the commands that repair it.
@@ -243,7 +244,7 @@ const oneNodeDownImpact = "Clients fail over to the other nodes. One more failur
 func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
 
 func showNode(n nodes.NodeVerdict) nodeStatus {
-	status := nodeStatus{Name: n.Name, State: stateDegraded, Label: n.State.String()}
+	status := nodeStatus{Name: n.Name, State: stateDegraded, Label: n.State.String(), Facts: listNodeFacts(n)}
 	switch {
 	case n.State == nodes.Down:
 		status.State = stateDown
@@ -259,6 +260,19 @@ func showNode(n nodes.NodeVerdict) nodeStatus {
 		status.State, status.Label = stateHealthy, "up to date"
 	}
 	return status
+}
+
+func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
+	if n.State == nodes.Down {
+		return nil
+	}
+	if n.Health != nil && n.Health.Version != "" {
+		facts = append(facts, "unibus "+term.Printable(n.Health.Version))
+	}
+	if n.Report != nil && n.Report.Space.Limit > 0 {
+		facts = append(facts, term.FormatSize(int64(n.Report.Space.Free))+" of disk free") //nolint:gosec // no disk is that large
+	}
+	return facts
 }
 
 // showFailure shows the problem for which a node does not serve, or should not.

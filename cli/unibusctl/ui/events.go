@@ -112,7 +112,6 @@ func (st *eventStream) startView(at string) {
 			func(context.Context) (any, error) { return st.monitor.currentView(), nil })
 		st.poll("queue-attention", &st.queues.changed, queuePollInterval, st.loadQueueAttention)
 		st.poll("account-attention", st.accessChanged, 2*accountPollInterval, st.loadAccountAttention)
-		st.poll("worst-streams", st.accessChanged, 2*accountPollInterval, st.loadWorstStreams)
 		if st.manager.mayInspect() {
 			st.poll("on", st.accessChanged, 3*time.Second, st.loadConnectedUsers)
 			st.poll("foreign-rooms", st.accessChanged, 30*time.Second, st.countForeignRooms)

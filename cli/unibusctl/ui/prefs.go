@@ -67,7 +67,7 @@ func openPrefs(path string) (*prefsStore, error) {
 		return p, nil
 	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot load the read cursors: %w", err).WithHint("rm %s", path)
+		return nil, bus.E(bus.Invalid, "cannot load the read cursors: %w", err).WithHint("mv %s %s", path, path+".damaged")
 	}
 	p.fileExisted = true
 	return p, nil

@@ -280,12 +280,25 @@ type errorResponse struct {
 	Code    bus.Code `json:"code"`
 	Message string   `json:"say"`
 	Hint    string   `json:"next,omitempty"` // the command that helps
+
+	OtherName string `json:"other_name,omitempty"` // a file name that is accepted in place of a refused one
 }
+
+// fileNameError is the refusal of a file's name.
+type fileNameError struct {
+	error
+	name string
+}
+
+func (e fileNameError) Unwrap() error { return e.error }
 
 func newErrorResponse(err error) *errorResponse {
 	response := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
 	if e := new(bus.Error); errors.As(err, &e) {
 		response.Hint = term.Printable(e.Hint)
+	}
+	if refusal, isOfName := errors.AsType[fileNameError](err); isOfName {
+		response.OtherName = bus.SuggestBlobName(refusal.name)
 	}
 	return response
 }

@@ -61,11 +61,12 @@ export function usage(account, resource) {
 export function heard({ data, fault }, top) {
   const isFirst = !page;
   page = data;
+  if (!page) consumers.cancel();
   if (!page) return unavailable("This account is not available.", fault, ...sections);
   put(tiles("usage", [["Disk, all replicas", usage(page, "disk")], ["Memory, all replicas", usage(page, "memory")], ["Streams", usage(page, "streams")],
     ["Consumers of one stream", usage(page, "consumers")], ["Connections", usage(page, "connections")]]));
   drawFigures(page);
-  if (isFirst) refreshConsumers();
+  if (isFirst && figures) heardFigures(figures);
   showShares(page.shares ?? [], page.name, top);
   showGrants(page.grants, page.name, top);
   showTokens(page, page.name, top);
@@ -75,15 +76,16 @@ export function heard({ data, fault }, top) {
 
 /** @param {Update<Figures>} update */
 export function heardFigures(update) {
-  figures = update;
-  if (!page) return;
-  drawFigures(page);
-  refreshConsumers();
-}
-
-function refreshConsumers() {
-  if (figures?.data?.list?.total) consumers.refresh();
-  else put(hiddenSection("account-consumers"));
+  /** @param {Figures | undefined} data @returns {undefined} */
+  const drawNewest = (data = update.data) => {
+    figures = { ...update, data };
+    if (page) drawFigures(page);
+  };
+  const list = update.data?.list;
+  if (page && list?.total) return consumers.refresh(list.revision, drawNewest);
+  consumers.cancel();
+  drawNewest();
+  put(hiddenSection("account-consumers"));
 }
 
 /** @param {Page} account @param {number} problems */

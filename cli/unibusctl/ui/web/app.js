@@ -17,7 +17,7 @@ import * as notes from "./notes.js";
 import { watched } from "./said.js";
 
 const pages = { rooms, queues, accounts, cluster, people, happened, search, fleets, connections, directory };
-const names = { rooms: "Rooms", cluster: "Overview", people: "Users", happened: "Audit log", search: "Search", queues: "Queues", accounts: "Accounts", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
+const names = { rooms: "Rooms", cluster: "Overview", people: "Users", happened: "Audit log", search: "Search", queues: "Room queues", accounts: "Accounts", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
 const numbered = ["rooms", "cluster", "people", "happened", "queues", "accounts"]; // by their keys
 const forOperators = ["cluster", "accounts", "queues", "rooms", "people", "connections", "happened"];
 const may = () => Object.keys(pages).filter(p => !pages[p].forbidden?.(top) && !pages[p].hidden);

@@ -1,8 +1,8 @@
 // What needs attention beside the nodes: queues, consumers and accounts.
-import { count, el, foreign, hiddenSection, plate, plural, rowLink } from "./parts.js";
+import { code, count, el, foreign, hiddenSection, plate, plural, rowLink } from "./parts.js";
 
 /** @import {Finding, Update} from "./parts.js" */
-/** @typedef {Finding & {subject: string, page: string}} Item without a subject, its text is a whole sentence */
+/** @typedef {Finding & {subject: string, page: string, user?: string}} Item without a subject, its text is a whole sentence */
 /** @typedef {{items: Item[], omitted?: number, complete: boolean, unknown: string[]}} Attention */
 
 const maxItems = 12;
@@ -39,9 +39,10 @@ export function summary(warnings) {
 }
 
 /** @param {Item} item */
-function sentence({ subject, text, page }) {
+function sentence({ subject, text, page, user }) {
   if (subject) return [rowLink(page, foreign(subject)), " ", foreign(text + ".")];
-  return el("span", { class: "whole" }, rowLink(page, foreign(text + ".")));
+  const words = user && text.startsWith(user) ? [el("b", {}, code(user)), foreign(text.slice(user.length) + ".")] : foreign(text + ".");
+  return el("span", { class: "whole" }, rowLink(page, words));
 }
 
 /** @param {Item[]} all */

@@ -17,8 +17,8 @@ export function show(main) {
 }
 
 export function heard(e, top) {
-  if (e.is === "worst-streams") worst = e.data;
-  else if (!attention.heard(e)) {
+  if (e.is === "account-attention") worst = e.data?.worst;
+  if (!attention.heard(e)) {
     if (!e.data || e.is !== "cluster" && e.is !== "on") return;
     e.is === "on" ? clients = e.data : seen = e.data;
   }
@@ -34,7 +34,8 @@ function bus(p, top) {
   const stations = p.stations.map(s => {
     const on = s.is === "down" ? [] : clients[s.name] ?? [], moved = on.filter(c => c.moved).length;
     return el("div", { class: "node", id: "node-" + s.name, data: { is: s.is } }, el("b", { class: "disc" }, s.name),
-      el("p", { class: "is" }, el("b", {}, s.word), s.since ? past(s.since) : el("small", {}, on.length ? `${on.length} connected${moved ? `, ${moved} failed over` : ""}` : s.more || " ")),
+      el("p", { class: "is" }, el("b", {}, s.word), s.since ? past(s.since) : el("small", {}, on.length ? `${on.length} connected${moved ? `, ${moved} failed over` : ""}` : s.more || " "),
+        s.facts?.map(fact => el("small", { class: "fact" }, fact))),
       el("ul", { class: "on" }, on.slice(0, 12).map(c => el("li", { class: c.moved ? "moved" : "" }, el("bdi", {}, c.name))), on.length > 12 && el("li", {}, `${on.length - 12} more`)));
   });
   const bad = p.wrong.filter(w => !w.warn), warn = p.wrong.filter(w => w.warn);

@@ -1,7 +1,7 @@
 // The connections page: who is connected where, with their traffic.
 import { doubt } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable, userTabs } from "./parts.js";
+import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable } from "./parts.js";
 import { remark } from "./rights.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
@@ -21,7 +21,6 @@ export const forbidden = top => !top.inspects;
 /** @param {HTMLElement} main */
 export function show(main) {
   layOut(main, "connections");
-  main.prepend(userTabs("connections"));
 }
 
 /** @param {Update<Connections>} update @param {Top} top */

@@ -1,23 +1,23 @@
 // The consumers of an account or of one stream. There may be many thousands, so the page holds only those that it shows.
 import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { ago, count, el, failures, foreign, graph, pager, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
-import { conditionPlate, streamPage } from "./streams.js";
+import { ago, count, el, failures, foreign, graph, pager, periodOf, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
+import { intentOf } from "./faults.js";
+import { conditionPlate, historyOf, pointsOf, streamPage } from "./streams.js";
 
 /** @import {Column, Point} from "./parts.js" */
+/** @import {Intent, Stream} from "./streams.js" */
 /**
- * @typedef {{app_account: string, stream: string, name: string, condition: string, durable: boolean, push: boolean, connected: boolean,
+ * @typedef {Intent & {app_account: string, stream: string, name: string, condition: string, durable: boolean, push: boolean, connected: boolean,
  *   pending: number, unacked: number, max_unacked: number, redelivered: number, deliveries: number, lost: number,
- *   last_delivery_at?: string, measured_at: string, backlog?: number[]}} Consumer
- * @typedef {{account: string, stream: string, text: string, offset: number}} Query
+ *   last_delivery_at?: string, measured_at: string, backlog?: number[], delivery_history?: number[], given_up?: number, paused?: boolean}} Consumer
+ * @typedef {{account: string, stream: string, text: string, offset: number, revision?: string}} Query
  * @typedef {{consumers: Consumer[], offset: number, total: number}} Page
  */
 
 const id = "account-consumers";
 const pageSize = 25;
-const minute = 60e3;
 const typingPause = 300;
-const maxPoints = 90;
 
 /** What is listed. Each change makes a new object, so a late response can tell that it is outdated. @type {Query} */
 let query = { account: "", stream: "", text: "", offset: 0 };
@@ -26,51 +26,69 @@ let page;
 let typing = 0;
 /** The name of the consumer whose graphs are shown; empty: the worst one. */
 let chosen = "";
-/** The counter of deliveries over time, for the consumers that are listed. @type {Map<string, Point[]>} */
-let deliveries = new Map();
+/**
+ * Draws the rest of the page, from newer figures if the consumers have come with some. On a stream's page it returns that stream.
+ * @typedef {(newer: undefined) => Stream | null | undefined} DrawBeside
+ */
+/** @type {DrawBeside | undefined} */
+let drawBeside;
+/** @type {Stream | null | undefined} */
+let shownStream;
 
 /** @param {string} account @param {string} stream empty: all */
 export function begin(account, stream) {
   query = { account, stream, text: "", offset: 0 };
   page = undefined;
   chosen = "";
-  deliveries = new Map();
+  shownStream = undefined;
 }
 
-export const refresh = () => load({});
+/**
+ * Loads the consumers, and draws them together with the figures beside them, so that the page never has two numbers for one backlog.
+ * @param {string | undefined} revision of those figures
+ * @param {DrawBeside} drawFigures
+ */
+export function refresh(revision, drawFigures) {
+  drawBeside = drawFigures;
+  if (!page) drawFigures(undefined);
+  load({ revision });
+}
+
+/** Drops the response that is under way. */
+export function cancel() {
+  query = { ...query };
+}
 
 /** @param {Partial<Query>} change */
 async function load(change) {
   const mine = query = { ...query, ...change };
-  try {
-    const found = await act("consumers", mine);
-    if (mine !== query) return;
-    page = found;
-    remember(found.consumers);
-    draw();
-  } catch (fault) {
-    if (mine === query) put(section(trouble(fault)));
-  }
+  const found = await act("consumers", mine).catch(fault => ({ fault }));
+  if (mine !== query || !document.getElementById(id)) return;
+  shownStream = drawBeside?.(found.beside);
+  if (found.fault) return put(section(trouble(found.fault)));
+  page = found;
+  draw();
 }
 
-/** @param {Consumer[]} consumers */
-function remember(consumers) {
-  deliveries = new Map(consumers.map(c => {
-    const before = deliveries.get(c.name) ?? [];
-    const [lastAt, lastCount] = before.at(-1) ?? [0, 0];
-    /** @type {Point} */
-    const now = [Date.parse(c.measured_at), c.deliveries];
-    if (c.deliveries < lastCount) return [c.name, [now]]; // it was created again
-    return [c.name, now[0] > lastAt ? [...before, now].slice(-maxPoints) : before];
-  }));
+const period = () => periodOf(shownStream ? pointsOf(historyOf(shownStream), "bytes") : []);
+
+/**
+ * Returns a consumer's samples up to the present value. The nodes take them together with those of its stream.
+ * @param {number} present
+ * @param {number[]} [samples]
+ * @returns {Point[]}
+ */
+function timed(present, samples = []) {
+  if (!shownStream) return [];
+  const skipped = (shownStream.history?.length ?? 0) - samples.length;
+  const times = historyOf(shownStream).map(sample => Date.parse(sample.at));
+  /** @type {Point[]} */
+  const points = times.map((at, i) => [at, i === times.length - 1 ? present : samples[i - skipped]]);
+  return points.filter(([, value]) => value !== undefined);
 }
 
-/** Returns the nodes' samples, one for each minute, up to the present value. @param {Consumer} c @returns {Point[]} */
-function backlogOf(c) {
-  const values = [...c.backlog ?? [], c.pending + c.unacked];
-  // The newest sample is up to a minute old.
-  return values.map((value, i) => [Date.parse(c.measured_at) - Math.max(0, values.length - 1.5 - i) * minute, value]);
-}
+/** @param {Consumer} c */
+const backlogOf = c => timed(c.pending + c.unacked, c.backlog);
 
 /** @param {unknown[]} content */
 function section(...content) {
@@ -97,7 +115,11 @@ function nameOf(c, isChosen) {
 }
 
 /** @param {Consumer} c */
-const kindOf = c => [(c.durable ? "" : "ephemeral ") + (c.push ? "push" : "pull"), !c.connected && soft(c.push ? ", no subscriber" : ", no request open")];
+const kindOf = c => [(c.durable ? "" : "ephemeral ") + (c.push ? "push" : "pull"), !c.connected && soft(c.push ? ", no subscriber" : ", no request open"),
+  intentOf(c) !== "" && soft(", " + intentOf(c))];
+
+/** @param {Consumer} c */
+const lost = c => [c.losses_intended ? count(c.lost) : failures(c.lost), c.given_up !== undefined && soft(` (${count(c.given_up)} given up)`)];
 
 /** @param {Consumer} c */
 const unacked = c => [count(c.unacked), c.max_unacked > 0 && c.unacked >= c.max_unacked && soft(" (its limit)")];
@@ -108,15 +130,15 @@ function draw() {
   const drawn = consumers.find(c => c.name === chosen) ?? consumers.at(0);
   /** @type {Column<Consumer>[]} */
   const columns = [
-    { title: "Name", class: "name", cell: c => [nameOf(c, c === drawn), " ", conditionPlate(c.condition)] },
+    { title: "Name", class: "name", cell: c => [nameOf(c, c === drawn), " ", conditionPlate(c.condition), c.paused && c.condition !== "paused" && [" ", conditionPlate("paused")]] },
     { title: "Kind", class: "wide", cell: kindOf },
     { title: "Pending", class: "n", cell: c => count(c.pending) },
     { title: "Unacked", class: "n", cell: unacked },
     { title: "Redelivered", class: "n wide", cell: c => count(c.redelivered) },
-    { title: "Lost", class: "n wide", cell: c => failures(c.lost) },
+    { title: "Lost", class: "n wide", cell: lost },
     { title: "Last delivery", class: "n wide", cell: c => ago(c.last_delivery_at, "–") },
   ];
-  if (query.stream) columns.push({ title: "Backlog", class: "wide", cell: c => smallGraph("Backlog", backlogOf(c)) });
+  if (query.stream) columns.push({ title: "Backlog", class: "wide", cell: c => smallGraph("Backlog", backlogOf(c), period()) });
   put(section(
     consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No program has created one."),
     pager(id, page, pageSize, offset => load({ offset }))));
@@ -125,11 +147,9 @@ function draw() {
 
 /** @param {Consumer} c */
 function graphsOf(c) {
-  const backlog = backlogOf(c);
-  const title = ["Backlog of ", foreign(c.name)];
-  const note = c.durable ? "The nodes note it once a minute." : "The nodes keep no history of an ephemeral consumer.";
+  if (!c.durable) return el("p", { class: "soft" }, "The nodes keep no history of an ephemeral consumer.");
   return [
-    backlog.length > 1 ? graph(title, backlog, count) : el("section", { class: "part" }, el("h2", {}, el("span", {}, title)), el("p", { class: "soft measuring" }, note)),
-    graph(["Deliveries per second of ", foreign(c.name)], ratesOf(deliveries.get(c.name) ?? []), perSecond),
+    graph(["Backlog of ", foreign(c.name), c.unacked > 0 && ", pending and unacked"], backlogOf(c), count, period()),
+    graph(["Deliveries per second of ", foreign(c.name)], ratesOf(timed(c.deliveries, c.delivery_history)), perSecond, period()),
   ];
 }

@@ -1,6 +1,6 @@
 // Why a user's programs work or fail: their last refusals and disconnects, accounts, credentials and connections.
 import { cmd, put, sentence, trouble, when } from "./dom.js";
-import { count, el, foreign, forgetPlaces, hiddenSection, soft } from "./parts.js";
+import { code, count, el, foreign, forgetPlaces, hiddenSection, soft } from "./parts.js";
 import { showGrants, showTokens } from "./access.js";
 import { showConnections } from "./connections.js";
 import { showWorkloads } from "./workloads.js";
@@ -17,7 +17,7 @@ import { showWorkloads } from "./workloads.js";
  *   grants: Access[], tokens: Token[], workloads: Workload[] | null, connections: Connections, unlisted: number}} Diagnosis
  */
 
-const sections = ["refusals", "disconnects", "grants", "tokens", "workloads", "connections"];
+const sections = ["refusals", "disconnects", "violations", "grants", "tokens", "workloads", "connections"];
 const maxIncidents = 6;
 /** Continues a sentence that begins with the user's name. */
 let state = "";
@@ -38,13 +38,20 @@ export function heard({ data, fault }, top) {
   if (!document.getElementById("refusals")) put(el("div", { id: "diagnosis", class: "console" }, sections.map(hiddenSection)));
   const none = `None since ${when(data.known_since)}.`;
   put(incidents("refusals", "Last refused logins", data.refusals ?? [], none));
-  put(incidents("disconnects", "Last disconnects", data.disconnects ?? [], none,
-    data.logs && [el("p", { class: "soft" }, "A publish or subscription that was not permitted is only in the servers' logs:"), cmd(data.logs)]));
+  put(incidents("disconnects", "Last disconnects", data.disconnects ?? [], none));
+  put(violations(data.logs));
   showGrants(data.grants, "", top);
   showTokens(data, "", top);
   showWorkloads(data.workloads ?? [], "", top);
   showConnections(data.connections, top, { ofUser: true, unlisted: data.unlisted });
 }
+
+/** @param {string} command empty for a viewer who cannot run it */
+const violations = command => el("section", { id: "violations", class: "part", "aria-label": "Permission violations" },
+  el("header", {}, el("h2", {}, "Permission violations"), el("span", { class: "plate" }, "not checked here")),
+  el("p", {}, "A program that is denied a publish or a subscription stays connected, and gets the error ", code("Permissions Violation"), ". Look in its own log. ",
+    command ? "The servers log it too. This reads their logs, by ssh unless the cluster is local:" : "An operator also finds it in the servers' logs."),
+  command !== "" && cmd(command));
 
 /** @param {Incident} i */
 const circumstances = i => [
@@ -62,10 +69,10 @@ function incident(i) {
     !i.routine && i.advice && el("p", {}, i.advice), isOpen && i.next && cmd(i.next));
 }
 
-/** @param {string} id @param {string} title @param {Incident[]} all the newest first @param {string} none @param {unknown} [below] */
-function incidents(id, title, all, none, below) {
+/** @param {string} id @param {string} title @param {Incident[]} all the newest first @param {string} none */
+function incidents(id, title, all, none) {
   const shown = all.toSorted((a, b) => Number(a.routine ?? false) - Number(b.routine ?? false)).slice(0, maxIncidents);
   return el("section", { id, class: "part", "aria-label": title }, el("header", {}, el("h2", {}, title)),
     all.length ? el("ul", { class: "troubles" }, shown.map(incident)) : el("div", { class: "nothing" }, none),
-    all.length > shown.length && el("p", { class: "soft" }, `And ${count(all.length - shown.length)} more.`), below);
+    all.length > shown.length && el("p", { class: "soft" }, `And ${count(all.length - shown.length)} more.`));
 }

@@ -1,6 +1,6 @@
 // All rooms of the cluster with their members, and without their messages.
 import { when } from "./dom.js";
-import { count, el, foreign, forgetPlaces, headline, layOut, plural, rowLink, showList, sizeOf, soft, unavailable, userTabs } from "./parts.js";
+import { count, el, foreign, forgetPlaces, headline, layOut, plural, rowLink, showList, sizeOf, soft, unavailable } from "./parts.js";
 import { describeTopics } from "./topics.js";
 
 /** @import {Top, Update} from "./parts.js" */
@@ -12,7 +12,7 @@ import { describeTopics } from "./topics.js";
  * @typedef {{rooms?: (Room & {members: number})[], room?: Room & {members: Member[] | null}}} Page
  */
 
-export const under = "people";
+export const under = "rooms";
 /** @param {Top} top */
 export const forbidden = top => !top.inspects;
 
@@ -20,7 +20,6 @@ export const forbidden = top => !top.inspects;
 export function show(main) {
   forgetPlaces("directory");
   layOut(main, "directory");
-  main.prepend(userTabs("directory"));
 }
 
 /** @param {Room} room */

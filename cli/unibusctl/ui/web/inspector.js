@@ -1,7 +1,7 @@
 // A room as a broker shows it: a table of messages by topic, or of the current values of a state room.
-import { put, trouble, when } from "./dom.js";
+import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { button, count, el, foreign, sizeOf, table, valueOf } from "./parts.js";
+import { button, count, el, exactTime, foreign, sizeOf, table, valueOf } from "./parts.js";
 import { payload } from "./payload.js";
 
 /** @import {Column, Grant, Update} from "./parts.js" */
@@ -96,7 +96,7 @@ export function heard(update) {
     { title: room.state ? "Value" : "Payload", class: "rest", cell: m => payload(`payload-${room.room}-${m.seq || m.n}`, m) },
     { title: "Sender", class: "wide", cell: m => foreign(m.name) },
     { title: "Size", class: "n wide", cell: m => sizeOf(m.size) },
-    { title: room.state ? "Changed" : "Time", class: "n wide", cell: m => when(m.at) },
+    { title: room.state ? "Changed" : "Time", class: "n wide", cell: m => exactTime(m.at) },
   ];
   if (room.durable) columns.push({ title: "Number", class: "n wide", cell: m => String(m.seq) });
   const { messages, place } = update.data;

@@ -39,6 +39,11 @@ export const perSecond = rate => count(rate > 0 && rate < 10 ? Math.max(1, Math.
 export const ago = (at, otherwise = "never") => at ? [dom.past(at), soft(" ago")] : soft(otherwise);
 /** @param {string | null | undefined} at */
 export const age = at => at ? dom.past(at) : soft("–");
+/** Returns the time of a message to the second, with its date unless that is today. @param {string} at */
+export function exactTime(at) {
+  const isToday = dom.dayOf(at) === dom.dayOf(Date.now());
+  return el("time", { dateTime: at, title: at }, new Date(at).toLocaleString("en-GB", { dateStyle: isToday ? undefined : "medium", timeStyle: "medium" }));
+}
 /** @param {HTMLFormElement} form @param {string} name */
 export const valueOf = (form, name) => String(new FormData(form).get(name) ?? "").trim();
 
@@ -90,8 +95,8 @@ export const silentNodes = (nodes, what) => nodes.length > 0 && el("p", { class:
 
 /** Returns the links between the pages about users. @param {string} current */
 export function userTabs(current) {
-  const pages = { people: "Users", fleets: "Fleets", connections: "Connections", directory: "All rooms" };
-  return el("nav", { id: "tabs", class: "tabs", "aria-label": "Users, fleets, connections and rooms" },
+  const pages = { people: "Users", fleets: "Fleets" };
+  return el("nav", { id: "tabs", class: "tabs", "aria-label": "Users and fleets" },
     Object.entries(pages).map(([page, name]) => el("a", { href: "#/" + page, "aria-current": page === current && "page" }, name)));
 }
 
@@ -188,17 +193,22 @@ export function pager(id, { offset, total }, size, go) {
 
 /** @typedef {[at: number, value: number]} Point */
 
-/** @param {Point[]} points at least two @param {string} kind @param {string} label @param {number} [top] the value at the upper edge */
-function curve(points, kind, label, top = 1.1 * Math.max(...points.map(p => p[1])) || 1) {
-  const begin = points[0][0];
-  const span = points[points.length - 1][0] - begin || 1;
-  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${Math.round(600 * (at - begin) / span)} ${(99 - 98 * value / top).toFixed(1)}`).join("");
-  return svg("svg", { class: kind, viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
-    svg("path", { class: "area", d: line + "V100H0Z" }), svg("path", { d: line }));
-}
+/** @typedef {[begin: number, end: number]} Period */
 
-/** @param {Point[]} points */
-export const periodOf = points => dom.lasts(points[points.length - 1][0] - points[0][0]);
+/** @param {Point[]} points @returns {Period} */
+export const periodOf = points => [points.at(0)?.[0] ?? 0, points.at(-1)?.[0] ?? 0];
+
+/** @param {Period} period */
+const lengthOf = ([begin, end]) => dom.lasts(end - begin);
+
+/** @param {Point[]} points at least two @param {Period} period @param {string} label @param {number} [top] the value at the upper edge */
+function curve(points, [begin, end], label, top = 1.1 * Math.max(...points.map(p => p[1])) || 1) {
+  /** @param {number} at */
+  const xOf = at => Math.round(600 * (at - begin) / (end - begin || 1));
+  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${xOf(at)} ${(99 - 98 * value / top).toFixed(1)}`).join("");
+  return svg("svg", { class: "rate", viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
+    svg("path", { class: "area", d: `${line}V100H${xOf(points[0][0])}Z` }), svg("path", { d: line }));
+}
 
 /** Returns how fast a counter has risen, per second. The first rate also stands at the start of its period. @param {Point[]} counts @returns {Point[]} */
 export function ratesOf(counts) {
@@ -208,9 +218,11 @@ export function ratesOf(counts) {
   return rates.length ? [[rising[0][0], rates[0][1]], ...rates] : [];
 }
 
-/** Returns a graph that fits into a row. @param {string} title @param {Point[]} points */
-export const smallGraph = (title, points) => points.length > 1 &&
-  el("span", { class: "trend" }, curve(points, "rate", `${title} in the last ${periodOf(points)}`), soft(periodOf(points)));
+/** Returns a graph that fits into a row. @param {string} title @param {Point[]} points @param {Period} [period] */
+export function smallGraph(title, points, period = periodOf(points)) {
+  const label = `${title} in the last ${lengthOf(period)}`;
+  return points.length > 1 && el("span", { class: "trend", title: label }, curve(points, period, label));
+}
 
 /**
  * Returns the top of a y axis: a round number that is at least most, and whose half is round too.
@@ -228,8 +240,9 @@ export function axisTop(most, base) {
  * @param {unknown} title
  * @param {Point[]} points
  * @param {(value: number) => string} format
+ * @param {Period} [period] that of its neighbours
  */
-export function graph(title, points, format) {
+export function graph(title, points, format, period = periodOf(points)) {
   const name = el("span", {}, title);
   if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, name), el("p", { class: "soft measuring" }, "Measuring. The graph needs two readings."));
   const most = Math.max(...points.map(p => p[1]));
@@ -238,8 +251,8 @@ export function graph(title, points, format) {
   return el("section", { class: "part" }, el("h2", {}, name, " ", el("small", {}, summary)),
     el("div", { class: "plot" },
       el("div", { class: "scale soft", "aria-hidden": "true" }, [top, top / 2, 0].map(value => el("span", {}, format(value)))),
-      curve(points, "rate", `${name.textContent}: ${summary}`, top),
-      el("p", { class: "axis soft" }, el("span", {}, dom.time(points[0][0])), el("span", {}, "the last " + periodOf(points)), el("span", {}, dom.time(points[points.length - 1][0])))));
+      curve(points, period, `${name.textContent}: ${summary}`, top),
+      el("p", { class: "axis soft" }, el("span", {}, dom.time(period[0])), el("span", {}, "the last " + lengthOf(period)), el("span", {}, dom.time(period[1])))));
 }
 
 /**

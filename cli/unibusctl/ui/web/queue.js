@@ -1,7 +1,7 @@
 // One queue: its figures and graphs, its dead letters, and what an owner can do about them.
 import { cmd, put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { age, ask, button, count, dangerButton, el, failures, foreign, graph, headline, layOut, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
+import { age, ask, button, count, dangerButton, el, failures, foreign, graph, headline, layOut, periodOf, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
 import { payload } from "./payload.js";
 
 /** @import {Column, Finding, Update} from "./parts.js" */
@@ -58,7 +58,7 @@ function draw(q) {
     ["Retrying", count(q.delayed)], ["Dead letters", failures(q.dead_letters)], ["Lost jobs", failures(q.lost_jobs)]]));
   put(el("div", { id: "graphs", class: "figures" },
     graph("Waiting jobs", q.history.map(s => [s.at, s.waiting]), count),
-    graph("Deliveries per second", q.history.slice(1).map(s => [s.at, s.rate]), perSecond)));
+    graph("Deliveries per second", q.history.slice(1).map(s => [s.at, s.rate]), perSecond, periodOf(q.history.map(s => [s.at, s.waiting])))));
   drawLetters(q);
 }
 

@@ -3,7 +3,7 @@ import { cmd, past } from "./dom.js";
 import { age, count, el, failures, foreign, headline, layOut, perSecond, plate, plural, rowLink, showList, smallGraph, soft, unavailable } from "./parts.js";
 import * as queue from "./queue.js";
 
-/** @import {Finding, Update} from "./parts.js" */
+/** @import {Finding, Top, Update} from "./parts.js" */
 /** @import {Queue} from "./queue.js" */
 /**
  * @typedef {{room: string, name: string, kind: string, nkey: string, handle?: string, lag: number, unacked: number,
@@ -23,11 +23,11 @@ export function show(main, at) {
   else layOut(main, ...sections);
 }
 
-/** @param {Update<never>} update */
-export function heard(update) {
+/** @param {Update<never>} update @param {Top} top */
+export function heard(update, top) {
   if (update.is === "queue") queue.heard(update);
   if (update.is !== "queues") return;
-  if (update.data) draw(update.data);
+  if (update.data) draw(update.data, top.accounts);
   else unavailable("The queues are not available.", update.fault, ...sections);
 }
 
@@ -41,13 +41,14 @@ function summary({ queues, unread, failed }) {
   return `${plural(queues.length, "queue")}, with ${plural(queues.reduce((sum, q) => sum + q.waiting, 0), "waiting job")}.`;
 }
 
-/** @param {Page} page */
-function draw(page) {
+/** @param {Page} page @param {boolean} hasAccounts */
+function draw(page, hasAccounts) {
   known = page.queues;
   headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`));
   showList({
-    id: "queues", title: "Queues", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
+    id: "queues", title: "Queues of rooms", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
     empty: [el("p", {}, "A queue shares the jobs of a durable room among workers. An owner of the room creates one:"), cmd("unibusctl queue create ROOM NAME")],
+    beside: hasAccounts && el("a", { href: "#/accounts" }, "Work queues of accounts"),
     below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
     columns: [
       { title: "Queue", cell: q => [rowLink(`queues/${q.room}/${q.name}`, [soft(q.room + "/"), q.name]), " ", plate(q.finding)] },

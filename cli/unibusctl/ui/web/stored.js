@@ -1,8 +1,8 @@
 // What a stream of an application account holds: its messages and subjects, or a bucket's history and keys. They are read with the
 // viewer's own grant, and only on request. Filters stay out of the address, so that no key gets into the browser's history.
-import { cmd, put, trouble, when } from "./dom.js";
+import { cmd, put, trouble } from "./dom.js";
 import { act } from "./call.js";
-import { button, code, count, el, pager, sizeOf, soft, table, valueOf } from "./parts.js";
+import { button, code, count, el, exactTime, pager, sizeOf, soft, table, valueOf } from "./parts.js";
 import { payload } from "./payload.js";
 import { isBucket, streamPage } from "./streams.js";
 
@@ -83,7 +83,7 @@ function messageList({ messages, before, only_last: onlyLast }, filter, isOlder)
     { title: bucket ? "Key" : "Subject", cell: m => code(nameOf(m.subject)) },
     { title: bucket ? "Value" : "Payload", class: "rest", cell: contentOf },
     { title: "Size", class: "n wide", cell: m => sizeOf(m.size) },
-    { title: "Time", class: "n meta", cell: m => el("time", { dateTime: m.at, title: m.at }, when(m.at)) },
+    { title: "Time", class: "n meta", cell: m => exactTime(m.at) },
     { title: bucket ? "Revision" : "Sequence", class: "n meta seq", cell: m => String(m.seq) },
   ];
   const none = before ? "Nothing matches so far. Older goes on searching." : filter || isOlder ? "Nothing matches." : "It is empty.";
@@ -103,7 +103,7 @@ function subjectList(page, filter) {
   const columns = [
     { title: bucket ? "Key" : "Subject", cell: s => el("a", { href, data: { row: "" }, onclick: () => { chosen = s.subject; } }, code(nameOf(s.subject))) },
     { title: bucket ? "Value" : "Newest payload", class: "rest", cell: s => s.last ? contentOf(s.last) : soft(s.unread ?? "") },
-    { title: bucket ? "Changed" : "Time", class: "n wide", cell: s => s.last && when(s.last.at) },
+    { title: bucket ? "Changed" : "Time", class: "n wide", cell: s => s.last && exactTime(s.last.at) },
     { title: bucket ? "Revisions" : "Messages", class: "n wide", cell: s => count(s.messages) },
   ];
   return [

@@ -2,6 +2,7 @@
 import { put, trouble } from "./dom.js";
 import { ago, count, el, foreign, graph, headline, hiddenSection, layOut, perSecond, plural, ratesOf, sizeOf, soft, tiles } from "./parts.js";
 import * as consumers from "./consumers.js";
+import { particularsOf } from "./faults.js";
 import * as stored from "./stored.js";
 import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, replicas, retentionOf, streamPage } from "./streams.js";
 
@@ -22,21 +23,40 @@ export function show(main, account, name, view) {
   consumers.begin(account, name);
 }
 
+/** The conditions of a stream that come before those of its consumers. @type {Record<string, string>} */
+const graveStates = {
+  unavailable: "is unavailable", full: "is full, and refuses messages", losing: "loses jobs that no consumer matches", restoring: "is not fully restored",
+  diverged: "differs from its origin", silent: "hears nothing from its origin", unmatched: "has jobs that no consumer matches",
+};
+
 /** @param {Stream} s */
 function stateOf(s) {
   /** @param {number} n @param {string} what */
   const some = (n, what) => `has ${plural(n, "consumer")} that ${n === 1 ? "is" : "are"} ${what}`;
-  if (s.condition === "unavailable") return "is unavailable";
-  if (s.condition === "full") return "is full, and refuses messages";
+  if (s.condition in graveStates) return graveStates[s.condition];
   if (s.losing_consumers) return some(s.losing_consumers, "losing messages");
   if (s.stalled_consumers) return "has " + plural(s.stalled_consumers, "stalled consumer");
   if (s.condition === "nearly_full") return `is ${s.percent_full} % full`;
+  if (s.condition === "consumer_vanished") return "has lost a consumer that had a backlog";
+  if (s.condition === "behind") return "is falling behind its origin";
   if (s.behind_consumers) return some(s.behind_consumers, "falling behind");
   return isBucket(s.name) ? `has ${plural(s.messages, "revision")} of ${plural(s.subjects, "key")}` : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
 }
 
 /** @param {Update<Page>} update */
-export function heard({ data: page, fault }) {
+export function heard(update) {
+  /** @param {Page | undefined} data */
+  const drawNewest = (data = update.data) => {
+    draw({ ...update, data });
+    return data?.stream;
+  };
+  consumers.cancel();
+  if (update.data?.stream && !shown.view) consumers.refresh(update.data.coverage?.revision, drawNewest);
+  else draw(update);
+}
+
+/** @param {Update<Page>} update */
+function draw({ data: page, fault }) {
   const { account, name, view } = shown;
   const title = [el("a", { href: "#/accounts/" + account }, account), "/", foreign(name)];
   const stream = page?.stream;
@@ -50,7 +70,6 @@ export function heard({ data: page, fault }) {
   }
   drawTabs();
   if (stream && !view) {
-    consumers.refresh();
     put(el("div", { id: "graphs", class: "figures" },
       graph("New messages per second", ratesOf(pointsOf(historyOf(stream), "last_seq")), perSecond),
       graph("Size", pointsOf(historyOf(stream), "bytes"), sizeOf)));
@@ -75,7 +94,7 @@ function drawFigures(s, coverage) {
     ["Newest message", el("span", { class: "plain" }, ago(s.last_at, "none"))],
   ]));
   const kind = kindOf(s);
-  put(el("div", { id: "policy" }, el("p", { class: "soft" }, `${kind[0].toUpperCase() + kind.slice(1)}. ${retentionOf(s)}`), coverage && gaps(coverage)));
+  put(el("div", { id: "policy" }, el("p", { class: "soft" }, `${kind[0].toUpperCase() + kind.slice(1)}. ${retentionOf(s)}`), particularsOf(s), coverage && gaps(coverage)));
 }
 
 function drawTabs() {

@@ -4,18 +4,22 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
 
 /** @import {Column, Point} from "./parts.js" */
 /**
- * @typedef {{app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
+ * @typedef {{max_rest_seconds?: number, losses_intended?: boolean, invalid_metadata?: string}} Intent
+ * @typedef {{name: string, mirror: boolean, external: boolean, condition: string, lag: number, silent_since?: string, error_code?: number}} Origin
+ * @typedef {{name: string, last_seen_at: string, backlog: number}} Vanished
+ * @typedef {Intent & {app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
  *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
  *   percent_full: number, subjects: number, first_seq: number, last_seq: number, last_at?: string, replicas: number,
  *   current_replicas: number, nodes: string[] | null, leader: string, consumers: number, losing_consumers: number,
- *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string, history?: Sample[]}} Stream
- * @typedef {{measured_at?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
+ *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string, history?: Sample[], faults?: string[],
+ *   origins?: Origin[], vanished?: Vanished[], unmatched?: number, lost?: number}} Stream
+ * @typedef {{measured_at?: string, revision?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
  * @typedef {Coverage & {streams: Stream[], total: number, history?: Sample[]}} StreamList
  * @typedef {{at: string, bytes: number, last_seq: number, max_pending: number}} Sample
  */
 
 /** How grave each condition of a stream or consumer is. @type {Record<string, string>} */
-const severities = { unavailable: "bad", full: "bad", losing: "bad", stalled: "bad", paused: "", idle: "" };
+const severities = { unavailable: "bad", full: "bad", losing: "bad", stalled: "bad", unmatched: "bad", silent: "bad", diverged: "bad", restoring: "bad", paused: "", idle: "" };
 
 /** @param {string} condition */
 export const conditionPlate = condition => condition !== "ok" && condition !== "idle" &&
@@ -27,20 +31,28 @@ export const streamPage = (account, stream) => `accounts/${account}/${encodeURIC
 /** @param {string} name */
 export const isBucket = name => name.startsWith("KV_");
 
-/** @param {{name: string, memory: boolean, retention?: string}} stream */
-export function kindOf({ name, memory, retention = "" }) {
+/** @param {{name: string, memory: boolean, retention?: string, origins?: Origin[]}} stream */
+export function kindOf({ name, memory, retention = "", origins = [] }) {
   const plain = { workqueue: "work queue", interest: "interest stream" }[retention] ?? "stream";
   const kind = isBucket(name) ? "key-value bucket" : name.startsWith("OBJ_") ? "object store" : plain;
-  return kind + (memory ? ", in memory" : "");
+  return kind + (origins.at(0)?.mirror ? ", mirror" : "") + (memory ? ", in memory" : "");
 }
 
-/** @param {Pick<Stream, "nodes" | "leader" | "replicas" | "current_replicas">} stream */
-export function replicas({ nodes, leader, replicas: wanted, current_replicas: current }) {
-  const names = nodes ?? [];
-  if (wanted === 1) return el("span", { class: "plate warn" }, "only " + (names.join(" ") || "one"));
-  return [names.map(node => [node === leader ? el("b", {}, node, el("span", { class: "sr" }, " (leader)")) : node, " "]),
-    leader ? current < wanted && el("span", { class: "plate warn" }, `${wanted - current} behind`) : el("span", { class: "plate bad" }, "no leader")];
+/** Returns the warning about a stream's replicas, if there is one. @param {Stream} stream */
+function replicaPlate({ nodes, leader, replicas: wanted, current_replicas: current }) {
+  if (wanted === 1) return el("span", { class: "plate warn" }, "only " + (nodes?.join(" ") || "one"));
+  if (!leader) return el("span", { class: "plate bad" }, "no leader");
+  return current < wanted && el("span", { class: "plate warn" }, `${current} of ${wanted} up to date`);
 }
+
+/** @param {Stream} stream */
+export function replicas(stream) {
+  const names = stream.replicas === 1 ? [] : stream.nodes ?? [];
+  return [names.map(node => [node === stream.leader ? el("b", {}, node, el("span", { class: "sr" }, " (leader)")) : node, " "]), replicaPlate(stream)];
+}
+
+/** A node of an earlier release sends only the worst. @param {Stream} stream */
+const conditionsOf = stream => stream.faults ?? [stream.condition];
 
 /**
  * Returns a figure of a stream with its limit and a bar, if it has a limit.
@@ -50,7 +62,7 @@ export function replicas({ nodes, leader, replicas: wanted, current_replicas: cu
 export function againstLimit(stream, figure) {
   const format = figure === "bytes" ? sizeOf : count;
   const limit = stream[`max_${figure}`];
-  return [format(stream[figure]), limit > 0 && [" ", soft("of " + format(limit)), gauge(stream[figure], limit, { isCalm: stream.condition === "ok" })]];
+  return [format(stream[figure]), limit > 0 && [" ", soft("of " + format(limit)), gauge(stream[figure], limit, { isCalm: !conditionsOf(stream).some(c => c === "full" || c === "nearly_full") })]];
 }
 
 /** Says when a stream removes or refuses messages. @param {Stream} stream */
@@ -67,7 +79,8 @@ function plates(stream) {
   /** @type {[number, string, string][]} */
   const troubled = [[stream.losing_consumers, "losing", "bad"], [stream.stalled_consumers, "stalled", "bad"], [stream.behind_consumers, "behind", "warn"]];
   const worst = troubled.find(([n]) => n > 0);
-  return [conditionPlate(stream.condition), " ", worst && el("span", { class: "plate " + worst[2] }, `${count(worst[0])} ${worst[1]}`)];
+  return [conditionsOf(stream).map(c => [conditionPlate(c), " "]), worst && el("span", { class: "plate " + worst[2] }, `${count(worst[0])} ${worst[1]}`),
+    el("span", { class: "instead-of-wide" }, " ", replicaPlate(stream))];
 }
 
 /** @param {boolean} withAccount @returns {Column<Stream>[]} */

@@ -92,7 +92,7 @@ function send(text) {
 function upload(f, name = f.name, to = here.room) {
   return waiting(name, "On its way.", () => call(`/rooms/${to}/files/${encodeURIComponent(name)}`, { method: "PUT", body: f }), to, (fault, gone) => {
     if (!/invalid|conflict/.test(fault.code)) return;
-    const other = el("input", { class: "name", value: fault.say.match(/; (.+) would do$/)?.[1] ?? name, "aria-label": "Another name", autocomplete: "off" });
+    const other = el("input", { class: "name", value: fault.other_name ?? name, "aria-label": "Another name", autocomplete: "off" });
     return [other, el("button", { class: "btn", onclick: () => { gone(); upload(f, other.value, to); } }, "Store under this name")];
   });
 }
