@@ -34,7 +34,7 @@ func clusterLogsCommand(a *app) *cli.Command {
 		Name: "logs", Usage: "show permission violations and slow consumers, from the servers' logs",
 		Description: "It reads the files of a local cluster, or else the journal of each node of the inventory, by ssh. If it\n" +
 			"cannot read one, it shows the others, and the exit code is 3. Refused logins are in conn problems, and\n" +
-			"the messages of a room in history ROOM.\n\n" +
+			"the messages of a room in history ROOM. It also shows failed TLS handshakes, and too many subscriptions.\n\n" +
 			"   unibusctl logs\n   unibusctl logs --user billing --since 2d --inventory nodes.env",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&o.user, parseUserName))},
@@ -130,7 +130,7 @@ func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Han
 	if a.JSON {
 		return a.Print(report, nil)
 	}
-	nameOf := func(nkey string) string { return cmp.Or(string(handles[nkey]), nkey) }
+	nameOf := func(nkey string) string { return cmp.Or(string(handles[nkey]), nkey, "-") }
 	shown, leftOut := report.Entries, []string(nil)
 	if o.user == "" {
 		shown, leftOut = thinLogEntries(report.Entries, nameOf)
@@ -145,7 +145,7 @@ func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Han
 	if len(leftOut) > 0 {
 		a.Infof("--user shows more of %s", term.JoinFirst(leftOut, 5, len(leftOut)))
 	}
-	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Kind != serverlog.SlowConsumer }); i >= 0 {
+	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
 		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", nameOf(shown[i].NKey)))
 	}
 	return err
@@ -163,7 +163,7 @@ func thinLogEntries(entries []serverlog.Entry, nameOf func(nkey string) string) 
 		switch {
 		case !isOfDoctor && rows[name] <= maxLogRowsPerUser:
 			shown = append(shown, e)
-		case !slices.Contains(leftOut, name):
+		case e.NKey != "" && !slices.Contains(leftOut, name):
 			leftOut = append(leftOut, name)
 		}
 	}
@@ -177,13 +177,17 @@ func describeLogAccount(e serverlog.Entry) string {
 	case "WAIT":
 		return "(suspended)"
 	}
-	return cmp.Or(string(e.Account), e.NATSAccount)
+	return cmp.Or(string(e.Account), e.NATSAccount, "-")
 }
 
 func describeLogEntry(e serverlog.Entry) string {
 	switch {
 	case e.Kind == serverlog.SlowConsumer:
 		return "dropped as a slow consumer, on " + e.Node
+	case e.Kind == serverlog.SubscriptionLimit:
+		return "has reached the limit of subscriptions of a connection"
+	case e.Kind == serverlog.TLSFailure:
+		return term.OneLine("TLS failed from " + e.Address + ": has it the right CA?")
 	case e.Kind == serverlog.Publish:
 		return term.OneLine("may not publish to " + e.Subject)
 	case e.Kind == serverlog.Reply:

@@ -48,7 +48,7 @@ func consumerListCommand(a *app) *cli.Command {
 			return watchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
 				all, err := api.Consumers(ctx, room)
 				if err != nil {
-					return suggestAccountConsumers(ctx, api, room, err)
+					return listConsumersOfNamesake(ctx, a, api, q, room, err)
 				}
 				return printConsumers(a, room, all)
 			})

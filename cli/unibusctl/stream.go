@@ -219,8 +219,9 @@ func runAppConsumerList(ctx context.Context, a *app, api *client.Client, q bus.A
 	return printAppConsumers(a, list)
 }
 
-// suggestAccountConsumers adds a hint to the error for an unknown room, if an account or one of its streams has that name.
-func suggestAccountConsumers(ctx context.Context, api *client.Client, room bus.RoomID, failure error) error {
+// listConsumersOfNamesake handles the failure to list the consumers of a room. If there is no such room, it lists those of the account
+// with that name, as stream list does. A script that expects the columns of a room gets the error, with a hint.
+func listConsumersOfNamesake(ctx context.Context, a *app, api *client.Client, q bus.AppFiguresQuery, room bus.RoomID, failure error) error {
 	if bus.CodeOf(failure) != bus.NotFound {
 		return failure
 	}
@@ -228,6 +229,10 @@ func suggestAccountConsumers(ctx context.Context, api *client.Client, room bus.R
 	for _, s := range list.Streams {
 		switch string(room) {
 		case string(s.Account):
+			if a.IsPretty() {
+				q.Account = s.Account
+				return runAppConsumerList(ctx, a, api, q)
+			}
 			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list --account %s", s.Account)
 		case s.Name:
 			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list %s", streamFullName(s))

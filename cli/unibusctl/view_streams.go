@@ -24,8 +24,8 @@ func conditionWords(c bus.AppCondition) string { return strings.ReplaceAll(strin
 // streamStatus names the faults of a stream and of its consumers.
 func streamStatus(s bus.AppStreamInfo) string {
 	var faults []string
-	if s.Condition != bus.AppOK {
-		faults = append(faults, conditionWords(s.Condition))
+	for _, fault := range streamFaults(s) {
+		faults = append(faults, conditionWords(fault))
 	}
 	for _, consumers := range []struct {
 		count     int
@@ -108,7 +108,14 @@ func printAppStream(a *app, d streamDetail) error {
 	if a.JSON {
 		return a.Print(d, nil)
 	}
-	err := a.PrintFields(streamFields(a, d.Stream))
+	fields, extra := streamFields(a, d.Stream), streamExtraFields(a, d.Stream)
+	if a.IsPretty() { // what a pipe gets on stdout is frozen
+		fields, extra = append(fields, extra...), nil
+	}
+	err := a.PrintFields(fields)
+	for _, field := range extra {
+		a.Infof("%s: %s", field[0], field[1])
+	}
 	if len(d.Consumers) > 0 {
 		row := func(c bus.AppConsumerInfo) table.Row { return consumerRow(a, c) }
 		err = errors.Join(err, a.PrintText("\n"), showList(a, d.Consumers, consumerHeader(), row))
@@ -162,16 +169,20 @@ func streamFields(a *app, s bus.AppStreamInfo) [][2]string {
 func streamAdvice(d streamDetail) (lines []string) {
 	s := d.Stream
 	natsContext := "unibus-" + string(s.Account)
-	isAtLimit := s.Condition == bus.AppFull || s.Condition == bus.AppNearlyFull
-	switch {
-	case isAtLimit:
-		lines = append(lines, "Remove messages, let its consumers catch up, or raise its limit.")
-	case s.Condition == bus.AppUnavailable:
-		lines = append(lines, "These are its last known figures. To see which node is missing: unibusctl status")
+	faults := streamFaults(s)
+	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
+	for _, fault := range faults {
+		if advice := streamFaultAdvice(fault); advice != "" && !slices.Contains(lines, advice) {
+			lines = append(lines, advice)
+		}
 	}
 	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
 		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
 	}
+	if s.StalledConsumers > 0 || s.LosingConsumers > 0 {
+		lines = append(lines, "If that is intended, a consumer can say so in its metadata: unibusctl help watching")
+	}
+	lines = append(lines, describeConsumerIntents(d)...)
 	read := bus.Command("stream view -- %s", s.Name)
 	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
 		read = bus.Command("kv ls -- %s", bucket)
@@ -206,8 +217,7 @@ func consumerAdvice(c bus.AppConsumerInfo) string {
 	case c.Condition == bus.AppUnavailable:
 		return "has no leader. To see which node is missing: unibusctl status"
 	case c.Condition == bus.AppLosing:
-		return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and see whether its program runs: %s",
-			term.Pluralize(int(c.Lost), "message"), connections) //nolint:gosec // no stream has stored that many
+		return lossAdvice(c, connections)
 	case c.Condition == bus.AppBehind:
 		return "gets messages faster than its programs finish them. Run more of them: " + connections
 	case c.Redelivered > 0 && c.Connected:

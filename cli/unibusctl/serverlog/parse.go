@@ -1,9 +1,9 @@
-// Package serverlog finds permission violations and slow consumers in the logs of nats-server, which reports violations nowhere
-// else.
+// Package serverlog finds the faults of clients in the logs of nats-server, which reports most of them nowhere else.
 package serverlog
 
 import (
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,6 +20,9 @@ const (
 	Subscribe    Kind = "subscribe_violation"
 	Reply        Kind = "reply_violation" // a message named a reply subject that is reserved
 	SlowConsumer Kind = "slow_consumer"
+
+	SubscriptionLimit Kind = "subscription_limit"
+	TLSFailure        Kind = "tls_failure" // before the login, so it has no user; its Address has no port
 )
 
 // Entry sums up the log lines about one user with the same kind and subject. Subject, Queue and Client are chosen
@@ -51,15 +54,24 @@ var (
 	// a format string, so it can look like anything. The text after the last user is written by the server; the client controls only
 	// parts of it that have no spaces.
 	linePattern = regexp.MustCompile(`^(.*) - "([\w$-]+)/(?:[^"/ ]+/)?(?:user|nkey):(U[A-Z2-7]{55})" - ` +
-		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: )(.*)$`)
+		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: |maximum subscriptions exceeded)(.*)$`)
+	// tlsPattern allows no quote before its words, because a client that has logged in could have them in its name.
+	tlsPattern     = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: `)
 	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
 	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
 )
 
+// marks has the words by which the function violations of node.sh selects lines too.
+var marks = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error"}
+
 // parseLine returns the entry of one line, without its node and times.
 func parseLine(line string) (Entry, bool) {
-	if !strings.Contains(line, " Violation - ") && !strings.Contains(line, "Slow Consumer Detected") { // a quick way out for most lines
+	isMarked := func(mark string) bool { return strings.Contains(line, mark) }
+	if !slices.ContainsFunc(marks, isMarked) { // a quick way out for most lines
 		return Entry{}, false
+	}
+	if match := tlsPattern.FindStringSubmatch(line); match != nil {
+		return Entry{Kind: TLSFailure, Address: match[1], Count: 1}, true
 	}
 	match := linePattern.FindStringSubmatch(line)
 	if match == nil {
@@ -76,6 +88,9 @@ func parseLine(line string) (Entry, bool) {
 	}
 	switch {
 	case strings.HasPrefix(match[4], "Slow"):
+		return e, true
+	case strings.HasPrefix(match[4], "maximum"):
+		e.Kind = SubscriptionLimit
 		return e, true
 	case strings.HasPrefix(match[4], "Subscription"):
 		e.Kind = Subscribe

@@ -32,6 +32,7 @@ func TestParseLine(t *testing.T) {
 		{logLine("job", `Subscription Violation - Subject "a.>", SID 1`), "subscribe_violation a.>  job"},
 		{logLine("job", `Subscription Violation - Subject "a", Queue: "q", SID 1`), "subscribe_violation a q job"},
 		{logLine("job", "Slow Consumer Detected: MaxPending of %d Exceeded", 64), "slow_consumer   job"},
+		{logLine("job", "maximum subscriptions exceeded"), "subscription_limit   job"},
 		{logLine("job", publish, "\x1b[2J"), "publish_violation \x1b[2J  job"},
 		{logLine(bob, publish, "real"), "publish_violation real  " + bob},
 	} {
@@ -40,6 +41,13 @@ func TestParseLine(t *testing.T) {
 		if !ok || got != c.want || e.NKey != aliceKey || e.Account != "shop" || e.Address != "192.0.2.7:4711" {
 			t.Errorf("%s\ngives %+v, want %q", c.line, e, c.want)
 		}
+	}
+	const handshake = "[ERR] 192.0.2.9:4711 - cid:9 - TLS handshake error: remote error: tls: bad certificate"
+	if e, _ := parseLine("[17] 2027/01/31 12:00:00.000001 " + handshake); e.Kind != TLSFailure || e.Address != "192.0.2.9" {
+		t.Errorf("a wrong CA gives %+v", e)
+	}
+	if e, _ := parseLine(logLine(handshake, publish, "a")); e.Kind != Publish {
+		t.Errorf("a client's name gives %+v", e)
 	}
 	// With a formatting verb in its name, a client gets its subject into the line unquoted.
 	forged := logLine(strings.ReplaceAll(bob, `"`, "%[1]s"), publish, `"`)
