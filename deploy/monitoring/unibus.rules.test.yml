@@ -454,7 +454,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
-              summary: "Stream shop/ORDERS has consumers that have messages and make no progress: 2"
+              summary: "A consumer of shop/ORDERS has messages and makes no progress"
               runbook_url: docs/use/watching.md#conditions
       - {eval_time: 9m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 11m
@@ -462,7 +462,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
-              summary: "Stream shop/ORDERS removes messages before a consumer has read them"
+              summary: "A consumer of shop/ORDERS loses messages: they are given up, or removed unfinished"
               runbook_url: docs/use/watching.md#conditions
       - {eval_time: 3m, alertname: UnibusAppStreamNearLimit, exp_alerts: []}
       - eval_time: 11m
@@ -496,6 +496,125 @@ tests:
             exp_annotations:
               summary: "Not all streams and consumers of account shop are watched"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # Each condition of a stream or consumer begins after a minute. A consumer with series is named, and raises one alert.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",consumer="billing",condition="stalled"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",consumer="billing",condition="losing"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",consumer="billing",condition="behind"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",consumer="billing",condition="vanished"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="ORDERS",consumer="billing",condition="unavailable"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",condition="unavailable"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",condition="losing"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",condition="unmatched"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",condition="silent"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",condition="restoring"}'
+        values: '_ 1x32'
+      - series: 'unibus_app_stream_faulty_consumers{cluster="c1",node="n1",app_account="shop",stream="ORDERS",condition="stalled"}'
+        values: '0 1x32'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",consumer="worker",condition="unavailable"}'
+        values: '_ 1x32'
+      - series: 'unibus_machine_locked_out_seconds{cluster="c1",node="n1",user="jobs",app_account="shop",reason="token_ended"}'
+        values: '0+60x33'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: UnibusAppConsumerStalled, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusAppConsumerStalled
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: "Consumer billing of shop/ORDERS has messages and makes no progress"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 0m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
+      - eval_time: 2m
+        alertname: UnibusAppConsumerLosing
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: critical}
+            exp_annotations:
+              summary: "Consumer billing of shop/ORDERS loses messages: they are given up, or removed unfinished"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 15m, alertname: UnibusAppConsumerBehind, exp_alerts: []}
+      - eval_time: 17m
+        alertname: UnibusAppConsumerBehind
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: "Consumer billing of shop/ORDERS gets messages faster than it finishes them"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 1m, alertname: UnibusAppConsumerVanished, exp_alerts: []}
+      - eval_time: 3m
+        alertname: UnibusAppConsumerVanished
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: "Consumer billing of shop/ORDERS was removed while it had messages"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 2m, alertname: UnibusAppConsumerUnavailable, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusAppConsumerUnavailable
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: "Consumer billing of shop/ORDERS has no leader, or its only node is down"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 2m, alertname: UnibusAppStreamUnavailable, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusAppStreamUnavailable
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
+            exp_annotations:
+              summary: "Stream shop/JOBS has no leader, or its only node is down"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 0m, alertname: UnibusAppStreamLosing, exp_alerts: []}
+      - eval_time: 2m
+        alertname: UnibusAppStreamLosing
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
+            exp_annotations:
+              summary: "Stream shop/JOBS removes jobs that no consumer matches"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 5m, alertname: UnibusAppStreamUnmatched, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusAppStreamUnmatched
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/JOBS has jobs that no consumer matches"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 5m, alertname: UnibusAppStreamNotCopying, exp_alerts: []}
+      - eval_time: 7m
+        alertname: UnibusAppStreamNotCopying
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, condition: silent, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/JOBS does not keep up with a stream that it mirrors or sources: silent"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 30m, alertname: UnibusAppStreamRestoring, exp_alerts: []}
+      - eval_time: 32m
+        alertname: UnibusAppStreamRestoring
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/JOBS takes no messages, because a restore has not finished it"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 0m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
+      - eval_time: 18m
+        alertname: UnibusMachineLoginsRefused
+        exp_alerts:
+          - exp_labels: {cluster: c1, user: jobs, app_account: shop, reason: token_ended, severity: warning}
+            exp_annotations:
+              summary: "The logins of jobs are refused: token_ended. See unibusctl user show jobs"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
+
   # Durable rooms that reserve the space of others.
   - interval: 15s
     input_series:
@@ -597,7 +716,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, user: billing, app_account: shop, reason: token_ended, severity: warning}
             exp_annotations:
-              summary: "The logins of billing keep being refused: token_ended. See unibusctl user show billing"
+              summary: "The logins of billing are refused: token_ended. See unibusctl user show billing"
               runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
       - {eval_time: 7m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
   # Certificates with 31, 29 and 6 days left.

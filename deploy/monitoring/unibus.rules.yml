@@ -220,21 +220,108 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # The nodes judge streams and consumers, so that status and these alerts agree.
+      # An account has series for 200 consumers, the faulty ones first. Beyond them, an alert names only the stream.
       - alert: UnibusAppConsumerStalled
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
+        expr: >-
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="stalled"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          or on (cluster, app_account, stream)
+          max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has consumers that have messages and make no progress: {{ $value }}"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has messages and makes no progress"
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppConsumerLosing
-        expr: max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="losing"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
+        expr: >-
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="losing"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          or on (cluster, app_account, stream)
+          max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="losing"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes messages before a consumer has read them"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} loses messages: they are given up, or removed unfinished"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppConsumerBehind
+        expr: >-
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="behind"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          or on (cluster, app_account, stream)
+          max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="behind"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it finishes them"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppConsumerVanished
+        expr: >-
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="vanished"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          or on (cluster, app_account, stream)
+          max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="consumer_vanished"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} was removed while it had messages"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppConsumerUnavailable
+        expr: >-
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="unavailable"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          unless on (cluster, app_account, stream)
+          max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unavailable"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamUnavailable
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unavailable"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 90s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamLosing
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="losing"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes jobs that no consumer matches"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamUnmatched
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unmatched"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has jobs that no consumer matches"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamNotCopying
+        expr: max by (cluster, app_account, stream, condition) (unibus_app_stream_condition{condition=~"silent|diverged|behind"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} does not keep up with a stream that it mirrors or sources: {{ $labels.condition }}"
+          runbook_url: docs/use/watching.md#conditions
+
+      - alert: UnibusAppStreamRestoring
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="restoring"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} takes no messages, because a restore has not finished it"
           runbook_url: docs/use/watching.md#conditions
 
       - alert: UnibusAppStreamNearLimit
@@ -376,13 +463,16 @@ groups:
           summary: "A limit has kept programs from logging in for five minutes: {{ $labels.reason }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
-      # The value grows only with further refusals, so a client that gives up within a minute raises nothing.
+      # A program has kept trying for a minute, or a machine has given up and has not been back for a minute.
       - alert: UnibusMachineLoginsRefused
-        expr: max by (cluster, user, app_account, reason) (unibus_machine_refused_seconds and present_over_time(unibus_machine_refused_seconds[65s])) >= 60
+        expr: >-
+          max by (cluster, user, app_account, reason) (unibus_machine_refused_seconds and present_over_time(unibus_machine_refused_seconds[65s])) >= 60
+          or
+          max by (cluster, user, app_account, reason) (unibus_machine_locked_out_seconds and present_over_time(unibus_machine_locked_out_seconds[65s])) >= 60
         labels:
           severity: warning
         annotations:
-          summary: "The logins of {{ $labels.user }} keep being refused: {{ $labels.reason }}. See unibusctl user show {{ $labels.user }}"
+          summary: "The logins of {{ $labels.user }} are refused: {{ $labels.reason }}. See unibusctl user show {{ $labels.user }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-user-is-refused
 
       - alert: UnibusServerSilent

@@ -249,6 +249,7 @@ func isHeading(t *testing.T, link string) bool {
 func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
 	live := []string{congestionAlert}
+	live = append(live, lossAlerts...)
 	for _, f := range alertFaults() {
 		live = append(live, f.allAlerts()...)
 	}
@@ -378,7 +379,7 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			for _, name := range want {
 				// This cluster has no company accounts, no streams in its application account, no refused machine, and no backups.
 				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_") ||
-					strings.HasPrefix(name, "unibus_machine_refused_seconds{") || strings.HasPrefix(name, "unibus_backup_")
+					strings.HasPrefix(name, "unibus_machine_") || strings.HasPrefix(name, "unibus_backup_")
 				if !slices.Contains(got, name) && !isOptional && !slices.Contains(leaderMetrics, name) {
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}

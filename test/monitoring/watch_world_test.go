@@ -146,8 +146,8 @@ func (p *watchedProgram) startHealthyLoad() {
 	p.addStream(jetstream.StreamConfig{Name: "RING", Subjects: []string{"RING", "RING.rare"}, MaxMsgs: 150}, 150)
 	p.keepConsuming(p.addConsumer("RING", jetstream.ConsumerConfig{Durable: "reader", DeliverPolicy: jetstream.DeliverNewPolicy}), 100)
 	p.addConsumer("RING", jetstream.ConsumerConfig{Durable: "idle", FilterSubject: "RING.rare"})
-	p.addConsumer("RING", jetstream.ConsumerConfig{Durable: "paused", PauseUntil: new(time.Now().Add(24 * time.Hour))})
-	p.addConsumer("RING", jetstream.ConsumerConfig{Name: "left-behind", InactiveThreshold: 24 * time.Hour})
+	p.addConsumer("RING", jetstream.ConsumerConfig{Durable: "paused", PauseUntil: new(time.Now().Add(24 * time.Hour)), Metadata: lossesIntended()})
+	p.addConsumer("RING", jetstream.ConsumerConfig{Name: "left-behind", AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: 24 * time.Hour})
 	p.keepPublishing("RING", time.Second)
 
 	p.addStream(jetstream.StreamConfig{Name: "JOBS", Retention: jetstream.WorkQueuePolicy, MaxBytes: 1 << 20, Discard: jetstream.DiscardNew}, 0)
@@ -162,7 +162,7 @@ func (p *watchedProgram) startHealthyLoad() {
 		return err
 	})
 	p.addConsumer("KV_carts", jetstream.ConsumerConfig{
-		Name: "watcher", InactiveThreshold: 24 * time.Hour, FilterSubject: "$KV.carts." + secretPayload,
+		Name: "watcher", AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: 24 * time.Hour, FilterSubject: "$KV.carts." + secretPayload,
 		Description: secretPayload, Metadata: map[string]string{secretPayload: secretPayload},
 	})
 	p.repeat(2*time.Second, func(ctx context.Context) { _, _ = bucket.PutString(ctx, secretPayload, secretPayload) })
