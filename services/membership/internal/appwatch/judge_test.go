@@ -187,6 +187,25 @@ func TestConsumerConditions(t *testing.T) {
 	}
 }
 
+// A worker hangs on both attempts, and each message leaves the stream soon after it was given up. So these never outnumber the
+// unacknowledged ones, and their removal looks like acknowledgements.
+func TestGivenUpMessagesThatLeaveSoon(t *testing.T) {
+	sc := &scene{newStream(), newConsumer("billing"), start}
+	sc.s.Config.MaxAge, sc.c.Config.MaxDeliver = 80*time.Second, 2
+	var r *consumerRecord
+	for reading := 1; reading <= 200; reading++ {
+		sc.now = sc.now.Add(readInterval)
+		sc.take(5)
+		sc.keep(40, 0)
+		sc.c.Unacked = min(sc.c.Unacked, 30)
+		sc.c.Redelivered = max(0, int(sc.s.State.Messages)-15)
+		sc.c.AckFloor.At = sc.now
+		if r = judgeConsumer("shop", sc.s, sc.c, r, sc.now); (r.Condition == bus.AppLosing) != (reading > 8) {
+			t.Fatalf("reading %d: %s", reading, r.Condition)
+		}
+	}
+}
+
 // Neither an outage nor the past of a deleted consumer with the same name counts against a consumer.
 func TestStallBeginsAnew(t *testing.T) {
 	s, c := newStream(), newConsumer("billing")

@@ -21,8 +21,8 @@ func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *c
 	}
 	unread := max(r.followUnread(s, c, before), r.followPosition(s, c, before))
 	expired := r.followOldest(s, c, before)
-	givenUp := r.followAbandoned(s, c, before)
 	r.Expired = last.Expired + expired
+	givenUp := r.followAbandoned(s, c, before)
 	r.GivenUp = last.GivenUp + givenUp
 	r.Lost = last.Lost + unread + expired + givenUp
 	r.LostAt = last.LostAt

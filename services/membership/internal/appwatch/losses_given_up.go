@@ -32,7 +32,7 @@ func (r *consumerRecord) followAbandoned(s *serverStream, c *serverConsumer, las
 	givenUp = excess(redelivered, unsigned(r.Unacked)+a.Held)
 	// The floor moves only when the replicas have an acknowledgement, so it gets the time of one reading.
 	isFloorLeftBehind := last.Unacked == 0 && max(r.AckFloor, a.Deliveries) < last.Deliveries
-	if isFloorLeftBehind {
+	if isFloorLeftBehind || r.hasOutlivedOldest(s, last, a) {
 		givenUp = max(givenUp, 1)
 	}
 	if c.Config.MaxDeliver == 1 {
@@ -42,6 +42,20 @@ func (r *consumerRecord) followAbandoned(s *serverStream, c *serverConsumer, las
 		*a = abandoned{Held: a.Held + givenUp, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
 	}
 	return givenUp
+}
+
+// hasOutlivedOldest reports whether the stream has removed the oldest unacknowledged message without moving the ack floor, so that it
+// must have been given up. That shows losses which leave the stream before they outnumber the unacknowledged messages. A busy
+// consumer's floor stays behind from then on, so it proves more of them only while most messages are redelivered.
+func (r *consumerRecord) hasOutlivedOldest(s *serverStream, last *consumerRecord, a *abandoned) bool {
+	o := last.Oldest
+	if o == nil || !o.IsOverdue || s.State.FirstSeq <= o.MaxSeq || r.AckFloor != last.AckFloor || r.Expired > last.Expired {
+		return false
+	}
+	isFirst := a.Deliveries <= r.AckFloor
+	isUncounted := o.MaxSeq > a.NewestSeq
+	isMostlyRedelivered := r.Unacked > 1 && 2*r.Redelivered >= r.Unacked && 2*last.Redelivered >= last.Unacked
+	return isFirst || (isUncounted && isMostlyRedelivered)
 }
 
 // countSingleAttempts returns how many messages a consumer with max_deliver 1 has given up, which are at least atLeast. Each

@@ -20,21 +20,24 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// speed is how much faster the watchers' clock runs than that of the servers, which shortens all thresholds alike.
-const speed = 10
+// fastClock is the watchers' clock. It runs faster than that of the servers, which shortens all thresholds alike. Every duration in
+// the oracle's files is by this clock.
+type fastClock struct {
+	began time.Time
+	speed time.Duration
+}
 
-// fastClock is the watchers' clock. Every duration in the oracle's files is by this clock.
-type fastClock struct{ began time.Time }
+func (c fastClock) real(d time.Duration) time.Duration { return d / c.speed }
 
-func (c fastClock) convert(t time.Time) time.Time { return c.began.Add(speed * t.Sub(c.began)).UTC() }
+func (c fastClock) convert(t time.Time) time.Time { return c.began.Add(c.speed * t.Sub(c.began)).UTC() }
 
 func (c fastClock) now() time.Time { return c.convert(time.Now()) }
 
 // pass lets d go by, and reports whether ctx has lasted.
-func pass(ctx context.Context, d time.Duration) bool {
+func (c fastClock) pass(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
-	case <-time.After(d / speed):
+	case <-time.After(c.real(d)):
 	}
 	return ctx.Err() == nil
 }
@@ -48,7 +51,7 @@ func (c fastClock) convertAll(v reflect.Value) {
 		}
 		return
 	case *time.Duration:
-		*value *= speed
+		*value *= c.speed
 	}
 	switch v.Kind() {
 	case reflect.Struct:
@@ -94,7 +97,7 @@ func (tr *trio) startServers(clock fastClock) (nc *nats.Conn) {
 	addresses := findFreeAddresses(t, 9)
 	routes := addresses[6:]
 	for i, node := range trioNodes {
-		dir := t.TempDir()
+		dir := makeStoreDir(t)
 		file := filepath.Join(dir, "nats.conf")
 		config := fmt.Appendf(nil, serverConfig, node, addresses[i], addresses[3+i], dir, routes[i], routes[0], routes[1], routes[2])
 		must(t, os.WriteFile(file, config, 0o600))
@@ -111,6 +114,16 @@ func (tr *trio) startServers(clock fastClock) (nc *nats.Conn) {
 	})
 	t.Cleanup(nc.Close)
 	return nc
+}
+
+// makeStoreDir prefers memory, because a busy disk can hold up a server for several readings.
+func makeStoreDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("/dev/shm", "unibus-oracle-")
+	if err != nil {
+		return t.TempDir()
+	}
+	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
+	return dir
 }
 
 func findFreeAddresses(t *testing.T, count int) (addresses []string) {
@@ -135,7 +148,7 @@ func retry(t *testing.T, do func() error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	err := do()
-	for err != nil && pass(ctx, time.Second) {
+	for err != nil && (fastClock{speed: 1}).pass(ctx, 100*time.Millisecond) {
 		err = do()
 	}
 	must(t, err)
@@ -149,7 +162,7 @@ func request(nc *nats.Conn, subject string, body dict, into any) error {
 	if body != nil {
 		text, _ = json.Marshal(body) // it has only plain values
 	}
-	response, err := nc.Request(subject, text, 3*time.Second)
+	response, err := nc.Request(subject, text, 5*time.Second)
 	if err != nil {
 		return err
 	}

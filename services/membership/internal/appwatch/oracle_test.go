@@ -3,6 +3,7 @@ package appwatch
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -29,8 +30,20 @@ func TestVerdictsAgreeWithTheOracle(t *testing.T) {
 	}
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("UNIBUS_SEED"), "1"), 10, 64)
 	must(t, err)
+	for _, speed := range []time.Duration{10, 4, 1} {
+		isJudged := true
+		t.Run(fmt.Sprintf("%d times as fast", speed), func(t *testing.T) { isJudged = runOracle(t, seed, speed) })
+		if isJudged {
+			return
+		}
+	}
+	t.Error("this machine cannot read the servers every ten seconds")
+}
+
+// runOracle judges nothing if the machine misses a reading at this speed: then its workers are not healthy either.
+func runOracle(t *testing.T, seed uint64, speed time.Duration) (isJudged bool) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	clock := fastClock{time.Now().Round(0)}
+	clock := fastClock{time.Now().Round(0), speed}
 	nodes := newTrio(t)
 	nc := nodes.startServers(clock)
 	var trials []*trial
@@ -43,22 +56,35 @@ func TestVerdictsAgreeWithTheOracle(t *testing.T) {
 		trials = append(trials, tr)
 		found[tr.name] = &verdicts{said: map[string]bool{}}
 	}
-	watch := func(rounds int) {
+	watch := func(rounds int) (hasKeptUp bool) {
 		for range rounds {
 			nodes.now = clock.now().Add(-readInterval)
 			nodes.run(1, trioNodes...)
 			collectVerdicts(nodes.watchers["n2"], found)
-			pass(t.Context(), readInterval-clock.now().Sub(nodes.now))
+			clock.pass(t.Context(), readInterval-clock.now().Sub(nodes.now))
+			if clock.now().Sub(nodes.now) > 2*readInterval {
+				return false
+			}
 		}
+		return true
 	}
 	watch(1)
-	defer startTrials(t, trials)()
-	watch(32)
+	stop := startTrials(t.Context(), trials)
+	defer func() {
+		if err := stop(); err != nil && isJudged {
+			t.Error(err)
+		}
+	}()
+	if !watch(32) {
+		return false
+	}
 	lostInTime := map[*trial]uint64{}
 	for _, tr := range trials {
 		lostInTime[tr] = tr.countLost(t)
 	}
-	watch(4)
+	if !watch(4) {
+		return false
+	}
 	reported := 0
 	for _, tr := range trials {
 		v := found[tr.name]
@@ -69,23 +95,21 @@ func TestVerdictsAgreeWithTheOracle(t *testing.T) {
 		reported += min(len(v.said), 1)
 	}
 	t.Logf("seed %d: %d of %d trials were reported", seed, reported, len(trials))
+	return true
 }
 
-func startTrials(t *testing.T, trials []*trial) (stop func()) {
-	ctx, cancel := context.WithCancel(t.Context())
+func startTrials(ctx context.Context, trials []*trial) (stop func() error) {
+	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	for _, tr := range trials {
-		for _, run := range []func(context.Context) error{tr.publish, tr.work} {
-			running.Go(func() {
-				if err := run(ctx); err != nil {
-					t.Errorf("%v: %v", tr, err)
-				}
-			})
-		}
+	errs := make([]error, 2*len(trials))
+	for i, tr := range trials {
+		running.Go(func() { errs[2*i] = tr.publish(ctx) })
+		running.Go(func() { errs[2*i+1] = tr.work(ctx) })
 	}
-	return func() {
+	return func() error {
 		cancel()
 		running.Wait()
+		return errors.Join(errs...)
 	}
 }
 

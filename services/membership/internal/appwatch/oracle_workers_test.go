@@ -56,16 +56,16 @@ func pickSettings(random *rand.Rand, h habit) settings {
 		Storage:    pick(random, "file", "memory"),
 		Replicas:   pick(random, 1, 3),
 		MaxMsgs:    pick(random, 0, 0, 0, 25),
-		MaxDeliver: pick(random, -1, -1, 1, 3, 5),
+		MaxDeliver: pick(random, -1, -1, 1, 2, 3, 5),
 		MaxUnacked: pick(random, 1000, 1000, 10),
-		MaxAge:     pick(random, 0, 0, 45*time.Second, 150*time.Second),
+		MaxAge:     pick(random, 0, 0, 45*time.Second, 75*time.Second, 150*time.Second),
 		AckWait:    pick(random, 15*time.Second, 30*time.Second, 100*time.Second),
 		Period:     pick(random, 4*time.Second, 7*time.Second, 23*time.Second),
 		Delay:      pick(random, longJob, time.Hour),
 		IsFiltered: pick(random, false, true),
 		IsPush:     pick(random, false, false, true) && h != slow && h != batch,
 	}
-	s.HasBackoff = pick(random, false, true) && s.MaxDeliver != 1
+	s.HasBackoff = pick(random, false, true) && (s.MaxDeliver < 0 || s.MaxDeliver > 2)
 	if h == mistyped {
 		s.Retention = "workqueue"
 	}
@@ -102,12 +102,12 @@ func (tr *trial) note(seq uint64, change func(*fate)) {
 func (tr *trial) create(t *testing.T) {
 	stream := dict{
 		"name": tr.name, "subjects": []string{tr.name + ".*"}, "retention": tr.Retention, "storage": tr.Storage,
-		"num_replicas": tr.Replicas, "max_msgs": tr.MaxMsgs, "max_age": tr.MaxAge / speed,
+		"num_replicas": tr.Replicas, "max_msgs": tr.MaxMsgs, "max_age": tr.clock.real(tr.MaxAge),
 	}
 	retry(t, func() error { return request(tr.nc, "$JS.API.STREAM.CREATE."+tr.name, stream, &dict{}) })
-	config := dict{"ack_wait": tr.AckWait / speed, "max_deliver": tr.MaxDeliver, "max_ack_pending": tr.MaxUnacked}
+	config := dict{"ack_wait": tr.clock.real(tr.AckWait), "max_deliver": tr.MaxDeliver, "max_ack_pending": tr.MaxUnacked}
 	if tr.HasBackoff {
-		config["backoff"] = []time.Duration{tr.AckWait / speed, time.Hour / speed}
+		config["backoff"] = []time.Duration{tr.clock.real(tr.AckWait), tr.clock.real(time.Hour)}
 	}
 	if tr.IsPush {
 		config["deliver_subject"] = "to." + tr.name
@@ -150,7 +150,7 @@ func (tr *trial) addConsumer(t *testing.T, name string, config dict) {
 }
 
 func (tr *trial) publish(ctx context.Context) error {
-	for pass(ctx, tr.Period) {
+	for tr.clock.pass(ctx, tr.Period) {
 		var stored struct{ Seq uint64 }
 		at := tr.clock.now()
 		if err := request(tr.nc, tr.name+".job", nil, &stored); err != nil {
@@ -187,7 +187,7 @@ func (tr *trial) work(ctx context.Context) error {
 		}
 		about, err := m.Metadata()
 		if err != nil { // the pull has ended, as at a change of the leader
-			pass(ctx, time.Second)
+			tr.clock.pass(ctx, time.Second)
 			continue
 		}
 		tr.note(about.Sequence.Stream, func(f *fate) { f.isDelivered = true })
@@ -204,7 +204,7 @@ func (tr *trial) die(ctx context.Context, inbox *nats.Subscription) error {
 	if err := inbox.Unsubscribe(); err != nil || tr.Habit == dead {
 		return err
 	}
-	pass(ctx, 2*lifetime)
+	tr.clock.pass(ctx, 2*lifetime)
 	return request(tr.nc, "$JS.API.CONSUMER.DELETE."+tr.name+".worker", nil, &dict{})
 }
 
@@ -213,11 +213,11 @@ func (tr *trial) handle(ctx context.Context, m *nats.Msg, about *nats.MsgMetadat
 	case tr.Habit == hanging, tr.Habit == choking && about.Sequence.Stream%5 == 0:
 		return nil
 	case tr.Habit == failing:
-		return m.NakWithDelay(8 * time.Second / speed)
+		return m.NakWithDelay(tr.clock.real(8 * time.Second))
 	case tr.Habit == delaying && about.NumDelivered == 1:
-		return m.NakWithDelay(tr.Delay / speed)
+		return m.NakWithDelay(tr.clock.real(tr.Delay))
 	case tr.Habit == slow:
-		for end := tr.clock.now().Add(longJob); tr.clock.now().Before(end) && pass(ctx, 4*time.Second); {
+		for end := tr.clock.now().Add(longJob); tr.clock.now().Before(end) && tr.clock.pass(ctx, 4*time.Second); {
 			if tr.AckWait < longJob {
 				_ = m.InProgress() // or the acknowledgement fails too
 			}
@@ -228,7 +228,7 @@ func (tr *trial) handle(ctx context.Context, m *nats.Msg, about *nats.MsgMetadat
 	}
 	tr.note(about.Sequence.Stream, func(f *fate) { f.ackedAt = tr.clock.now() })
 	if tr.Habit == batch && about.NumPending == 0 {
-		pass(ctx, longJob)
+		tr.clock.pass(ctx, longJob)
 	}
 	return nil
 }
