@@ -45,13 +45,7 @@ func measureWatching(b *testing.B, streams, consumersEach, replicas int) {
 	out.row("filling both", "", "%.0f s", time.Since(began).Seconds())
 
 	api := ours.SDK(b, ours.Admin)
-	cluster.WaitFor(b, 3*time.Minute, "all consumers to be listed", func() error {
-		list, err := api.AppConsumers(b.Context(), bus.AppFiguresQuery{Limit: 1})
-		if err == nil && list.Total != streams*consumersEach {
-			err = fmt.Errorf("%d are, and incomplete are %v", list.Total, list.Incomplete)
-		}
-		return err
-	})
+	ours.waitForConsumers(b, streams*consumersEach)
 	pages := []struct {
 		name string
 		read func(context.Context) error

@@ -31,6 +31,7 @@ func TestNATSCLI(t *testing.T) {
 			c.check(a, natsCLI(t, a.tokenLogin(1)), natsCLI(t, a.nkeyLogin(2)))
 		})
 	}
+	shared.checkNoAlertsThroughRestarts()
 }
 
 // The bucket has the CLI's defaults: one replica, and no size.

@@ -45,6 +45,7 @@ func (d differential) failOneNode() {
 	d.onBoth(func(s *site) { s.Pause(1) })
 	d.onBoth(func(s *site) { s.dropConnections(3) })
 	d.compare("a reconnect beside a frozen node")
+	d.checkNoAlerts()
 }
 
 // Programs come back after a power cut from which one node returns long before the others.
@@ -60,6 +61,7 @@ func (d differential) cutPower() {
 	d.outlast(75 * time.Second)
 	d.start(2, 3)
 	d.compare("a power cut with one node back first")
+	d.checkNoAlerts()
 }
 
 // Without a quorum, open connections go on. Programs that lose theirs come back with the quorum.
@@ -131,6 +133,7 @@ func (d differential) endSessions() {
 	}
 	d.start(2, 3)
 	d.compare("a session's end without a quorum")
+	d.checkNoAlerts()
 }
 
 // Programs come back after all disks were lost, and the empty cluster has waited for its restore. The bare servers have their users

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/bus"
 	"unibus.internal/test/tier"
 )
 
@@ -21,6 +22,7 @@ func TestWatermill(t *testing.T) {
 	if len(passed) != 15 || strings.Count(out, "--- SKIP") != 1 {
 		t.Errorf("%d tests of the suite have passed, want 15 and one skip:\n%s", len(passed), out)
 	}
+	a.checkNoAlertsThroughRestarts(bus.AttentionConsumerStalled) // the suite has ended, and leaves consumers with messages
 }
 
 // A message of gocloud.dev/pubsub arrives with its metadata. The library takes only a URL, so the token is in there, and the CA is
@@ -35,6 +37,7 @@ func TestGocloud(t *testing.T) {
 	a.waitForSubscription(1, "orders.placed")
 	gocloud.with("NATS_SERVER_URL="+a.urlWithToken(1)).start("send", "nats://orders.placed", "order A-17")
 	receiver.waitForOutput("order A-17 from gocloud")
+	a.checkNoAlertsThroughRestarts()
 }
 
 // Two nodes of a Moleculer application find each other, and exchange a call and an event.
@@ -62,4 +65,5 @@ func checkFramework(t *testing.T, name string, subjects ...string) {
 	}
 	script.with(a.tokenLogin(2)...).start("call").waitForOutput("total 42")
 	service.waitForOutput("event for order A-17")
+	a.checkNoAlertsThroughRestarts()
 }

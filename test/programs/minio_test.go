@@ -63,4 +63,5 @@ func TestMinIO(t *testing.T) {
 	if want := (event{"s3:ObjectCreated:Put", "photos/cat.jpg"}); got != want {
 		t.Errorf("the stream has the event %+v, want %+v", got, want)
 	}
+	a.checkNoAlertsThroughRestarts()
 }

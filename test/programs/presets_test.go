@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nats.go/micro"
 
+	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -47,6 +48,7 @@ func TestPresets(t *testing.T) {
 		t.Run(inbox+" inbox/nats CLI", func(t *testing.T) { checkPresetsWithCLI(shared.in(t), users) })
 		t.Run(inbox+" inbox/refusals", func(t *testing.T) { checkPresetRefusals(shared.in(t), users) })
 	}
+	shared.checkNoAlertsThroughRestarts(bus.AttentionConsumerStalled) // its workers have ended
 }
 
 func createPresetTargets(a *account) {

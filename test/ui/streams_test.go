@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,8 @@ func TestUIStreams(t *testing.T) {
 		{"shares", s.checkShares},
 		{"workloads", s.checkWorkloads},
 		{"incidents", s.checkIncidents},
+		{"one figure", s.checkOneFigure},
+		{"mirror", s.checkMirror},
 	} {
 		t.Run(step.name, func(t *testing.T) {
 			s.Browser.T = t
@@ -79,6 +82,7 @@ func (s *shopSuite) fillShop(t *testing.T) {
 		{Name: "PAYMENTS", Subjects: []string{"pay"}, MaxMsgs: 5, Discard: jetstream.DiscardNew, Replicas: 3},
 		{Name: "JOBS", Subjects: []string{"jobs"}, Retention: jetstream.WorkQueuePolicy, Replicas: 3},
 		{Name: "EVENTS", Subjects: []string{"events"}, Retention: jetstream.InterestPolicy, Replicas: 3},
+		{Name: "ARCHIVE", Mirror: &jetstream.StreamSource{Name: "ORDRES"}},
 		{Name: oddStream, Subjects: []string{"odd.>"}},
 	} {
 		_, err := s.js.CreateStream(t.Context(), config)
@@ -134,6 +138,7 @@ func (s *shopSuite) checkMessages(t *testing.T) {
 	c := inFront(t, s.ownPage)
 	c.visit("accounts/shop/ORDERS/messages", `"order":49`)
 	c.wantTexts("#stored tbody tr:is(:first-child, :last-child) .seq", "51", "32")
+	c.Wait(consoleTimeout, `/\d\d:\d\d:\d\d$/.test(document.querySelector("#stored tbody time").textContent)`)
 	c.click("#stored summary")
 	c.wantTexts("#stored .headers", "Trace"+secretWord)
 	s.checkLook(t, s.ownPage, "stream-messages", 900)
@@ -328,6 +333,8 @@ func (s *shopSuite) checkRefusedMachine(t *testing.T) {
 	c.see("unibusctl token create --user legacy --account shop")
 	c.wantTexts("#grants tbody th, #tokens tbody td:nth-child(2)", "shop", "old revoked")
 	c.wantMarkupAsText("#refusals")
+	c.wantTexts("#violations h2", "Permission violations")
+	c.see("unibusctl logs --user legacy")
 	s.checkLook(t, s.adminPage, "user", 1000)
 	c.visit("happened/24/legacy", "the login token has ended (account shop, token "+id+")")
 }
@@ -346,7 +353,7 @@ func (s *shopSuite) checkDeletedStream(t *testing.T) {
 	c.visit("accounts/shop/DEVICES", "shop/DEVICES was not found.")
 }
 
-// checkIncidents comes last, because a consumer counts as stalled only after a minute.
+// checkIncidents comes late, because a consumer counts as stalled only after a minute.
 func (s *shopSuite) checkIncidents(t *testing.T) {
 	noFailure(t, s.js.DeleteStream(t.Context(), oddStream)) // for the pictures
 	c := inFront(t, s.adminPage)
@@ -354,14 +361,52 @@ func (s *shopSuite) checkIncidents(t *testing.T) {
 	for _, link := range []string{"accounts/shop/PAYMENTS", "accounts/shop/ORDERS", "happened/24///shop/delete"} {
 		c.Wait(3*consoleTimeout, fmt.Sprintf(`!!document.querySelector('#attention a[href="#/%s"]')`, link))
 	}
+	c.wantCount("#node-n1 .fact", 2)
+	c.see("legacy was refused")
+	c.wantTexts(`#attention a[href$="/delete"] code`, "bob")
 	s.checkLook(t, s.adminPage, "overview", 1200)
 	c.click(`#attention a[href$="/ORDERS"]`)
 	c.see("shop/ORDERS has 1 stalled consumer.")
 	c.wantTexts("#account-consumers tbody tr > :nth-child(-n+4)", "billing stalled", "pull, no request open", "50", "0")
 	c.wantTexts("#consumer-graphs .part:first-child .scale span", "60", "30", "0")
+	c.wantCount(".axis", 4)
+	c.Wait(consoleTimeout, `new Set([...document.querySelectorAll(".axis")].map(e => e.textContent)).size === 1`)
 	s.checkLook(t, s.adminPage, "stream", 1000)
 	c.visit("accounts/shop", "300.0 MiB reserved")
 	c.see("5 of 5")
 	c.wantTexts("#streams tbody tr:last-child th", "KV_carts")
 	s.checkLook(t, s.adminPage, "account", 1000)
+}
+
+// checkOneFigure lets a backlog grow. At every moment the account's page has the same number in its sentence, its tables and its graph.
+func (s *shopSuite) checkOneFigure(t *testing.T) {
+	const figures = `[
+		document.querySelector('#attention a[href$="/ORDERS"]').textContent.match(/(\d+) pending/)[1],
+		document.querySelector('#streams tr:has(a[href$="/ORDERS"]) td:last-child').textContent,
+		document.querySelector('#account-consumers tr:has(a[href$="/ORDERS"]) td.n').textContent,
+		document.querySelector("#graphs .part:last-child h2 small").textContent.match(/now (\d+)/)[1],
+	].join(" ")`
+	c := inFront(t, s.adminPage)
+	c.visit("accounts/shop", "ORDERS/billing")
+	seen := map[string]bool{}
+	cluster.WaitFor(t, 2*time.Minute, "three readings", func() error {
+		cluster.Wait(t.Context(), 200*time.Millisecond)
+		_, err := s.js.Publish(t.Context(), "orders.new."+secretWord, nil)
+		noFailure(t, err)
+		shown := strings.Fields(fmt.Sprint(c.Eval(figures)))
+		if slices.Min(shown) != slices.Max(shown) {
+			t.Errorf("one backlog is %q", shown)
+		}
+		if seen[shown[0]] = true; len(seen) < 3 {
+			return fmt.Errorf("it has shown %v", seen)
+		}
+		return nil
+	})
+}
+
+func (s *shopSuite) checkMirror(t *testing.T) {
+	c := inFront(t, s.adminPage)
+	c.visit("accounts/shop/ARCHIVE", "shop/ARCHIVE hears nothing from its origin.")
+	c.see("Mirror of ORDRES")
+	s.checkLook(t, s.adminPage, "mirror", 700)
 }

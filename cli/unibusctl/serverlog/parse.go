@@ -55,8 +55,9 @@ var (
 	// parts of it that have no spaces.
 	linePattern = regexp.MustCompile(`^(.*) - "([\w$-]+)/(?:[^"/ ]+/)?(?:user|nkey):(U[A-Z2-7]{55})" - ` +
 		`(Publish Violation - |Subscription Violation - |Slow Consumer Detected: |maximum subscriptions exceeded)(.*)$`)
-	// tlsPattern allows no quote before its words, because a client that has logged in could have them in its name.
-	tlsPattern     = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: `)
+	// tlsPattern allows no quote before its words, because a client that has logged in could have them in its name. It skips
+	// connections that merely end, as those of health checks do.
+	tlsPattern     = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: (?:remote|local) error: `)
 	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
 	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
 )

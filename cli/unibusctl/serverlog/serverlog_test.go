@@ -89,7 +89,7 @@ func TestDropIsCountedOnce(t *testing.T) {
 		{strings.Replace(pending, ":4711", ":4712", 1), 3},
 	} {
 		l.addLine(step.line, time.Unix(1_800_000_000, 0))
-		if got := l.entries[tallyKey{kind: SlowConsumer, nkey: aliceKey, account: "APP_shop"}].Count; got != step.want {
+		if got := l.entries[tallyKey{kind: SlowConsumer, client: aliceKey, account: "APP_shop"}].Count; got != step.want {
 			t.Errorf("%d drops, want %d, after %s", got, step.want, step.line)
 		}
 	}
