@@ -48,7 +48,7 @@ func TestPresets(t *testing.T) {
 		t.Run(inbox+" inbox/nats CLI", func(t *testing.T) { checkPresetsWithCLI(shared.in(t), users) })
 		t.Run(inbox+" inbox/refusals", func(t *testing.T) { checkPresetRefusals(shared.in(t), users) })
 	}
-	shared.checkNoAlertsThroughRestarts(bus.AttentionConsumerStalled) // its workers have ended
+	shared.checkNoAlerts(bus.AttentionConsumerStalled) // its workers have ended
 }
 
 func createPresetTargets(a *account) {

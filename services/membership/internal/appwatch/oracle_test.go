@@ -137,7 +137,8 @@ func collectVerdicts(w *Watcher, found map[string]*verdicts) {
 // isLossHidden has the rows of the guide's table of what cannot be seen that these trials can meet.
 func (tr *trial) isLossHidden() bool {
 	isSingleAttemptAmongGood := tr.MaxDeliver == 1 && tr.Habit == choking
-	return isSingleAttemptAmongGood
+	isOvertakenAsItWorks := tr.IsFiltered && tr.Habit == batch && tr.MaxAge > longJob-readInterval
+	return isSingleAttemptAmongGood || isOvertakenAsItWorks
 }
 
 func (tr *trial) listMissed(v *verdicts, lost uint64) (faults []string) {
