@@ -117,7 +117,7 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	a, _, _ := testApp()
 	collect(a.rootCommand())
 	guesses := commandSyntax().Hints
-	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|systemctl|journalctl) .*`)
+	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl) .*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
 	forEachMessage(t, func(where, text string) {
 		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {
