@@ -228,7 +228,7 @@ func (j *backupJob) runState(ctx context.Context, a *app) error {
 		membershipSeed: j.seed(),
 		cursorFile:     filepath.Join(dir, "cursor"),
 		always:         hasChanged || j.name == nodes.BackupJobStateNow,
-		isDeclared:     true,
+		declaration:    j.declaration,
 		node:           j.node,
 		applied:        j.applied,
 		afterCopy: func() error {

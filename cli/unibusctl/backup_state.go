@@ -34,10 +34,10 @@ type backupStateOptions struct {
 	always, disable bool
 
 	// These are set for the backups that the inventory declares.
-	isDeclared bool
-	node       string
-	applied    map[string][]byte
-	afterCopy  func() error
+	declaration *backups.Declaration
+	node        string
+	applied     map[string][]byte
+	afterCopy   func() error
 }
 
 func backupStateCommand(a *app) *cli.Command {
@@ -120,8 +120,8 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	switch {
 	case level < stream.Level8:
 		copier.Cursors = backup.FileCursor(o.cursorFile)
-	case o.isDeclared:
-		copier.Cursors = backups.StateCursor{Conn: nc}
+	case o.declaration != nil:
+		copier.Cursors = backups.StateCursor{Conn: nc, Declaration: o.declaration}
 	default:
 		copier.Cursors = backup.ClusterCursor{Conn: nc}
 	}
@@ -141,7 +141,7 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	if live != nil {
 		live.Close()
 	}
-	if err == nil && v.Copied && o.isDeclared {
+	if err == nil && v.Copied && o.afterCopy != nil {
 		err = o.afterCopy()
 	}
 	if err != nil {

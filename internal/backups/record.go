@@ -3,7 +3,9 @@ package backups
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -17,9 +19,8 @@ import (
 // These keys are in the bucket of invites, which no backup contains: a restored cluster has not been backed up yet. They have two
 // tokens, so older builds pass over them.
 const (
-	recordKey = "backup.full"
-	// Timers that an operator has set up may copy to another place. With one cursor for both, each place would miss changes.
-	cursorKey = "backup.declared"
+	recordKey       = "backup.full"
+	cursorKeyPrefix = "backup.state-"
 )
 
 // MinLevel is the level from which a cluster has a Record.
@@ -91,11 +92,21 @@ func Update(ctx context.Context, nc *nats.Conn, now time.Time, change func(*Reco
 
 // StateCursor stores how much the declared state backups have copied, as rescue.LoadStateCursor and rescue.StoreStateCursor do
 // for `backup state`.
-type StateCursor struct{ Conn *nats.Conn }
+type StateCursor struct {
+	Conn        *nats.Conn
+	Declaration *Declaration
+}
+
+// key differs for each command and recipients. An operator's own timer may copy to another place, and so may a node that has missed
+// a change of the inventory. With one cursor for all, each place would miss changes.
+func (s StateCursor) key() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", s.Declaration.Command, s.Declaration.Recipients))
+	return fmt.Sprintf("%s%x", cursorKeyPrefix, sum[:8])
+}
 
 // Load returns a cursor that is not enabled if none is stored.
 func (s StateCursor) Load(ctx context.Context) (c rescue.StateCursor, err error) {
-	m, err := load(ctx, s.Conn, cursorKey)
+	m, err := load(ctx, s.Conn, s.key())
 	if err != nil {
 		return c, err
 	}
@@ -113,7 +124,7 @@ func (s StateCursor) Store(ctx context.Context, c rescue.StateCursor) (uint64, e
 	if err != nil {
 		return 0, err
 	}
-	return store(ctx, s.Conn, cursorKey, data, c.Revision)
+	return store(ctx, s.Conn, s.key(), data, c.Revision)
 }
 
 // load returns an empty message if the key is missing.

@@ -55,7 +55,8 @@ func TestMissingBackupIsNoticed(t *testing.T) {
 	s.RunJob(t, 1, "full", 3, "no such bucket")
 	statusSays("the last backup on n1 has not left the site")
 	second := t.TempDir()
-	s.Declare(t, fmt.Sprintf(`head -c "$UNIBUS_BACKUP_BYTES" >'%s'/"$UNIBUS_BACKUP_NAME"`, second))
+	toSecond := fmt.Sprintf(`head -c "$UNIBUS_BACKUP_BYTES" >'%s'/"$UNIBUS_BACKUP_NAME"`, second)
+	s.Declare(t, toSecond)
 	s.RunJob(t, 1, "full", 0, "-n1.backup")
 	statusSays("It has left the site")
 
@@ -66,6 +67,14 @@ func TestMissingBackupIsNoticed(t *testing.T) {
 	s.Want(t, 0, "", "room", "create", "ops")
 	s.RunJob(t, 1, "state", 0, "copied")
 	s.RunTimer(t, 1, true)
+
+	// Nor does a node with a former command take a change from the present one.
+	s.Want(t, 0, "", "room", "create", "dev")
+	s.Declare(t, "cat >/dev/null")
+	s.RunJob(t, 2, "state", 0, "copied")
+	s.Declare(t, toSecond)
+	s.RunJob(t, 1, "state", 0, "copied")
+	s.Want(t, 0, "five minutes old is copied", "doctor")
 
 	// A changed inventory leaves the site by itself.
 	if err := os.WriteFile(filepath.Join(s.WorkDir, "applied.json"), []byte(`{"version":1,"nodes_env":"STORAGE_GB=32","items":{},"history":[{"revision":1}]}`), 0o600); err != nil {

@@ -22,7 +22,14 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 	if status != nil {
 		c.checkFullBackups(*status)
 	}
-	c.checkStateBackups(ctx, live, status)
+	switch {
+	case status == nil || !status.HasCommand:
+		c.checkStateBackups(ctx, live)
+	case backups.HasProblem(*status, backups.StateLate):
+		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
+	default:
+		c.addCheck(term.OK, "cluster", "backup.state", "", "every change that is five minutes old is copied")
+	}
 }
 
 func (c *checker) checkFullBackups(s bus.BackupStatus) {
@@ -37,19 +44,12 @@ func (c *checker) checkFullBackups(s bus.BackupStatus) {
 
 // checkStateBackups checks that changes reach the off-site backup. A cluster without state backups
 // is not broken, so it only gets a recommendation, which does not affect the exit code.
-func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live, status *bus.BackupStatus) {
+func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	if live.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
 		return
 	}
-	next := "journalctl -u unibus-backup-state.service, on each node"
+	const next = "journalctl -u unibus-backup-state.service, on each node"
 	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
-	if err == nil && !cursor.Enabled() && (status == nil || status.HasCommand) {
-		next = "unibusctl backup now"
-		cursor, err = backups.StateCursor{Conn: live.Conn}.Load(ctx)
-		if err == nil && cursor.Enabled() && status == nil { // the declaration may have been removed since
-			return
-		}
-	}
 	var writes rescue.Writes
 	if err == nil && cursor.Enabled() {
 		writes, err = cursor.WritesAfter(ctx, live.Conn)
@@ -57,6 +57,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live, statu
 	switch oldest := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
 		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.Command != "": // only the nodes can judge those
 	case !cursor.Enabled():
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():

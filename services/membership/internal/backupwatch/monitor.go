@@ -62,11 +62,15 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	expectsCopies := r.declaration != nil && r.declaration.Command != "" && m.view.State().UserRecordCount() > 0
 	if !expectsCopies {
 		r.ofDeclaration = stateProgress{}
-	} else if cursor, err := (backups.StateCursor{Conn: nc}).Load(ctx); err == nil {
+	} else if cursor, err := (backups.StateCursor{Conn: nc, Declaration: r.declaration}).Load(ctx); err == nil {
 		if !cursor.Enabled() { // no timer has run yet
 			cursor = rescue.StateCursor{V: 1, PendingSince: m.now()}
 		}
 		r.ofDeclaration = m.advance(ctx, r.ofDeclaration, cursor)
+		// A command that is declared again finds its old cursor.
+		if pending := r.ofDeclaration.oldestPending; !pending.IsZero() && pending.Before(r.declaration.WrittenAt) {
+			r.ofDeclaration.oldestPending = r.declaration.WrittenAt
+		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
