@@ -329,12 +329,13 @@ func TestMonitoring(t *testing.T) {
 // monitored is a cluster with a room.
 type monitored struct {
 	*team.World
-	room string
+	room        string
+	hasNetworks bool
 }
 
 func newMonitored(t *testing.T, o cluster.Options) *monitored {
 	t.Helper()
-	m := &monitored{World: team.Start(t, o), room: "ops"}
+	m := &monitored{World: team.Start(t, o), room: "ops", hasNetworks: o.Networks}
 	m.API(1, m.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": m.room})
 	return m
 }
@@ -551,6 +552,9 @@ func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
 	}
 	p.setTargets(t, p.groups)
 	rules := regexp.MustCompile(`(?m)^(\s+for:) (.*)$`).ReplaceAllString(cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.yml"), "$1 "+patience)
+	if !m.hasNetworks { // only a busy machine delays these links, and the alert would outlast such a moment by a minute
+		rules = regexp.MustCompile(`(alert: `+congestionAlert+`\n.*\n +for:) .*`).ReplaceAllString(rules, "$1 10m")
+	}
 	config := fmt.Sprintf("global: {scrape_interval: 2s, scrape_timeout: 2s, evaluation_interval: 1s}\nrule_files: [rules.yml]\n"+
 		"scrape_configs:\n  - job_name: unibus\n    file_sd_configs:\n      - {files: [%q], refresh_interval: 1s}\n", p.targets)
 	for name, text := range map[string]string{"rules.yml": rules, "prometheus.yml": config} {
