@@ -75,6 +75,7 @@ cleanup() {
 	for pid in "${pids[@]}"; do wait "$pid" 2>/dev/null || true; done
 	for ns in op n1 n2 n3 n4; do ip netns pids "$id-$ns" 2>/dev/null | xargs -r kill -KILL 2>/dev/null || true; done
 	for ns in sw op n1 n2 n3 n4; do ip netns del "$id-$ns" 2>/dev/null || true; done
+	cgroups | while read -r group; do find "$group/$id" -depth -type d -delete 2>/dev/null || true; done
 	if [[ -n $work ]]; then
 		for host in op n1 n2 n3 n4; do umount "$work/$host/root" 2>/dev/null || true; done
 		if [[ ${keep:-} == yes ]]; then echo "kept: $work"; else rm -rf --one-file-system "$work"; fi
@@ -190,9 +191,25 @@ machine() {
 	chroot "$root" systemctl -q mask systemd-networkd systemd-resolved systemd-timesyncd 2>/dev/null || true
 }
 
+# cgroups: prints the directories of this script's control groups in the hierarchies that systemd uses.
+cgroups() {
+	local unified named
+	unified=$(findmnt -fn -t cgroup2 -o TARGET) || true
+	named=$(findmnt -fn -t cgroup -O name=systemd -o TARGET) || true
+	[[ -z $unified ]] || sed -n "s|^0::|$unified|p" "/proc/$$/cgroup"
+	[[ -z $named ]] || sed -n "s|^[0-9]*:name=systemd:|$named|p" "/proc/$$/cgroup"
+}
+
+# boot N: each system gets a control group of its own. Otherwise units of the same name share one,
+# which the first system to end such a unit removes.
 boot() {
-	systemd-nspawn -q -D "$work/n$1/root" --machine="$id-n$1" --register=no --keep-unit \
-		--network-namespace-path="/run/netns/$id-n$1" --boot </dev/null >"$work/n$1.console" 2>&1 &
+	(
+		while read -r group; do
+			{ mkdir -p "$group/$id/n$1" && echo "$BASHPID" >"$group/$id/n$1/cgroup.procs"; } || true
+		done < <(cgroups)
+		exec systemd-nspawn -q -D "$work/n$1/root" --machine="$id-n$1" --register=no --keep-unit \
+			--network-namespace-path="/run/netns/$id-n$1" --boot
+	) </dev/null >"$work/n$1.console" 2>&1 &
 	pids[$1]=$!
 }
 
