@@ -19,12 +19,14 @@ declines() {
 	[[ $(operator_files) == "$before" ]] || fail "a refusal has changed files: ${*:2}"
 }
 
-# killed_at WORDS ARGUMENT...: kills unibusctl when it has said these words.
-killed_at() {
+has_store() { on "$1" 'sudo test -d /var/lib/unibus/jetstream/jetstream/CTRL'; }
+
+# killed_when CHECK VALUE ARGUMENT...: kills unibusctl as soon as CHECK VALUE succeeds.
+killed_when() {
 	: >"$work/said"
 	# shellcheck disable=SC2016 # for that shell
-	laptop alice sh -c 'echo $$ >../pid && exec unibusctl "$@"' sh "${@:2}" >"$work/said" 2>&1 &
-	within 90 said "$1"
+	laptop alice sh -c 'echo $$ >../pid && exec unibusctl "$@"' sh "${@:3}" >"$work/said" 2>&1 &
+	within 90 "$1" "$2"
 	kill -KILL "$(<"$work/alice/pid")"
 	wait $! || true
 }
@@ -157,8 +159,8 @@ has_orders() {
 
 new_name_and_address() {
 	local replace=(node replace n3 root@10.77.0.4 --name n4 --yes --discard-last-copies)
-	killed_at 'n1: sending' "${replace[@]}"
-	killed_at 'gate:' "${replace[@]}"
+	killed_when said 'n1: sending' "${replace[@]}"
+	killed_when has_store 4 "${replace[@]}"
 	does "${replace[@]}"
 	grep -F 'NODE_3="n4 ssh=root@10.77.0.4 public=10.77.0.4 private=10.88.0.4' "$inventory" >/dev/null || fail "$(<"$inventory")"
 	has_orders 4
@@ -171,7 +173,6 @@ new_name_and_address() {
 same_name_and_address() {
 	empty_machine 2
 	within 40 declines 'cluster replace n2 root@10.77.0.2' cluster apply --yes
-	killed_at 'gate:' node replace n2 root@10.77.0.2 --yes
 	does node replace n2 root@10.77.0.2 --yes
 	has_orders 2
 	is_full_node n2 2 3
@@ -183,6 +184,7 @@ same_name_at_new_address() {
 	power_off 4
 	empty_machine 3
 	within 40 does node replace n4 deploy@10.77.0.3 --dry-run
+	killed_when has_store 3 node replace n4 deploy@10.77.0.3 --yes
 	does node replace n4 deploy@10.77.0.3 --yes
 	has_orders 3
 	is_full_node n4 3 3
