@@ -116,7 +116,7 @@ func (a *app) newRootCommand(commands []*cli.Command) *cli.Command {
 	installParsers(commands)
 	return &cli.Command{
 		Name:        term.Program,
-		Usage:       "use and operate unibus, a secure message bus",
+		Usage:       "use and operate unibus, a NATS cluster with user management",
 		Flags:       append(outputFlags(), globalFlags(a)...),
 		Subcommands: commands,
 		Description: "Guides work offline, as in unibusctl help webhooks: " + listGuides() + ".\n\n" +

@@ -54,6 +54,7 @@ func clusterLogsCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "local", TakesFile: true, Usage: "`DIR` of a local cluster, if it is not the one in use", Destination: &o.Access.Local},
 		},
 		Action: func(c *cli.Context) error {
+			o.findInventory(a, c)
 			o.useLocalCluster(a, c)
 			return runClusterLogs(c.Context, a, o)
 		},

@@ -9,19 +9,33 @@ import (
 	"unibus.internal/docs"
 )
 
-// quickStartText lists the most common commands by task. It fits a narrow terminal.
-const quickStartText = `Get started  unibusctl join URL         with the line of an invite
-             unibusctl whoami           your user and your rooms
-Messages     unibusctl pub ops hi       publish to a room
-             unibusctl sub ops          subscribe to it
-             unibusctl ui               open the web UI
-Access       unibusctl room create ops
-             unibusctl invite create bob --room ops
-             unibusctl user revoke bob
-Operate      unibusctl status           health, and the next step
-             unibusctl doctor           check everything
+// quickStartText lists the everyday commands by task. It fits a narrow terminal.
+const quickStartText = `Get started  unibusctl join URL              join a cluster with an invite
+             unibusctl local up              run a cluster on this machine
+             unibusctl cluster init A B C    install one on three machines
+Programs     unibusctl account add shop      add an account for NATS programs
+             unibusctl token create billing  let a program log in
+             unibusctl stream list           see streams and their backlogs
+             unibusctl migrate plan FILE     move from plain NATS
+Users        unibusctl invite create bob     invite a person
+             unibusctl user list             see who has access
+             unibusctl user revoke bob       end their access, on all nodes
+             unibusctl audit list            see who did what
+Rooms        unibusctl room create ops       add a channel with its members
+             unibusctl pub ops hi            publish to it
+             unibusctl sub ops               subscribe to it
+Watch        unibusctl status                health, and the next step
+             unibusctl ui                    open the web UI
+             unibusctl logs                  see permission violations
+             unibusctl monitoring config     set up Prometheus and Grafana
+Change       unibusctl cluster apply         make the nodes match your files
+Recover      unibusctl doctor                look for the cause of a fault
+             unibusctl cluster replace n3 D  replace a lost node
+             unibusctl recovery              a lost laptop, or a lost cluster
 
-Guides: unibusctl help webhooks, help install, help troubleshooting
+One command  unibusctl token create --help
+A guide      unibusctl help install          also tutorial, troubleshooting
+Everything   unibusctl help --all            all commands, guides and flags
 
 `
 

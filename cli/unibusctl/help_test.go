@@ -33,6 +33,7 @@ func helpScreens(t *testing.T) map[string]string {
 	}
 	a, _, _ := testApp()
 	walk(nil, a.rootCommand())
+	walk([]string{"help", "--all"}, &cli.Command{})
 	if len(screens) < 100 {
 		t.Fatalf("only %d help screens", len(screens))
 	}
@@ -71,6 +72,16 @@ func TestWrappedExamplesCanBePasted(t *testing.T) {
 	}
 	if wrapped == 0 {
 		t.Error("no example was wrapped")
+	}
+}
+
+func TestEverydayHelpFitsOneScreen(t *testing.T) {
+	screens := helpScreens(t)
+	if strings.Count(screens[""], "\n") > 30 || !strings.Contains(screens[""], "unibusctl help --all") {
+		t.Errorf("the everyday help:\n%s", screens[""])
+	}
+	if !strings.Contains(screens["help --all"], "bootstrap") {
+		t.Errorf("the whole help:\n%s", screens["help --all"])
 	}
 }
 
@@ -161,6 +172,10 @@ func TestGuessedCommandsRun(t *testing.T) {
 func TestWrongGuessesGetAHint(t *testing.T) {
 	for line, want := range map[string]string{
 		"logout":                   "Try: unibusctl profile --help",
+		"node add":                 "a new row in nodes.env",
+		"node drain n1":            "Try: unibusctl help maintenance",
+		"config show":              "Try: unibusctl cluster fetch",
+		"apply":                    "Try: unibusctl cluster apply",
 		"oncall":                   "Try: unibusctl help pager",
 		"stream add ORDERS":        "Try: unibusctl account context --help",
 		"user create --pub x":      "Try: unibusctl account grant --help",

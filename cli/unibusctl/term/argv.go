@@ -15,6 +15,7 @@ type commandLine struct {
 	seenFlags     map[cli.Flag]bool
 	args          []string
 	help, version bool
+	showsAll      bool // the whole help of the program, also at a terminal
 	syntax        Syntax
 }
 
@@ -48,6 +49,8 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			argv = nil
 		case word == "--help" || word == "-h":
 			l.help = true
+		case word == "--all" && l.help && len(l.path) == 1:
+			l.showsAll = true
 		case word == "--version":
 			l.version = true
 		case l.splitShortFlags(word) != nil:

@@ -38,7 +38,7 @@ type Console struct {
 
 	// Syntax has the aliases of commands, and their order in the help.
 	Syntax Syntax
-	// QuickStart is the text that is printed when the program runs without arguments.
+	// QuickStart is the text that is printed when the program runs without arguments. At a terminal, it is also the program's help.
 	QuickStart string
 	// Guide returns the named guide, wrapped to width. ok is false if there is no such guide. Guide may be nil.
 	Guide func(name string, width int) (text string, ok bool)

@@ -23,6 +23,10 @@ func (c *Console) helpWidth() int {
 // printHelp writes the selected command's help to stdout. It is only for explicit requests; after a usage error, unibusctl
 // prints one line and a hint instead.
 func printHelp(c *Console, l *commandLine) error {
+	isOverview := len(l.path) == 1 && !l.showsAll && c.IsPretty() && c.QuickStart != ""
+	if isOverview {
+		return c.Out.print(l.name() + " - " + l.path[0].Usage + "\n\n" + strings.TrimSuffix(c.QuickStart, "\n"))
+	}
 	h := &helpWriter{width: c.helpWidth()}
 	writeHelp(h, l)
 	return c.Out.print(h.String())
@@ -64,7 +68,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 	if len(l.path) > 1 {
 		h.WriteString("\n")
-		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+Program+" --help")
+		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+Program+" help --all")
 	}
 }
 
