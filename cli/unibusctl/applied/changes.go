@@ -75,7 +75,7 @@ func describe(item Item, before, after string) (Effect, string) {
 	case Program:
 		return Alters, "replace " + item.Name()
 	case Templates:
-		return Alters, "generate the configuration as this release of unibusctl does"
+		return Alters, "generate the configuration as this release does"
 	case Rollback:
 		return Alters, "undo the rollback " + before
 	}

@@ -66,7 +66,7 @@ func parseSeen(path, text string) (Seen, error) {
 		}
 		m := seenLinePattern.FindStringSubmatch(line)
 		if m == nil || seen[Item(m[2])] != "" {
-			return nil, bus.E(bus.Invalid, "%s:%d: unibusctl has not written this line; a merge may have left it", path, i+1).
+			return nil, bus.E(bus.Invalid, "%s:%d: this line is damaged or repeated; a merge may have left it", path, i+1).
 				WithHint("take the file of whoever has applied last, or: unibusctl cluster fetch")
 		}
 		seen[Item(m[2])] = m[1]

@@ -280,6 +280,12 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 
 // Install records the changes, and installs the files. It makes no new revision for what the record has already.
 func (d *deployment) Install(ctx context.Context, changes []applied.Change) error {
+	for _, h := range d.reached() {
+		if !h.IsLocked(ctx) { // it has only begun to answer since
+			return bus.E(bus.Unavailable, "%s could not be locked against other runs, so no file was installed", h.Name).
+				WithHint("repeat the command; if that does not help, see whether /run on %s is full", h.Name)
+		}
+	}
 	if err := d.sendAll(ctx); err != nil {
 		return err
 	}

@@ -81,6 +81,9 @@ func Lock(ctx context.Context, c *term.Console, hosts []*Host) (locked context.C
 	return context.WithValue(ctx, lockTokensKey{}, tokens), unlock, nil
 }
 
+// IsLocked reports whether the run of ctx has taken the lock of this node.
+func (h *Host) IsLocked(ctx context.Context) bool { return tokensOf(ctx)[h.SSH] != "" }
+
 // takeLock returns the token with which this run holds the node's lock, or "" if the node does not answer.
 func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (string, error) {
 	token := rand.Text()
