@@ -36,11 +36,11 @@ func (inv *Inventory) RoutePort(n Node, by Access) Port {
 }
 
 // TLSPorts returns the TLS ports of a node.
-func (inv *Inventory) TLSPorts(n Node, by ...Access) []Port {
+func (inv *Inventory) TLSPorts(n Node, by Access) []Port {
 	return []Port{
 		{Address: n.NATSAddress(), CertRole: "server"},
 		{Address: n.APIAddress(), CertRole: "api"},
-		inv.RoutePort(n, cmp.Or(by...)),
+		inv.RoutePort(n, by),
 	}
 }
 
@@ -148,8 +148,8 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 
 // ProbePorts reads the certificates of all TLS ports of a node at once. If one port
 // does not answer, it returns an error.
-func (inv *Inventory) ProbePorts(ctx context.Context, n Node, by ...Access) ([]*Handshake, error) {
-	out, err := MapConcurrently(inv.TLSPorts(n, by...), func(p Port) (*Handshake, error) {
+func (inv *Inventory) ProbePorts(ctx context.Context, n Node, by Access) ([]*Handshake, error) {
+	out, err := MapConcurrently(inv.TLSPorts(n, by), func(p Port) (*Handshake, error) {
 		shown, err := p.Probe(ctx)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.CertRole,

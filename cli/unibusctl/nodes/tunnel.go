@@ -43,7 +43,7 @@ func (h *Host) dialTunnel(ctx context.Context, address string) (net.Conn, error)
 	life, stop := context.WithCancel(context.WithoutCancel(ctx))
 	near, far := net.Pipe()
 	t := &tunnel{Conn: near, stop: stop, ended: make(chan struct{})}
-	cmd := exec.CommandContext(life, "ssh", append(h.sshOptions(), "--", h.SSH, fmt.Sprintf(relayCommand, host, port))...)
+	cmd := h.sshCommand(life, fmt.Sprintf(relayCommand, host, port))
 	connected := make(chan struct{})
 	go func() {
 		t.failure = relay(cmd, far, connected)
@@ -73,6 +73,11 @@ func relay(cmd *exec.Cmd, conn net.Conn, connected chan<- struct{}) error {
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoTunnel, err)
+	}
+	cmd.Cancel = func() error { // a shared connection would keep the pipes open
+		_ = stdin.Close()
+		_ = stdout.Close()
+		return cmd.Process.Kill()
 	}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoTunnel, err)
