@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -46,10 +47,19 @@ func unusedProfile(a *app, name string) (client.Profile, error) {
 		return client.Profile{}, err
 	}
 	dir := first
-	for number := 2; term.Exists(dir); number++ {
+	for number := 2; isProfileTaken(dir); number++ {
 		dir = fmt.Sprintf("%s-%d", first, number)
 	}
 	return client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}, nil
+}
+
+// isProfileTaken reports whether dir holds more than the hidden temporary file of a run that was killed while it saved a profile.
+func isProfileTaken(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return term.Exists(dir)
+	}
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), ".") })
 }
 
 // useClusterProfile saves and selects the profile of a cluster directory, gives it a key if it has none, and makes the rest of
