@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -180,8 +179,10 @@ type confFile struct {
 	files    []string // in the order of their includes
 	replaced []replacedBlock
 
-	tree      map[string]any // result of the parser
-	rawValues map[confKey]string
+	tree        map[string]any // result of the parser
+	rawValues   map[confKey]string
+	size        int               // of all files
+	beforeParse func(text string) // gets each file; may be nil
 }
 
 // replacedBlock is a configuration block that has no effect because a later block with the same name replaces it.
@@ -228,8 +229,14 @@ func (c *confFile) parseFile(path string, from confPos, open []string, outer *co
 	if slices.Contains(open, path) {
 		return nil, &confError{pos: from, problem: "includes itself through " + path, fix: "remove the include"}
 	}
-	data, err := os.ReadFile(path)
+	if len(open) > maxIncludeDepth || len(c.files) == maxConfFiles {
+		problem := fmt.Sprintf("includes may be nested %d deep, and number %d", maxIncludeDepth, maxConfFiles)
+		return nil, &confError{pos: from, problem: problem, fix: "join some of the files"}
+	}
+	data, err := c.readPart(path)
 	switch {
+	case errors.Is(err, errTooLarge):
+		return nil, &confError{pos: confPos{path, 1}, problem: errTooLarge.Error(), fix: "check that this is the right file"}
 	case errors.Is(err, fs.ErrNotExist) && len(open) > 0:
 		return nil, &confError{
 			pos: from, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
@@ -249,9 +256,12 @@ func (c *confFile) parseFile(path string, from confPos, open []string, outer *co
 	text := string(data)
 	opened := []*confBlock{outer}
 	last := confKey{}
+	at := confPos{path, 1}
+	counted := 0 // at has the line of this offset
 	for _, span := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
 		word := text[span[0]:span[1]]
-		at := confPos{path, 1 + strings.Count(text[:span[0]], "\n")}
+		at.line += strings.Count(text[counted:span[0]], "\n")
+		counted = span[0]
 		inner := opened[len(opened)-1]
 		switch {
 		case word[0] == '#', strings.HasPrefix(word, "//"):
@@ -281,6 +291,9 @@ func (c *confFile) parseFile(path string, from confPos, open []string, outer *co
 			continue
 		}
 		last = confKey{pos: at}
+	}
+	if c.beforeParse != nil {
+		c.beforeParse(text)
 	}
 	tree, err := conf.ParseFileWithChecks(path)
 	if err != nil {

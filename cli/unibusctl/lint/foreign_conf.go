@@ -3,8 +3,11 @@ package lint
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
+
+	"github.com/nats-io/nats-server/v2/conf"
 
 	"unibus.internal/bus"
 )
@@ -22,7 +25,9 @@ func (e *UnsetVariableError) Error() string { return e.At + ": the variable on t
 
 // ParseForeignConf parses a configuration and its includes as nats-server does. Each value in the result has the methods Value, Line,
 // SourceFile and IsUsedVariable. An error names the place and the cause, and quotes no value, because any may be a secret.
-func ParseForeignConf(path string) (tree map[string]any, err error) {
+//
+// The parser stops at the first variable without a value. So define is first called for each that a file may use and the environment lacks.
+func ParseForeignConf(path string, define func(variable string)) (tree map[string]any, err error) {
 	defer func() {
 		if recover() != nil { // the parser panics on some unbalanced brackets
 			err = bus.E(bus.Invalid, "%s: the parser of nats-server cannot read it or a file that it includes", path).
@@ -30,6 +35,13 @@ func ParseForeignConf(path string) (tree map[string]any, err error) {
 		}
 	}()
 	c := &confFile{rawValues: map[confKey]string{}}
+	c.beforeParse = func(text string) {
+		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) {
+			if !isInEnvironment(match[1]) {
+				define(match[1])
+			}
+		}
+	}
 	tree, err = c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
 	var wrong *confError
 	if !errors.As(err, &wrong) {
@@ -50,7 +62,18 @@ func ParseForeignConf(path string) (tree map[string]any, err error) {
 	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", bus.ShellLiteral(wrong.fix))
 }
 
+// isInEnvironment reports whether the environment has a value for a variable that the parser can read.
+func isInEnvironment(variable string) bool {
+	value, isSet := os.LookupEnv(variable)
+	if !isSet {
+		return false
+	}
+	_, err := conf.Parse("value=" + value)
+	return err == nil
+}
+
 var (
+	variablePattern    = regexp.MustCompile(`\$([^\s,;}\]'"]+)`)
 	numberErrorPattern = regexp.MustCompile(`^(integer|float|expected (integer|float|Zulu|boolean))`)
 
 	// quotedInputPattern matches the end of a message of the parser, from its first quotation of the input on.

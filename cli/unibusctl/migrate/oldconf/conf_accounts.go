@@ -28,7 +28,7 @@ func (r *reader) addAccount(v value, name string) *Account {
 		r.fail(v, "the name of this account is empty, reserved or given twice")
 	}
 	a := &Account{Name: name, ID: name, At: v.at()}
-	r.Accounts = append(r.Accounts, a)
+	r.appendAccount(a)
 	return a
 }
 

@@ -1,20 +1,24 @@
 package oldconf
 
-import "path/filepath"
+import (
+	"cmp"
+	"net"
+	"path/filepath"
+)
 
 // The settings that nats-server knows, and whose values do not matter for a move.
 const (
-	otherServerSettings = `listen client_advertise port server_name host net debug trace trace_verbose trace_headers logtime logtime_utc
+	otherServerSettings = `client_advertise port server_name debug trace trace_verbose trace_headers logtime logtime_utc
 		disable_sublist_cache no_sublist_cache http_base_path store_dir storedir logfile log_file logfile_size_limit log_size_limit
 		logfile_max_num log_max_num syslog remote_syslog pidfile pid_file ports_file_dir prof_port prof_block_rate max_traced_msg_len
 		ocsp ocsp_cache write_timeout lame_duck_duration lame_duck_grace_period resolver_tls no_system_account no_system no_sys_acc
 		no_header_support connect_error_reports reconnect_error_reports server_tags server_metadata feature_flags
-		no_fast_producer_stall max_closed_clients allow_non_tls proxy_protocol proxies default_sentinel resolver_pinned_accounts
+		no_fast_producer_stall max_closed_clients proxy_protocol proxies default_sentinel resolver_pinned_accounts
 		gateway mqtt`
 	otherJetStreamSettings = `strict store store_dir storedir sync sync_interval prev_key prev_ek prev_encryption_key cipher extension_hint
 		limits unique_tag max_outstanding_catchup max_buffered_size max_buffered_msgs request_queue_limit info_queue_limit meta_compact
 		meta_compact_size meta_compact_sync max_concurrent_io domain`
-	otherTLSSettings = `cert_file key_file ca_file insecure verify verify_cert_and_check_known_urls allow_insecure_cipher_suites
+	otherTLSSettings = `cert_file key_file ca_file insecure verify_cert_and_check_known_urls allow_insecure_cipher_suites
 		cipher_suites curve_preferences timeout connection_rate_limit pinned_certs cert_store cert_match_by cert_match ca_certs_match
 		cert_match_skip_invalid ocsp_peer certs certificates min_version`
 	otherClusterSettings = `name listen port host net authorization routes tls cluster_advertise advertise no_advertise connect_retries
@@ -25,7 +29,6 @@ const (
 // serverAliases has the usual spelling of the settings that the plan explains.
 var serverAliases = map[string]string{
 	"leaf": "leafnodes", "leafnodes": "leafnodes", "ws": "websocket", "websocket": "websocket",
-	"http": "http_port", "https": "http_port", "http_port": "http_port", "https_port": "http_port", "monitor_port": "http_port",
 	"max_sub_tokens": "max_sub_tokens", "max_subscription_tokens": "max_sub_tokens",
 	"default_js_domain": "jetstream.domain", "streaming": "streaming", "stan": "streaming",
 }
@@ -57,6 +60,17 @@ func (r *reader) readServerSetting(v value) {
 		r.readJetStream(v)
 	case "tls":
 		r.readTLS(v)
+	case "allow_non_tls":
+		s.AllowsPlain = v.raw != false
+		r.note(v, name, "")
+	case "listen", "host", "net":
+		r.host = cmp.Or(hostOf(v), r.host)
+		r.note(v, name, "")
+	case "http", "https", "http_port", "https_port", "monitor_port":
+		if v.raw != int64(0) {
+			r.monitorHosts = append(r.monitorHosts, hostOf(v))
+		}
+		r.note(v, "http_port", "")
 	case "cluster":
 		s.IsCluster = true
 		for _, field := range r.fields(v) {
@@ -87,6 +101,17 @@ func (r *reader) readServerSetting(v value) {
 	}
 }
 
+// hostOf returns the host of an address, which is empty for a bare port.
+func hostOf(v value) string {
+	text, _ := v.raw.(string)
+	if host, _, err := net.SplitHostPort(text); err == nil {
+		return host
+	}
+	return text
+}
+
+func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
+
 func (r *reader) readJetStream(v value) {
 	if !v.isBlock() {
 		r.Server.HasJetStream = r.isOn(v)
@@ -111,9 +136,14 @@ func (r *reader) readJetStream(v value) {
 
 func (r *reader) readTLS(v value) {
 	for _, field := range r.fields(v) {
+		r.Server.HasTLS = true
 		switch field.name() {
+		case "verify":
+			r.Server.VerifiesClients = r.Server.VerifiesClients || field.raw != false
+			r.note(field, "tls.verify", "")
 		case "verify_and_map":
 			r.mapsCertificate = r.isOn(field)
+			r.Server.VerifiesClients = r.Server.VerifiesClients || r.mapsCertificate
 			r.note(field, "tls.verify_and_map", "")
 		case "handshake_first", "first", "immediate":
 			r.note(field, "tls.handshake_first", "")

@@ -14,7 +14,7 @@ const defaultSystemAccount = "$SYS"
 
 func (r *reader) globalAccount(v value) *Account {
 	if r.Account(GlobalAccount) == nil {
-		r.Accounts = append(r.Accounts, &Account{Name: GlobalAccount, ID: GlobalAccount, At: v.at()})
+		r.appendAccount(&Account{Name: GlobalAccount, ID: GlobalAccount, At: v.at()})
 	}
 	return r.Account(GlobalAccount)
 }

@@ -5,7 +5,6 @@
 package oldconf
 
 import (
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -24,6 +23,8 @@ type Installation struct {
 	ConfPath string
 	// RevokedKeys has the public keys of the users who are known to have a revoked JWT. They may have a newer one too.
 	RevokedKeys map[string]bool
+
+	accountsByID map[string]*Account
 }
 
 // Server has the limits of the servers. Zero means that the configuration does not set one.
@@ -32,6 +33,11 @@ type Server struct {
 	HasJetStream bool
 	Disk         int64 // for JetStream, on each server
 	Memory       int64
+
+	HasTLS          bool // for clients
+	AllowsPlain     bool // clients may do without it
+	VerifiesClients bool // clients need a certificate
+	HasOpenMonitor  bool // other machines can reach the monitor port
 
 	MaxPayload       int64
 	MaxPending       int64
@@ -146,9 +152,9 @@ type Setting struct {
 }
 
 // Account returns the account with this ID, or nil.
-func (i *Installation) Account(id string) *Account {
-	if at := slices.IndexFunc(i.Accounts, func(a *Account) bool { return a.ID == id }); at >= 0 {
-		return i.Accounts[at]
-	}
-	return nil
+func (i *Installation) Account(id string) *Account { return i.accountsByID[id] }
+
+func (i *Installation) appendAccount(a *Account) {
+	i.Accounts = append(i.Accounts, a)
+	i.accountsByID[a.ID] = a
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/lint"
 )
 
 // This file decodes JWTs into plain values. The structs of nats-io/jwt would drop the fields that they do not know, and the plan
@@ -67,12 +68,12 @@ func decodeJWT(v value, text string) (claims, error) {
 }
 
 func (r *reader) readJWTFile(path string) {
-	text, err := bus.ReadText(path)
+	text, err := lint.ReadLimited(path)
 	if err != nil {
 		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%w", err)))
 		return
 	}
-	r.addJWT(value{file: path}, string(text))
+	r.addJWT(value{file: path}, string(bus.NormalizeText(text)))
 }
 
 // addJWT keeps the newest JWT of each operator, account and user apart from the older ones.
@@ -82,19 +83,24 @@ func (r *reader) addJWT(v value, text string) {
 		r.fail(v, "%v", err)
 		return
 	}
-	for i, other := range r.jwts {
-		isSame := other.subject == c.subject && other.kind == c.kind && (c.kind != "user" || r.accountOf(other) == r.accountOf(c))
-		if !isSame {
-			continue
-		}
-		if c.issuedAt > other.issuedAt {
-			r.jwts[i], c = c, other
-		}
-		r.olderJWTs = append(r.olderJWTs, c)
+	key := jwtKey{kind: c.kind, subject: c.subject}
+	if c.kind == "user" {
+		key.account = r.accountOf(c)
+	}
+	i, exists := r.jwtAt[key]
+	if !exists {
+		r.jwtAt[key] = len(r.jwts)
+		r.jwts = append(r.jwts, c)
 		return
 	}
-	r.jwts = append(r.jwts, c)
+	if c.issuedAt > r.jwts[i].issuedAt {
+		r.jwts[i], c = c, r.jwts[i]
+	}
+	r.olderJWTs = append(r.olderJWTs, c)
 }
+
+// jwtKey is the same for the JWTs that replace each other.
+type jwtKey struct{ kind, subject, account string }
 
 // accountOf returns the public key of the account in whose name a user's JWT or an activation was signed.
 func (r *reader) accountOf(c claims) string {

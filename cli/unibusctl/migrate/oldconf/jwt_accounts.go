@@ -19,8 +19,8 @@ func (r *reader) jwtsOf(kind string) []claims {
 }
 
 func (r *reader) jwtOf(account string) (claims, bool) {
-	i := slices.IndexFunc(r.jwts, func(c claims) bool { return c.kind == "account" && c.subject == account })
-	if i < 0 {
+	i, exists := r.jwtAt[jwtKey{kind: "account", subject: account}]
+	if !exists {
 		return claims{}, false
 	}
 	return r.jwts[i], true
@@ -41,12 +41,13 @@ func (r *reader) readOperatorMode() {
 			WithHint("give the directory of one operator")
 	}
 	r.Accounts = nil
+	clear(r.accountsByID)
 	r.isOperatorMode = true
 	for _, operator := range operators {
 		r.system = cmp.Or(r.system, r.text(operator.nats.get("system_account")))
 	}
 	for _, c := range accounts {
-		r.Accounts = append(r.Accounts, r.readAccountJWT(c))
+		r.appendAccount(r.readAccountJWT(c))
 	}
 	for _, c := range accounts {
 		for _, item := range r.items(c.nats.get("imports")) {

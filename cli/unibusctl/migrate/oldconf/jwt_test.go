@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nkeys"
 )
@@ -23,7 +24,7 @@ func selfSigned(t testing.TB, account nkeys.KeyPair, kind, fields string) string
 }
 
 func readJWTs(texts ...string) *reader {
-	r := &reader{}
+	r := newReader(time.Time{})
 	for _, text := range texts {
 		r.addJWT(value{file: "test.jwt"}, text)
 	}

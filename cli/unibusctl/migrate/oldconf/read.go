@@ -19,7 +19,7 @@ import (
 // Read reads an installation. One of the paths may be a nats-server.conf. The others are JWTs, creds files, or directories with
 // such files, as nsc and a resolver keep them. now decides which JWTs have expired.
 func Read(now time.Time, paths ...string) (*Installation, error) {
-	r := &reader{now: now, unset: map[string]string{}}
+	r := newReader(now)
 	conf := ""
 	for _, path := range paths {
 		info, err := os.Stat(path)
@@ -68,6 +68,7 @@ func (r *reader) readConf(path string) {
 	for _, v := range r.fields(root) {
 		r.readServerSetting(v)
 	}
+	r.Server.HasOpenMonitor = slices.ContainsFunc(r.monitorHosts, func(host string) bool { return !isLoopback(cmp.Or(host, r.host)) })
 	knowsNothing := len(r.Accounts) == 0 && r.Server == (Server{}) && !r.isOperatorMode && !r.hasAuthBlock &&
 		!slices.ContainsFunc(r.Settings, func(s Setting) bool { return !s.Unknown })
 	if knowsNothing {
@@ -88,21 +89,30 @@ var environmentLock sync.Mutex
 func (r *reader) parseConf(path string) (map[string]any, error) {
 	environmentLock.Lock()
 	defer environmentLock.Unlock()
-	replaced := map[string]bool{}
-	for {
-		tree, err := lint.ParseForeignConf(path)
+	restores := map[string]func(){}
+	defer func() {
+		for _, restore := range restores {
+			restore()
+		}
+	}()
+	define := func(name string) bool {
+		if restores[name] != nil {
+			return false
+		}
+		restores[name] = keepVariable(name)
+		standIn := fmt.Sprintf("unset variable %d", len(r.unset))
+		r.unset[standIn] = name
+		return os.Setenv(name, "'"+standIn+"'") == nil
+	}
+	for { // only a variable that the scan has missed takes another round
+		tree, err := lint.ParseForeignConf(path, func(name string) { define(name) })
 		var unset *lint.UnsetVariableError
 		if !errors.As(err, &unset) {
 			return tree, err
 		}
-		standIn := fmt.Sprintf("unset variable %d", len(r.unset))
-		restore := keepVariable(unset.Name)
-		if replaced[unset.Name] || os.Setenv(unset.Name, "'"+standIn+"'") != nil {
+		if !define(unset.Name) {
 			return nil, bus.E(bus.Invalid, "%w", err).WithHint("set it, or put a value that begins with $ into quotes")
 		}
-		defer restore()
-		replaced[unset.Name] = true
-		r.unset[standIn] = unset.Name
 	}
 }
 

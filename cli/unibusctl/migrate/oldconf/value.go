@@ -68,6 +68,7 @@ type reader struct {
 
 	unset     map[string]string // the names of the variables without a value, by the text that stands in for each
 	jwts      []claims
+	jwtAt     map[jwtKey]int // indexes jwts
 	olderJWTs []claims
 
 	system          string // the ID of the system account
@@ -75,6 +76,14 @@ type reader struct {
 	hasAuthBlock    bool
 	mapsCertificate bool
 	noAuthUser      string
+	host            string   // on which the server listens; empty: all
+	monitorHosts    []string // empty texts stand for host
+}
+
+func newReader(now time.Time) *reader {
+	r := &reader{now: now, unset: map[string]string{}, jwtAt: map[jwtKey]int{}}
+	r.accountsByID = map[string]*Account{}
+	return r
 }
 
 func (r *reader) fail(v value, format string, args ...any) {
