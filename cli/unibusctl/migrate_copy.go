@@ -42,7 +42,7 @@ func (s *sidesFlags) flags() []cli.Flag {
 
 func migrateCopyCommand(a *app) *cli.Command {
 	sides := sidesFlags{writes: true}
-	var isFinal bool
+	var o streamcopy.Options
 	return &cli.Command{
 		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy the streams of an old account into an account of unibus",
 		Description: "Copies streams, buckets and objects with their consumers and positions, at three replicas. Without\n" +
@@ -50,10 +50,19 @@ func migrateCopyCommand(a *app) *cli.Command {
 			"interrupted run: it does only what is left. It replaces no stream that a program has used in unibus.\n\n" +
 			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222\n" +
 			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222 --final",
-		Flags:  append(sides.flags(), &cli.BoolFlag{Name: "final", Usage: "the programs are stopped: make the copies active", Destination: &isFinal}),
+		Flags: append(sides.flags(),
+			&cli.BoolFlag{Name: "final", Usage: "the programs are stopped: make the copies active", Destination: &o.Final},
+			&cli.StringSliceFlag{
+				Name: "keep-replicas", Usage: "the stream `NAME` keeps its number of replicas (repeat, or write all)",
+				Action: parseIntoList(&o.KeepReplicas, streamio.ParseStreamName),
+			},
+		),
 		Before: parseArgs(parseInto(&sides.account, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error {
-			return sides.open(c.Context, a, func(s streamcopy.Sides, _ memberClient) error { return runMigrateCopy(c.Context, a, s, isFinal) })
+			return sides.open(c.Context, a, func(s streamcopy.Sides, m memberClient) error {
+				o.Sides = s
+				return runMigrateCopy(c.Context, a, m, o)
+			})
 		},
 	}
 }
@@ -79,13 +88,8 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
 		}
-		dial := func(option nats.Option) (*nats.Conn, error) {
-			cfg := client.DialConfig{URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: term.Program + " migrate"}
-			// The default error handler writes to stderr.
-			return client.ConnectAccount(cfg, s.account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
-		}
 		if s.writes {
-			lock, err := dial(nats.NoEcho())
+			lock, err := dialForMove(a, m, s.account, nats.NoEcho())
 			if err != nil {
 				return err
 			}
@@ -94,13 +98,37 @@ func (s *sidesFlags) open(ctx context.Context, a *app, do func(streamcopy.Sides,
 				return err
 			}
 		}
-		ledger, err := streamcopy.OpenLedger(a.settings.identity + ledgerSuffix + string(s.account))
+		here, ledger, err := openCopies(a, m, s.account)
 		if err != nil {
 			return err
 		}
-		here := streamio.NewClient(func(context.Context) (*nats.Conn, error) { return dial(nats.NoReconnect()) })
 		defer here.Close()
 		return do(streamcopy.Sides{Old: old, New: here, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
+	})
+}
+
+func dialForMove(a *app, m memberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
+	cfg := client.DialConfig{URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: term.Program + " migrate"}
+	// The default error handler writes to stderr.
+	return client.ConnectAccount(cfg, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
+}
+
+// openCopies returns a client of an account, which connects at its first use, and the list of the account's copies.
+func openCopies(a *app, m memberClient, account bus.AppAccount) (*streamio.Client, *streamcopy.Ledger, error) {
+	ledger, err := streamcopy.OpenLedger(a.settings.identity + ledgerSuffix + string(account))
+	dial := func(context.Context) (*nats.Conn, error) { return dialForMove(a, m, account, nats.NoReconnect()) }
+	return streamio.NewClient(dial), ledger, err
+}
+
+func fetchSharesOf(ctx context.Context, a *app, account bus.AppAccount) ([]bus.AppShare, error) {
+	return queryBackend(ctx, a, func(ctx context.Context, b backend) (shares []bus.AppShare, err error) {
+		list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+		for _, info := range list.Accounts {
+			for _, share := range info.Shares {
+				shares = append(shares, share.AppShare)
+			}
+		}
+		return shares, err
 	})
 }
 
@@ -131,15 +159,23 @@ func ensureGrant(ctx context.Context, a *app, account bus.AppAccount) error {
 	})
 }
 
-func runMigrateCopy(ctx context.Context, a *app, sides streamcopy.Sides, isFinal bool) error {
-	progress := a.Progress("account " + string(sides.Account))
-	report, err := streamcopy.Copy(ctx, streamcopy.Options{
-		Sides: sides, Final: isFinal, Progress: progress.Update,
-		Done: func(r streamcopy.Result) {
-			progress.Clear()
-			printCopyResult(a, r, isFinal)
-		},
-	})
+func runMigrateCopy(ctx context.Context, a *app, m memberClient, o streamcopy.Options) (err error) {
+	if o.Shares, err = fetchSharesOf(ctx, a, o.Account); err != nil {
+		return err
+	}
+	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
+		if err = ensureGrant(ctx, a, account); err == nil {
+			e.Client, e.Ledger, err = openCopies(a, m, account)
+		}
+		return e, err
+	}
+	progress := a.Progress("account " + string(o.Account))
+	o.Progress = progress.Update
+	o.Done = func(r streamcopy.Result) {
+		progress.Clear()
+		printCopyResult(a, r, o.Final)
+	}
+	report, err := streamcopy.Copy(ctx, o)
 	progress.Clear()
 	if ctx.Err() != nil {
 		return &term.OutcomeError{Err: errors.New("interrupted: finished copies stay, and the same command does the rest")}
@@ -159,10 +195,14 @@ func runMigrateCopy(ctx context.Context, a *app, sides streamcopy.Sides, isFinal
 		return err
 	case len(report.Streams) == 0:
 		a.Infof("this account of the old cluster has no streams")
-	case isFinal:
+	case o.Final:
 		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
 	default:
 		a.Infof("rehearsed in %s; the copies are inert. Stop the programs, and add --final", took)
+		if report.DowntimeMS > 0 {
+			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second
+			a.Infof("expect a downtime of about %s for the final run at today's size: it copies each stream again whole that has changed by then", downtime)
+		}
 	}
 	return nil
 }

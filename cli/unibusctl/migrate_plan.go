@@ -25,7 +25,7 @@ func migratePlanCommand(a *app) *cli.Command {
 	var o migratePlanOptions
 	return &cli.Command{
 		Name: "plan", ArgsUsage: "FILE...", Usage: "show what moves and what cannot, and write the files",
-		Description: "Reads a nats-server.conf with its includes, or JWTs, creds files and nsc's directory. It needs no\n" +
+		Description: "Reads a nats-server.conf of at most 8 MiB with its includes, or JWTs, creds files and nsc's directory. It needs no\n" +
 			"unibus cluster and no old password, and changes nothing. With --from the limits follow from the real\n" +
 			"usage: give a login of the system account, or repeat it for each account.\n\n" +
 			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222 --out move\n" +
@@ -48,7 +48,7 @@ func migratePlanCommand(a *app) *cli.Command {
 }
 
 func runMigratePlan(ctx context.Context, a *app, o migratePlanOptions) error {
-	p, err := makeMigrationPlan(ctx, a, o)
+	p, err := makePlanUntilInterrupt(ctx, a, o)
 	if err != nil {
 		return err
 	}
@@ -66,6 +66,23 @@ func runMigratePlan(ctx context.Context, a *app, o migratePlanOptions) error {
 	}
 	printMigrationSteps(a, p, o.out, written)
 	return nil
+}
+
+// makePlanUntilInterrupt leaves the work behind at an interrupt, because nothing can stop the parser of nats-server. It writes no file.
+func makePlanUntilInterrupt(ctx context.Context, a *app, o migratePlanOptions) (*plan.Plan, error) {
+	var p *plan.Plan
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		p, err = makeMigrationPlan(ctx, a, o)
+	}()
+	select {
+	case <-done:
+		return p, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func makeMigrationPlan(ctx context.Context, a *app, o migratePlanOptions) (*plan.Plan, error) {
@@ -105,7 +122,7 @@ func printMigrationSteps(a *app, p *plan.Plan, dir string, written []string) {
 		a.Infof("First add the lines of %s to the nats.conf of the cluster: unibusctl help maintenance", filepath.Join(dir, plan.ServerFile))
 	}
 	users := filepath.Join(dir, plan.AccessFile)
-	a.Infof("Next: %s", bus.Command("unibusctl local account import %s", filepath.Join(dir, plan.AccountsFile)))
+	a.Infof("Next: %s", bus.Command("unibusctl account import %s", filepath.Join(dir, plan.AccountsFile)))
 	a.Infof("Next: %s", bus.Command("unibusctl apply %s --yes", users))
 	a.Infof("Next: %s", bus.Command("unibusctl migrate tokens %s --out tokens", users))
 }

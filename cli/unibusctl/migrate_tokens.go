@@ -118,5 +118,9 @@ func printProgramLogins(a *app, logins []tokens.Login) error {
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
 		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")
 	}
+	if i := slices.IndexFunc(logins, func(l tokens.Login) bool { return l.File != "" }); i >= 0 {
+		a.Infof("A program without TLS or a login gets its own proxy, such as: %s",
+			bus.Command("unibusctl proxy --account %s --token-file %s --nats-url ADDRESSES --ca CA", logins[i].Account, logins[i].File))
+	}
 	return err
 }

@@ -54,14 +54,15 @@ type Usage struct {
 type Stream struct {
 	Account string `json:"-"` // set for a login of the system account
 	Config  struct {
-		Name      string             `json:"name"`
-		Subjects  []string           `json:"subjects"`
-		Storage   string             `json:"storage"`
-		MaxBytes  int64              `json:"max_bytes"`
-		Persist   string             `json:"persist_mode"`
-		Placement *Placement         `json:"placement"`
-		Mirror    *jsapi.Selection   `json:"mirror"`
-		Sources   []*jsapi.Selection `json:"sources"`
+		Name      string          `json:"name"`
+		Subjects  []string        `json:"subjects"`
+		Storage   string          `json:"storage"`
+		Replicas  int             `json:"num_replicas"`
+		MaxBytes  int64           `json:"max_bytes"`
+		Persist   string          `json:"persist_mode"`
+		Placement *Placement      `json:"placement"`
+		Mirror    *jsapi.Origin   `json:"mirror"`
+		Sources   []*jsapi.Origin `json:"sources"`
 	} `json:"config"`
 	State jsapi.StreamState `json:"state"`
 }
@@ -78,8 +79,9 @@ type Connection struct {
 	// User is a user's name or public key. Older servers put a token here, so it may be compared, and never printed.
 	User          string   `json:"authorized_user"`
 	Name          string   `json:"name"`
-	Kind          string   `json:"kind"` // Client or Leafnode
-	Type          string   `json:"type"` // nats, websocket or mqtt
+	Kind          string   `json:"kind"`        // Client or Leafnode
+	Type          string   `json:"type"`        // nats, websocket or mqtt
+	TLSVersion    string   `json:"tls_version"` // empty without TLS
 	Subscriptions []string `json:"subscriptions_list"`
 }
 

@@ -20,6 +20,9 @@ const (
 	ServerFile   = "nats.conf" // only if a setting must be raised
 )
 
+// accountsHeading begins the AccountsFile of every release.
+const accountsHeading = "# Rows for nodes.env."
+
 // File is a file of a plan.
 type File struct {
 	Name string
@@ -45,7 +48,7 @@ func (p *Plan) Files() ([]File, error) {
 		return nil, err
 	}
 	files := []File{
-		{AccountsFile, append([]byte("# Rows for nodes.env. On one machine: unibusctl local account import FILE\n"), rows.Bytes()...)},
+		{AccountsFile, append([]byte(accountsHeading+" Add them with: unibusctl account import FILE\n"), rows.Bytes()...)},
 		{AccessFile, append([]byte("# The programs and their rights, for: unibusctl apply FILE\n"), users...)},
 	}
 	if len(p.ServerSettings) > 0 {
@@ -71,7 +74,7 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 		paths = append(paths, path)
 		present, _ := bus.ReadText(path) // an unreadable file differs
 		present = bytes.ReplaceAll(present, []byte("\r\n"), []byte("\n"))
-		isOurs := bytes.HasPrefix(present, f.Text[:bytes.IndexByte(f.Text, '\n')])
+		isOurs := bytes.HasPrefix(present, f.Text[:bytes.IndexByte(f.Text, '\n')]) || bytes.HasPrefix(present, []byte(accountsHeading))
 		switch {
 		case !term.Exists(path) || bytes.Equal(present, f.Text):
 		case !isOurs: // the old server's configuration is often called nats.conf too

@@ -9,7 +9,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
 )
 
 const (
@@ -60,6 +59,7 @@ func (p *planner) planLimits(a *Account) {
 	}
 	// All accounts together may have half of a server's connections.
 	connections := min(nodes.DefaultAccountLimits().Connections, defaultMaxConnections/2/len(p.Accounts))
+	connections = countFor(len(a.programs), 0, connections) // also for those that are not connected now
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
 		Streams:     countFor(len(a.streams), old.Streams, limits.Streams),
@@ -67,6 +67,7 @@ func (p *planner) planLimits(a *Account) {
 		Connections: countFor(len(a.connections), old.Connections, connections),
 	}
 	p.explainLimits(a, limits)
+	p.explainLoweredLimits(a)
 }
 
 // spaceFor returns the account's limit for one kind of storage. It is so large that streams without max_bytes can double and still
@@ -123,12 +124,6 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 				a.Name, nodes.FormatAccountSize(wanted.Disk), nodes.FormatAccountSize(wanted.Memory)),
 		})
 	}
-	if old := a.old.Limits.Disk; a.Usage != nil && p.withReplicas(old, old) > a.Limits.Disk {
-		p.add(Finding{
-			Kind: Note, At: at, Instead: "If its streams will more than double, raise disk in accounts.env.",
-			What: fmt.Sprintf("The disk of %s follows from its streams, and holds less than its old limit of %s.", a.Name, term.FormatSize(old)),
-		})
-	}
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true, "$JS.API.>") })
 	if !a.old.HasJetStream && len(a.streams) == 0 && len(users) > 0 {
 		p.add(Finding{
@@ -169,6 +164,7 @@ func (p *planner) planServerSettings() {
 		raise("ping_max", int64(math.Ceil(silence/defaultPingInterval.Seconds())), defaultPingMax, "programs may be silent as long as before")
 	}
 	p.explainLowerServerLimits()
+	p.explainNewServerLimits(max(2*subscriptions, defaultMaxSubscriptions))
 }
 
 // explainLowerServerLimits names the limits that the old servers had below those of the nodes. The plan keeps the higher limits,

@@ -63,6 +63,7 @@ type Program struct {
 	NKey      string            `json:"nkey,omitempty"` // set if it keeps its key; otherwise it gets a login token
 	Rights    bus.AccountRights `json:"rights"`
 	ExpiresAt *time.Time        `json:"expires_at,omitempty"`
+	UsesProxy bool              `json:"proxy"` // it gets a proxy of its own in place of new settings
 
 	old oldconf.User
 }
@@ -81,12 +82,13 @@ type Kind string
 const (
 	CannotMove     Kind = "cannot_move"
 	MoreRights     Kind = "more_rights"
+	Change         Kind = "change" // it moves, and programs will notice
 	FewerRights    Kind = "fewer_rights"
 	UnknownSetting Kind = "unknown_setting"
 	Note           Kind = "note"
 )
 
-var kinds = []Kind{CannotMove, MoreRights, FewerRights, UnknownSetting, Note}
+var kinds = []Kind{CannotMove, MoreRights, Change, FewerRights, UnknownSetting, Note}
 
 // Finding is a difference between the old installation and the plan.
 type Finding struct {
@@ -114,12 +116,13 @@ type planner struct {
 	Plan
 	old       *oldconf.Installation
 	opts      Options
-	usedNames map[string]bool // the keys of opts.Names that have named something
+	usedNames map[string]bool   // the keys of opts.Names that have named something
+	findingAt map[[2]string]int // the index of each finding, by What and Instead
 }
 
 // Make plans the move of an installation. An error is about the options, or says that nothing can move.
 func Make(old *oldconf.Installation, o Options) (*Plan, error) {
-	p := &planner{old: old, opts: o, usedNames: map[string]bool{}}
+	p := &planner{old: old, opts: o, usedNames: map[string]bool{}, findingAt: map[[2]string]int{}}
 	p.Plan = Plan{Programs: []*Program{}, Shares: []bus.AppShare{}, ServerSettings: []ServerSetting{}, Findings: []Finding{}, Replaced: []string{}}
 	for _, step := range []func() error{p.planAccounts, p.takeUsage, p.planPrograms, p.checkNamesUsed, p.planInstallation} {
 		if err := step(); err != nil {
@@ -127,7 +130,9 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		}
 	}
 	for _, a := range p.Accounts {
+		p.planConnections(a)
 		p.planLimits(a)
+		p.planOrigins(a)
 		p.planShares(a)
 		p.explainMappings(a)
 		p.explainStreams(a)
@@ -136,6 +141,13 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	p.explainUnusedExports()
 	p.explainSettings()
 	p.planServerSettings()
+	p.explainSessions()
+	for i := range p.Findings {
+		f := &p.Findings[i]
+		f.At = withoutRepeats(f.At)
+		f.Who = withoutRepeats(f.Who)
+		f.Subjects = withoutRepeats(f.Subjects)
+	}
 	slices.SortStableFunc(p.Findings, func(a, b Finding) int { return cmp.Compare(slices.Index(kinds, a.Kind), slices.Index(kinds, b.Kind)) })
 	return &p.Plan, nil
 }
@@ -188,27 +200,38 @@ func (p *planner) account(id string) *Account {
 	return nil
 }
 
+func (p *planner) accountNames() (names []bus.AppAccount) {
+	for _, a := range p.Accounts {
+		names = append(names, a.Name)
+	}
+	return names
+}
+
 // add adds a finding, or joins it to one that says the same.
 func (p *planner) add(f Finding) {
 	f.At = slices.DeleteFunc(f.At, func(at string) bool { return at == "" })
-	i := slices.IndexFunc(p.Findings, func(other Finding) bool { return other.What == f.What && other.Instead == f.Instead })
-	if i < 0 {
+	key := [2]string{f.What, f.Instead}
+	i, exists := p.findingAt[key]
+	if !exists {
+		p.findingAt[key] = len(p.Findings)
 		p.Findings = append(p.Findings, f)
 		return
 	}
 	same := &p.Findings[i]
-	same.At = appendNew(same.At, f.At...)
-	same.Who = appendNew(same.Who, f.Who...)
-	same.Subjects = appendNew(same.Subjects, f.Subjects...)
+	same.At = append(same.At, f.At...)
+	same.Who = append(same.Who, f.Who...)
+	same.Subjects = append(same.Subjects, f.Subjects...)
 }
 
-func appendNew(list []string, more ...string) []string {
-	for _, item := range more {
-		if !slices.Contains(list, item) {
-			list = append(list, item)
+func withoutRepeats(list []string) (distinct []string) {
+	isSeen := map[string]bool{}
+	for _, item := range list {
+		if !isSeen[item] {
+			isSeen[item] = true
+			distinct = append(distinct, item)
 		}
 	}
-	return list
+	return distinct
 }
 
 // handles returns the handles of the account's programs for which keep is true.

@@ -137,19 +137,24 @@ func planCases() []planCase {
 	}
 }
 
+func (c planCase) check(t *testing.T, o Options) {
+	t.Helper()
+	p, err := planOf(t, c.conf, o)
+	got := fmt.Sprint(err)
+	if err == nil {
+		got = describe(t, p)
+	}
+	for want := range strings.SplitSeq(c.want+"|!hunter2", "|") {
+		if text, isForbidden := strings.CutPrefix(want, "!"); strings.Contains(got, text) == isForbidden {
+			t.Errorf("%s: want %q in: %.900s", c.name, want, got)
+		}
+	}
+}
+
 // Each configuration gives a plan or an error with these words, and neither has its password.
 func TestPlans(t *testing.T) {
 	for _, c := range planCases() {
-		p, err := planOf(t, c.conf, Options{})
-		got := fmt.Sprint(err)
-		if err == nil {
-			got = describe(t, p)
-		}
-		for want := range strings.SplitSeq(c.want+"|!hunter2", "|") {
-			if text, isForbidden := strings.CutPrefix(want, "!"); strings.Contains(got, text) == isForbidden {
-				t.Errorf("%s: want %q in: %.900s", c.name, want, got)
-			}
-		}
+		c.check(t, Options{})
 	}
 	if _, isSet := os.LookupEnv("UNSET_NAME"); isSet {
 		t.Error("a stand-in has stayed in the environment")

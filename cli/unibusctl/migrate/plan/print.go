@@ -120,11 +120,18 @@ func (p *printer) writePrograms(plan *Plan) {
 	}
 	p.writeHeading("Each program sets the addresses of the nodes, the CA, and:")
 	t := term.NewTable()
-	t.AppendHeader(table.Row{"program", "account", "was", "sets"})
+	t.AppendHeader(table.Row{"program", "account", "was", "sets", "in"})
 	for _, program := range plan.Programs {
-		t.AppendRow(table.Row{program.Handle, program.Account, term.OneLine(program.describeOld()), program.describeLogin()})
+		place := "its settings"
+		if program.UsesProxy {
+			place = "its own proxy"
+		}
+		t.AppendRow(table.Row{program.Handle, program.Account, term.OneLine(program.describeOld()), program.describeLogin(), place})
 	}
 	p.WriteString(p.con.RenderTable(t) + "\n")
+	if slices.ContainsFunc(plan.Programs, func(program *Program) bool { return program.UsesProxy }) {
+		p.writeWrapped("", "A proxy runs beside its program, which then needs only the address 127.0.0.1:4222. Two on one machine need two ports.")
+	}
 }
 
 func (p *Program) describeOld() string {
@@ -152,7 +159,7 @@ func (p *Program) describeLogin() string {
 func (p *printer) writeFindings(plan *Plan, kind Kind) {
 	titles := map[Kind]string{
 		CannotMove: "CANNOT MOVE", MoreRights: "MORE RIGHTS THAN BEFORE", FewerRights: "Fewer rights than before",
-		UnknownSetting: "Unknown settings", Note: "Notes",
+		Change: "PROGRAMS WILL NOTICE", UnknownSetting: "Unknown settings", Note: "Notes",
 	}
 	for i, f := range plan.findingsOf(kind) {
 		if i == 0 {

@@ -93,10 +93,6 @@ func (p *planner) planLogin(a *Account, program *Program, usedKeys map[string]bo
 				"even if it has expired or its signing key was removed.", instead)
 		}
 	}
-	if u.Login == oldconf.LoginNone {
-		about(CannotMove, "Connections without a login: in unibus each belongs to a user.",
-			"These programs share one login token. To tell them apart, give each an entry in access.yaml.")
-	}
 	limits := slices.Clone(u.Restrictions)
 	hasBothWays := slices.Contains(u.ConnectionTypes, "STANDARD") && slices.Contains(u.ConnectionTypes, "WEBSOCKET")
 	if len(u.ConnectionTypes) > 0 && !hasBothWays {
@@ -119,7 +115,7 @@ func (p *planner) explainMissingUsers(a *Account) {
 	case len(unknown) > 0:
 		var names []string
 		for _, c := range unknown {
-			names = appendNew(names, "connection "+cmp.Or(c.Name, "without a name"))
+			names = append(names, "connection "+cmp.Or(c.Name, "without a name"))
 		}
 		slices.Sort(names)
 		p.add(Finding{
@@ -127,6 +123,10 @@ func (p *planner) explainMissingUsers(a *Account) {
 			What: fmt.Sprintf("Account %s has %s of users that these files lack.", a.Name, term.Pluralize(len(unknown), "connection")),
 		})
 	case len(a.old.Users) == 0:
-		p.add(Finding{Kind: Note, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
+		kind := Note
+		if isOperatorMode := p.old.ConfPath == ""; isOperatorMode { // it may have any number of users
+			kind = CannotMove
+		}
+		p.add(Finding{Kind: kind, At: []string{a.old.At}, What: fmt.Sprintf("These files have no user of account %s.", a.Name), Instead: instead})
 	}
 }

@@ -53,12 +53,12 @@ func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direc
 		pattern = normalizePattern(pattern)
 		subject, queue, _ := strings.Cut(pattern, " ")
 		if fitsGrant(pattern, direction) {
-			carried.Allow = appendNew(carried.Allow, pattern)
+			carried.Allow = append(carried.Allow, pattern)
 			continue
 		}
 		explain(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
 		if queue != "" && direction == "subscribe" { // the dropped pattern kept other queue groups out, so deny them
-			carried.Deny = appendNew(carried.Deny, widenToFit(subject)+" >")
+			carried.Deny = append(carried.Deny, widenToFit(subject)+" >")
 		}
 	}
 	if len(old.Allow) > 0 && len(carried.Allow) == 0 { // an empty list would allow everything
@@ -71,9 +71,9 @@ func (p *planner) carryPatterns(program *Program, old bus.SubjectPatterns, direc
 			explain(widenToFit(subject), "A grant cannot deny to %s %q, so it denies %s.", direction, pattern, widenToFit(subject))
 			pattern = widenToFit(subject)
 		}
-		carried.Deny = appendNew(carried.Deny, pattern)
+		carried.Deny = append(carried.Deny, pattern)
 	}
-	return carried
+	return bus.SubjectPatterns{Allow: withoutRepeats(carried.Allow), Deny: withoutRepeats(carried.Deny)}
 }
 
 // normalizePattern puts one space between a subject and its queue group, where nats-server accepts any white space.

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -46,12 +45,10 @@ func explanationOf(setting string) (explanation, bool) {
 		"jetstream.key":    cannot("JetStream's encryption at rest: the copied streams are stored unencrypted.", "Encrypt the disks of the nodes."),
 		"jetstream.limits": wider("The limits of JetStream for each stream and consumer, such as max_ack_pending, do not move.",
 			"Set them in the streams and consumers."),
-		"tls.verify_and_map": cannot("A client certificate is no login in unibus.", "These programs get a login token."),
 		"tls.verify": wider("The nodes ask for no client certificate, so a program's key or token alone lets it in.",
 			"Limit who reaches the nodes with a firewall."),
 		"tls.pinned_certs":    wider("The nodes ask for no client certificate, and so pin none.", "Limit who reaches the nodes with a firewall."),
 		"tls.handshake_first": cannot("The nodes send their INFO before the TLS handshake.", "Turn off TLS-first in the programs."),
-		"allow_non_tls":       cannot("The nodes accept no connection without TLS.", "Give each program the CA."),
 		"no_header_support":   note("The nodes deliver messages with their headers.", ""),
 		"proxy_protocol":      cannot("The NATS port does not take the PROXY protocol.", "Turn it off in the load balancer."),
 		"proxies":             cannot("The nodes know no trusted proxies.", "Limit who reaches the nodes with a firewall."),
@@ -90,17 +87,20 @@ func (p *planner) explainSettings() {
 				What:    fmt.Sprintf("%s is no setting that this release knows, and no variable in use. Nothing of it moves.", term.Quote(s.Name)),
 				Instead: "If the old server acts on it, check what it does, above all to rights.",
 			})
+		case s.Name == "http_port" && !p.old.Server.HasOpenMonitor:
+			p.Replaced = append(p.Replaced, s.Name)
 		case !isExplained || (old != nil && old.IsSystem):
 			block, _, _ := strings.Cut(s.Name, ".")
 			if block != "cluster" && block != "tls" && block != "resolver" {
 				block = s.Name
 			}
-			p.Replaced = appendNew(p.Replaced, block)
+			p.Replaced = append(p.Replaced, block)
 		default:
 			p.add(Finding{Kind: e.kind, What: e.what, Instead: e.instead, At: []string{s.At}, Who: p.usersOfSetting(s, e)})
 		}
 	}
-	slices.SortFunc(p.Replaced, cmp.Compare)
+	slices.Sort(p.Replaced)
+	p.Replaced = slices.Compact(p.Replaced)
 }
 
 func (p *planner) usersOfSetting(s oldconf.Setting, e explanation) (who []string) {
@@ -114,10 +114,6 @@ func (p *planner) usersOfSetting(s oldconf.Setting, e explanation) (who []string
 	case s.Name == "permissions.empty": // the finding's place in the file already shows whom it concerns
 	case a != nil:
 		return a.handles(anyProgram)
-	case s.Name == "tls.verify_and_map":
-		for _, a := range p.Accounts {
-			who = append(who, a.handles(func(program *Program) bool { return program.OldLogin == oldconf.LoginCertificate })...)
-		}
 	case s.Name == "jetstream.domain":
 		for _, a := range p.Accounts {
 			if a.old.HasJetStream {

@@ -16,10 +16,7 @@ const sharingGuide = "unibusctl help sharing"
 
 // planShares makes a share of each import that works in the old cluster.
 func (p *planner) planShares(a *Account) {
-	var accounts []bus.AppAccount
-	for _, other := range p.Accounts {
-		accounts = append(accounts, other.Name)
-	}
+	accounts := p.accountNames()
 	for _, i := range a.old.Imports {
 		local := withWildcards(i.As)
 		f := Finding{Kind: CannotMove, At: []string{i.At}, Subjects: []string{local}, Who: a.usersOfImport(i)}
@@ -48,6 +45,9 @@ func (p *planner) planShares(a *Account) {
 		case err != nil:
 			f.What = fmt.Sprintf("%s cannot move: %v.", name, err)
 			f.Instead = adviseOnImport(i)
+			if strings.HasPrefix(i.Subject, "$JS.") && p.sharesConsumer(share.From, share.To) {
+				f.Instead = "Mirrors and sources do not need it. If a program does, share a consumer: " + sharingGuide
+			}
 		case export.HasManyResponses:
 			p.Shares = append(p.Shares, share)
 			f.What = name + " moves, but a caller gets only the first response to each request."
@@ -184,8 +184,8 @@ func (p *planner) explainMappings(a *Account) {
 		var who, streams []string
 		for _, destination := range m.Destinations {
 			pattern := withWildcards(destination)
-			who = appendNew(who, a.handles(func(program *Program) bool { return mayUse(program.Rights, true, pattern) })...)
-			streams = appendNew(streams, a.storing(pattern)...)
+			who = append(who, a.handles(func(program *Program) bool { return mayUse(program.Rights, true, pattern) })...)
+			streams = append(streams, a.storing(pattern)...)
 		}
 		targets := strings.Join(m.Destinations, ", ")
 		f := Finding{

@@ -10,7 +10,6 @@ import (
 	"unibus.internal/cli/unibusctl/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/term"
-	"unibus.internal/internal/jsapi"
 )
 
 // takeUsage gives each account its streams and connections.
@@ -43,6 +42,11 @@ func (p *planner) takeUsage() error {
 		p.add(Finding{
 			Kind: Note, What: "The streams of " + strings.Join(unread, ", ") + " were not read, so the limits may be too low for them.",
 			Instead: "Add --from with a login of the system account, or one for each account.",
+		})
+		p.add(Finding{
+			Kind: Change, What: "Each copied stream gets three replicas. " + replicasEffect +
+				" A mirror or source of a stream in another account gets no share, and so no new messages.",
+			Instead: "With --from, the plan lists those streams and writes those shares.",
 		})
 	}
 	return nil
@@ -89,13 +93,13 @@ func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
 	}
 	var accounts []string
 	for _, s := range u.Streams {
-		accounts = appendNew(accounts, s.Account)
+		accounts = append(accounts, s.Account)
 	}
 	for _, c := range u.Connections {
-		accounts = appendNew(accounts, c.Account)
+		accounts = append(accounts, c.Account)
 	}
 	slices.Sort(accounts)
-	for _, id := range accounts {
+	for _, id := range slices.Compact(accounts) {
 		if u.IsSystem && id != "$SYS" && p.old.Account(id) == nil {
 			p.add(Finding{
 				Kind: CannotMove, What: fmt.Sprintf("The old cluster has streams or connections in account %s, which these files lack.", id),
@@ -124,21 +128,29 @@ func (p *planner) connectedAs(kind string) (who []string) {
 	return who
 }
 
+const replicasEffect = "A program that creates it with its old number of replicas fails with \"name already in use\", " +
+	"and one that updates it changes the number back."
+
 // explainStreams names the settings of streams that will not work in unibus.
 func (p *planner) explainStreams(a *Account) {
 	for _, s := range a.streams {
 		who := []string{a.nameStream(s)}
-		isExternal := func(source *jsapi.Selection) bool { return source != nil && source.External != nil }
-		if isExternal(s.Config.Mirror) || slices.ContainsFunc(s.Config.Sources, isExternal) {
+		switch had := max(s.Config.Replicas, 1); {
+		case had < replicas:
 			p.add(Finding{
-				Kind: CannotMove, Who: who, What: "A mirror or source of a stream in another account or domain gets no new messages.",
-				Instead: "Share a consumer of its origin: unibusctl help sharing",
+				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(had, "replica"), replicasEffect),
+				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
+			})
+		case had > replicas:
+			p.add(Finding{
+				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", had),
+				Instead: "If a program creates or updates the stream, let it ask for three.",
 			})
 		}
 		if s.Config.Persist == "async" {
 			p.add(Finding{
-				Kind: CannotMove, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
-				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
+				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
+				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",
 			})
 		}
 		if place := s.Config.Placement; place != nil && (place.Cluster != "" || len(place.Tags) > 0) {

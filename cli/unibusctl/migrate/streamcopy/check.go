@@ -120,6 +120,9 @@ func (c *Comparison) compareStates(p pair) {
 	if p.here.Created.Equal(p.old.Created) {
 		c.addProblem("both logins lead to the same stream")
 	}
+	if p.record != nil && len(p.record.Unplaced) > 0 {
+		c.addProblem("it gets nothing from another account, until a final run has followed that account's")
+	}
 	if p.record != nil {
 		end := p.record.Old.LastSeq
 		c.Old.StoredSince = new(old.LastSeq - min(old.LastSeq, end))

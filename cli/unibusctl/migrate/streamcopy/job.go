@@ -52,6 +52,8 @@ type job struct {
 	lastSent         streamio.Message
 	progress         int64
 	mustReadOneByOne bool
+	took             copyTime
+	unplaced         map[string]sharedPosition // see record
 }
 
 func (j *job) name() string { return j.result.Stream }
@@ -180,9 +182,11 @@ func (j *job) copyOnce(ctx context.Context) error {
 	if err := j.transfer(ctx); err != nil {
 		return err
 	}
+	began := time.Now()
 	if err := j.writer.Replicate(ctx); err != nil {
 		return err
 	}
+	j.took.Replication = time.Since(began)
 	j.takeNotes()
 	return j.recordCopy(ctx)
 }
@@ -196,10 +200,12 @@ func (j *job) takeNotes() {
 func (j *job) transfer(ctx context.Context) error {
 	j.run.transfers <- struct{}{}
 	defer func() { <-j.run.transfers }()
+	began := time.Now()
+	defer func() { j.took.Transfer = time.Since(began) }()
 	j.progress = 0
 	j.result.Notes = nil
-	if len(j.originEnds) > 0 {
-		waitForOrigins(ctx, j.run.Old, j.old, func(name string) bool { _, exists := j.originEnds[name]; return exists })
+	if j.run.Final && len(j.old.Config.Origins()) > 0 {
+		j.waitForOrigins(ctx, j.run.Old, func(name string) bool { _, exists := j.originEnds[name]; return exists })
 	}
 	old, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
@@ -223,6 +229,10 @@ func (j *job) transfer(ctx context.Context) error {
 		return err
 	}
 	if err := j.removeEarlier(ctx); err != nil {
+		return err
+	}
+	j.takeSharedPositions()
+	if err := j.placeShared(ctx); err != nil && !errors.Is(err, errOriginMissing) { // placeRemaining reports that
 		return err
 	}
 	j.isOnlyName = true // from now on unibus may list the stream, even if the upload fails
@@ -336,7 +346,10 @@ func (j *job) recordCopy(ctx context.Context) error {
 			return err
 		}
 	}
-	j.record = &record{Old: j.old.fingerprint(), Copy: here.fingerprint(), CanBeFinal: j.canBeFinal, Notes: j.result.Notes, Changes: maps.Clone(j.writer.Changes)}
+	j.record = &record{
+		Old: j.old.fingerprint(), Copy: here.fingerprint(), CanBeFinal: j.canBeFinal, Notes: j.result.Notes,
+		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.keepsReplicas(), Took: j.took, Unplaced: j.unplaced,
+	}
 	if j.sent > 0 && j.lastSent.Seq == here.State.LastSeq {
 		j.record.LastStored = time.Unix(0, j.lastSent.Nanos)
 	}
@@ -419,14 +432,20 @@ func (j *job) checkNothingTaken(ctx context.Context) error {
 		return nil
 	}
 	for _, o := range j.here.Config.Origins() {
-		if o.External != nil || j.run.isAboutToCopy(o.Name) {
+		share, _ := j.shareOf(o)
+		account, isShared := j.run.exporters[share.From]
+		switch {
+		case isShared:
+		case o.External != nil, j.run.isAboutToCopy(o.Name):
 			continue
+		default:
+			account = Exporter{j.run.New, j.run.Ledger}
 		}
-		here, err := fetchState(ctx, j.run.New, o.Name, nil)
+		here, err := fetchState(ctx, account.Client, o.Name, nil)
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		if record, ok := j.run.Ledger.find(here); ok && here.Config.RemovesConsumed() && here.State.Messages < record.Copy.Messages {
+		if record, ok := account.Ledger.find(here); ok && here.Config.RemovesConsumed() && here.State.Messages < record.Copy.Messages {
 			return &verdict{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", o.Name)}
 		}
 	}

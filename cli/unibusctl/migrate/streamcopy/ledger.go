@@ -38,7 +38,11 @@ type record struct {
 	IsActive   bool     `json:"active"`
 	Notes      []string `json:"notes,omitempty"`
 	// Changes are the settings in which the active copy differs from the old stream.
-	Changes jsapi.Fields `json:"changes"`
+	Changes       jsapi.Fields `json:"changes"`
+	KeepsReplicas bool         `json:"keeps_replicas,omitempty"`
+	Took          copyTime     `json:"took,omitzero"`
+	// Unplaced has the positions of the shared consumers whose streams have not been copied yet, by the name of the share.
+	Unplaced map[string]sharedPosition `json:"unplaced,omitempty"`
 }
 
 // describes reports whether s is the recorded copy, and not a later stream of its name.

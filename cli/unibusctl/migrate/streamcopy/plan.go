@@ -135,6 +135,7 @@ func (r *run) plan(ctx context.Context) error {
 			j.record = &found
 		}
 		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
+		j.reviewEarlierCopy()
 	})
 	r.here = slices.DeleteFunc(here, func(s *streamInfo) bool { return s == nil })
 	r.protectFollowers()
@@ -232,7 +233,7 @@ func (r *run) checkLimits(ctx context.Context) error {
 	}
 	copies := r.jobsAt(stepCopy)
 	for _, j := range copies {
-		add(j.old, replicas)
+		add(j.old, j.replicas())
 		consumers = max(consumers, int64(len(j.old.consumers)))
 	}
 	var needs []string
@@ -248,9 +249,8 @@ func (r *run) checkLimits(ctx context.Context) error {
 	need(exceeds(streams, limits.Streams), "streams=%d", streams)
 	need(exceeds(consumers, limits.Consumers), "consumers=%d", consumers)
 	if len(needs) > 0 && len(copies) > 0 {
-		return bus.E(bus.Conflict, "account %s is too small for these streams with %d replicas: it needs at least %s",
-			r.Account, replicas, strings.Join(needs, " ")).
-			WithHint("raise its limits in nodes.env, and apply that with deploy stage and cluster rollout reload (on one machine: local account add)")
+		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(needs, " ")).
+			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(needs, " --")))
 	}
 	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) {
 		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))

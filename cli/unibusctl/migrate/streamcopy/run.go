@@ -21,6 +21,8 @@ const (
 	maxConcurrentQueries = 16
 	// maxConcurrentTransfers bounds the streams whose messages are on their way.
 	maxConcurrentTransfers = 4
+
+	streamNamesHint = "the stream of a bucket is called KV_NAME, and that of an object store OBJ_NAME"
 )
 
 // Sides are one account in the old cluster and one in unibus.
@@ -36,6 +38,11 @@ type Options struct {
 	Sides
 	// Final makes the copies active, and demands that nobody uses the old streams. Without it the run is a rehearsal.
 	Final bool
+	// KeepReplicas names the streams that keep their number of replicas, or has AllStreams.
+	KeepReplicas []string
+	// Shares are those of the account. OpenExporter is called once for each account that shares an origin of these streams.
+	Shares       []bus.AppShare
+	OpenExporter func(context.Context, bus.AppAccount) (Exporter, error)
 	// Progress gets the bytes that have been copied, and Done each result. They are never called at the same time.
 	Progress func(done, total int64)
 	Done     func(Result)
@@ -73,6 +80,8 @@ type Report struct {
 	Streams   []Result       `json:"streams"`
 	Notes     []string       `json:"notes,omitempty"`
 	ElapsedMS int64          `json:"elapsed_ms"`
+	// DowntimeMS is how long the final run should take if every stream changes until then. Only a whole rehearsal has it.
+	DowntimeMS int64 `json:"expected_downtime_ms,omitempty"`
 }
 
 // Err returns an error if a stream is not as the run should leave it. Its code is bus.Unavailable if the same run may succeed later.
@@ -98,6 +107,7 @@ type run struct {
 	Options
 	jobs           []*job        // in the order of their names
 	here           []*streamInfo // all that unibus had at the start
+	exporters      map[bus.AppAccount]Exporter
 	notes          []string
 	hasBegunCopies bool
 	transfers      chan struct{} // has an item for each
@@ -110,14 +120,16 @@ type run struct {
 func Copy(ctx context.Context, o Options) (Report, error) {
 	started := time.Now()
 	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
-	if err := r.plan(ctx); err != nil {
-		return Report{}, err
+	defer r.closeExporters()
+	for _, prepare := range []func(context.Context) error{r.plan, r.checkKept, r.checkLimits, r.openExporters} {
+		if err := prepare(ctx); err != nil {
+			return Report{}, err
+		}
 	}
-	if err := r.checkLimits(ctx); err != nil {
-		return Report{}, err
-	}
+	prepared := time.Now() // a question may have waited for its answer
 	r.execute(ctx)
 	report := Report{Account: o.Account, Final: o.Final, Streams: []Result{}, Notes: r.notes, ElapsedMS: time.Since(started).Milliseconds()}
+	report.DowntimeMS = r.estimateDowntime(time.Since(prepared)).Milliseconds()
 	for _, j := range r.jobs {
 		report.Streams = append(report.Streams, j.result)
 	}
@@ -158,6 +170,7 @@ func (r *run) execute(ctx context.Context) {
 		})
 	}
 	r.waitForReplicas(ctx)
+	r.placeRemaining(ctx)
 	r.waitForFollowers(ctx, open)
 	r.findLateUse(ctx, open)
 	r.releaseConsumers(ctx)
@@ -238,7 +251,7 @@ func (r *run) waitForFollowers(ctx context.Context, jobs []*job) {
 	late := make([]bool, len(jobs))
 	streamio.ForEach(jobs, maxConcurrentQueries, func(i int, j *job) {
 		if r.Final && j.isDone() && len(j.old.Config.Origins()) > 0 {
-			late[i] = !waitForOrigins(ctx, r.New, j.old, func(name string) bool { return r.job(name) != nil })
+			late[i] = !j.waitForOrigins(ctx, r.New, func(name string) bool { return r.job(name) != nil })
 		}
 	})
 	for i, j := range jobs {
@@ -292,8 +305,7 @@ func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) 
 	}
 	for _, name := range s.Streams {
 		if !slices.Contains(old, name) {
-			return nil, nil, bus.E(bus.NotFound, "this account of the old cluster has no stream %s", name).
-				WithHint("the stream of a bucket is called KV_NAME, and that of an object store OBJ_NAME")
+			return nil, nil, bus.E(bus.NotFound, "this account of the old cluster has no stream %s", name).WithHint(streamNamesHint)
 		}
 	}
 	if len(s.Streams) > 0 {

@@ -12,11 +12,8 @@ import (
 
 // This file has the settings of a copy, while it is inert and afterwards.
 
-const (
-	replicas = 3
-	// inertKey is in the metadata of a copy that is not active. Its value is the last sequence that was copied.
-	inertKey = "unibus.inert-copy"
-)
+// inertKey is in the metadata of a copy that is not active. Its value is the last sequence that was copied.
+const inertKey = "unibus.inert-copy"
 
 // inertEnd returns the last sequence that was copied. It reports false unless the stream is an inert copy.
 func (s *streamInfo) inertEnd() (uint64, bool) {
@@ -40,7 +37,9 @@ func (j *job) original() streamio.Stream {
 	}
 	consumers, _ := streamio.SelectConsumers(streamio.Listing{Consumers: j.old.consumers}, state.LastSeq)
 	for i, c := range consumers {
-		if jsapi.ConsumerConfigOf(c.Config).Replicas != replicas {
+		own := jsapi.ConsumerConfigOf(c.Config).Replicas
+		isKept := own == replicas || (j.keepsReplicas() && own < replicas)
+		if !isKept {
 			consumers[i].Config = jsapi.WithFields(c.Config, jsapi.Fields{"num_replicas": 0}) // as many as the stream has
 		}
 	}
@@ -60,16 +59,12 @@ func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 // chooseChanges returns the settings in which the active copy differs from the old stream.
 func (j *job) chooseChanges() jsapi.Fields {
 	s := j.old.Config
-	changes := jsapi.Fields{"num_replicas": replicas, "placement": nil, "metadata": withoutServerMetadata(s.Metadata)}
-	if s.PersistMode == "async" {
+	changes := jsapi.Fields{"num_replicas": j.replicas(), "placement": nil, "metadata": withoutServerMetadata(s.Metadata)}
+	if s.PersistMode == "async" && j.replicas() > 1 {
 		changes["persist_mode"] = "default"
 		j.note("it has no persist_mode async any more, which needs a single replica")
 	}
-	for _, o := range s.Origins() {
-		if o.External != nil {
-			j.note("its origin %s is in another account or domain, and sends nothing unless that is reachable from this account", o.Name)
-		}
-	}
+	j.changeOrigins(changes)
 	return changes
 }
 

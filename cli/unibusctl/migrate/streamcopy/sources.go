@@ -64,17 +64,18 @@ func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosi
 	return positions, err
 }
 
-// waitForOrigins waits a while until a stream has all messages of its origins in the same account, and reports whether it has.
-func waitForOrigins(ctx context.Context, c *streamio.Client, s *streamInfo, exists func(name string) bool) bool {
+// waitForOrigins waits a while until the stream has all messages of its origins that exist or are shared, and reports whether it has.
+func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists func(name string) bool) bool {
 	errBehind := errors.New("it is behind")
 	return streamio.Retry(ctx, catchUpTimeout, func() error {
-		now, err := fetchState(ctx, c, s.name(), nil)
+		now, err := fetchState(ctx, c, j.name(), nil)
 		if err != nil {
 			return err
 		}
 		for _, o := range now.originInfos() {
 			isBehind := !isConnected(o) || (o.Lag > 0 && !now.mayBeFull())
-			if isBehind && s.Config.Follows(o.Name) && exists(o.Name) {
+			isOwn := j.old.Config.Follows(o.Name) && exists(o.Name)
+			if isBehind && (isOwn || j.isShared(o)) {
 				return errBehind
 			}
 		}
