@@ -100,7 +100,8 @@ func checkInstallationMoves(t *testing.T, server string) {
 
 	t.Run("the plan names the mapping", func(t *testing.T) {
 		left := slices.DeleteFunc(slices.Clone(m.plan.Findings), func(f moveFinding) bool {
-			return f.Kind == "note" || f.Kind == "fewer_rights" || strings.Contains(f.What, "system account")
+			isAboutEveryMove := f.Kind == "change" || strings.HasPrefix(f.What, "Behind a proxy")
+			return isAboutEveryMove || f.Kind == "note" || f.Kind == "fewer_rights" || strings.Contains(f.What, "system account")
 		})
 		if len(left) != 1 || !strings.Contains(left[0].What, "legacy.orders.*") ||
 			!slices.Contains(left[0].Who, "legacy") || !slices.Contains(left[0].Who, "stream shop/ORDERS") || slices.Contains(left[0].Who, "carts") {

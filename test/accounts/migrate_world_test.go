@@ -42,7 +42,7 @@ func (l localCluster) moveAccess(planArgs string) move {
 	var printed struct{ Plan movePlan }
 	noError(l.t, json.Unmarshal([]byte(l.run(0, "migrate plan "+planArgs+" --json --out "+m.files)), &printed))
 	m.plan = printed.Plan
-	l.run(0, "local account import "+m.files+"/accounts.env")
+	l.run(0, "account import "+m.files+"/accounts.env")
 	l.run(0, "apply "+m.files+"/access.yaml --yes")
 	l.run(0, "migrate tokens "+m.files+"/access.yaml --out "+m.files+"/tokens")
 	return m

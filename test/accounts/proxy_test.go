@@ -73,7 +73,7 @@ func (w loginWorld) addShopMachine(machine string, flags ...string) (file string
 
 func (w loginWorld) startProxy(machine string, flags ...string) *team.Proxy {
 	w.t.Helper()
-	return team.StartProxy(w.t, w.Cluster, "--account", "shop", "--credential", w.addShopMachine(machine, flags...))
+	return team.StartProxy(w.t, "--account", "shop", "--credential", w.addShopMachine(machine, flags...))
 }
 
 func (w loginWorld) proxyTakesAnyLogin() {
@@ -242,7 +242,7 @@ func (w loginWorld) proxyLeadsOnlyToItsAccount() {
 	}
 	w.wantNoSecretInLog(p)
 
-	withoutGrant := team.StartProxy(t, w.Cluster, "--account", "billing", "--credential", w.addShopMachine("elsewhere"))
+	withoutGrant := team.StartProxy(t, "--account", "billing", "--credential", w.addShopMachine("elsewhere"))
 	w.waitUntilProxyCloses(withoutGrant, "no grant for account billing")
 	w.run(1, "proxy --check --listen "+withoutGrant.Address, "cannot log in")
 }
@@ -251,7 +251,7 @@ func (w loginWorld) proxyEndsWithAccess() {
 	t := w.t
 	js, waitForCount := w.recordSubject("events")
 	file := w.addShopMachine("leaver")
-	p := team.StartProxy(t, w.Cluster, "--account", "shop", "--credential", file)
+	p := team.StartProxy(t, "--account", "shop", "--credential", file)
 	nc := p.Connect(ignoreErrors(), nats.MaxReconnects(-1), nats.ReconnectWait(200*time.Millisecond))
 	w.admin("user", "suspend", "leaver", "--yes")
 	p.WaitForLog("is suspended")
@@ -316,7 +316,7 @@ func (w loginWorld) proxyChecksCertificates() {
 	certificate := func(name string) nats.Option { return nats.ClientCert(inPKI(name+".crt"), inPKI(name+".key")) }
 	credential := w.addShopMachine("certified")
 	start := func(clientCA string) *team.Proxy {
-		return team.StartProxy(w.t, w.Cluster, "--account", "shop", "--credential", credential, "--client-ca", clientCA,
+		return team.StartProxy(w.t, "--account", "shop", "--credential", credential, "--client-ca", clientCA,
 			"--client-name", "n1", "--tls-cert", inPKI("n1/server.crt"), "--tls-key", inPKI("n1/server.key"))
 	}
 	wantClosed := func(p *team.Proxy, why string, option nats.Option) {

@@ -27,7 +27,7 @@ func BenchmarkProxy(b *testing.B) {
 	direct := newThroughputSide(b, c, user)
 	proxied := &throughputSide{b: b, conns: map[string]*nats.Conn{}, stream: direct.stream, payload: direct.payload}
 	for _, i := range c.Nodes() { // one proxy for each node, so that both sides reach the leader without a further hop
-		p := team.StartProxy(b, c, "--account", "shop", "--token-file", token, "--nats-url", c.NATSURL(i), "--ca", c.CA())
+		p := team.StartProxy(b, "--account", "shop", "--token-file", token, "--nats-url", c.NATSURL(i), "--ca", c.CA())
 		proxied.conns[c.Node(i)] = p.Connect()
 	}
 

@@ -26,9 +26,9 @@ type Proxy struct {
 }
 
 // StartProxy starts a proxy that runs until the test ends.
-func StartProxy(t testing.TB, c *cluster.Cluster, flags ...string) *Proxy {
+func StartProxy(t testing.TB, flags ...string) *Proxy {
 	t.Helper()
-	p := &Proxy{Address: cluster.Loopback(cluster.FreePort(t)), t: t, program: filepath.Join(c.Bin, "unibusctl"), flags: flags}
+	p := &Proxy{Address: cluster.Loopback(cluster.FreePort(t)), t: t, program: filepath.Join(cluster.Binaries(t), "unibusctl"), flags: flags}
 	p.Start()
 	t.Cleanup(func() {
 		p.Kill()
@@ -42,7 +42,7 @@ func StartProxy(t testing.TB, c *cluster.Cluster, flags ...string) *Proxy {
 // StartTokenProxy starts a proxy that logs in at any node with the token in a file.
 func StartTokenProxy(t testing.TB, c *cluster.Cluster, account bus.AppAccount, file string) *Proxy {
 	t.Helper()
-	return StartProxy(t, c, "--account", string(account), "--token-file", file, "--nats-url", c.URLs(c.NATSURL), "--ca", c.CA())
+	return StartProxy(t, "--account", string(account), "--token-file", file, "--nats-url", c.URLs(c.NATSURL), "--ca", c.CA())
 }
 
 // Start starts the proxy again, and waits until it listens.
