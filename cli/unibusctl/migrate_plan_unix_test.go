@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -24,6 +25,7 @@ func TestInterruptEndsPlan(t *testing.T) {
 	defer interrupt()
 	code := make(chan int)
 	a, _, _ := testApp()
+	a.Now = time.Now
 	go func() { code <- a.run(ctx, []string{"migrate", "plan", conf}) }()
 	writer, err := os.OpenFile(pipe, os.O_WRONLY, 0) // returns when the plan reads
 	if err != nil {
