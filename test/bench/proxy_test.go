@@ -28,7 +28,7 @@ func BenchmarkProxy(b *testing.B) {
 	proxied := &throughputSide{b: b, conns: map[string]*nats.Conn{}, stream: direct.stream, payload: direct.payload}
 	for _, i := range c.Nodes() { // one proxy for each node, so that both sides reach the leader without a further hop
 		p := team.StartProxy(b, "--account", "shop", "--token-file", token, "--nats-url", c.NATSURL(i), "--ca", c.CA())
-		proxied.conns[c.Node(i)] = p.Connect()
+		proxied.conns[c.Node(i)] = p.Connect(nats.Timeout(stallTimeout))
 	}
 
 	out := table{os.Stdout}
@@ -63,12 +63,12 @@ func measureProxyMemory(b *testing.B, out table, p *team.Proxy) {
 		must(b, err)
 		return float64(kib) * 1.024
 	}
-	p.Connect()
+	p.Connect(nats.Timeout(stallTimeout))
 	before := residentKB()
 	out.row("memory of a proxy with one connection", "", "%.0f MB", before/1000)
 	conns := make([]*nats.Conn, sized(1000, 300))
 	for i := range conns {
-		conns[i] = p.Connect()
+		conns[i] = p.Connect(nats.Timeout(stallTimeout))
 	}
 	out.row("memory of the proxy for each idle connection", "at most 100 KB", "%.0f KB", (residentKB()-before)/float64(len(conns)))
 	for _, nc := range conns {
