@@ -110,7 +110,7 @@ failing_copy() {
 	refuses '401' laptop alice unibusctl backup now --node n3
 	wait_for_alert UnibusBackupNotCopied 60
 	status_says 'the last backup on n3 has not left the site'
-	cp "$work/rclone.conf" "$directory/secrets/offsite/"
+	offsite_login offsite-password >"$directory/secrets/offsite/rclone.conf" # other bytes than at first, as a renewed one has
 	set_inventory "BACKUP_COMMAND='$offsite_command --size \$UNIBUS_BACKUP_BYTES'"
 	has_seen "$offsite_command --size"
 	wait_for_no_alert UnibusBackupNotCopied 120
@@ -160,7 +160,8 @@ without_backups() {
 	within 60 has_no_series 'unibus_backup_problem or unibus_backup_uncopied_change_age_seconds or ALERTS{alertname=~".*Backup.*"}'
 	step "without the declaration backups end, with a hint and no alert"
 
-	alice_runs backup declare --yes --backup-command "$offsite_command" --backup-secret "$work/rclone.conf"
+	offsite_login offsite-password >"$directory/secrets/offsite/rclone.conf"
+	alice_runs backup declare --yes --backup-command "$offsite_command" --backup-secret secrets/offsite/rclone.conf
 	on 1 'systemctl -q is-active unibus-backup@full.timer' || fail "the timer has not started"
 	head -c 3000000 /dev/urandom >"$work/larger"
 	alice_runs room put ops "$work/larger" # too much to fetch the whole backup
