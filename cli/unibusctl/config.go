@@ -379,7 +379,7 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	}
 	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
 	if a.Yes {
-		a.Infof("Next: %s; then the stage after %s", next, stage)
+		a.Infof("Next: unibusctl cluster apply; or %s. Then go on with the next stage, if one is left", next)
 	} else {
 		a.Infof("Nothing was changed. Next: the same with --yes")
 	}

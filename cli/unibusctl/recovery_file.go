@@ -135,7 +135,7 @@ func (t *recoveryTarget) write(a *app, files clusterFiles) error {
 	if err != nil {
 		return err
 	}
-	isOutside := func(r age.Recipient) bool { return !f.HasKeyFor(r) }
+	isOutside := func(r age.Recipient) bool { return !f.Secrets.HasKeyFor(r) }
 	if t.hasPublicKeys() && !slices.ContainsFunc(t.recipients, isOutside) {
 		return bus.E(bus.Invalid, "the key that opens the recovery file is in %s, and would be lost with it", files.Secrets).
 			WithHint("use a passphrase, or a key that you keep elsewhere")

@@ -58,7 +58,7 @@ func (o *newOperator) settingsPath() string {
 func (o *newOperator) confirm(what string, details []string) error {
 	o.app.Infof("This will %s:", what)
 	for _, line := range details {
-		o.app.Infof("  %s", line)
+		o.app.Infof("- %s", line)
 	}
 	return o.app.Confirm(what + "?")
 }
@@ -157,6 +157,9 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 	}
 	if err != nil {
 		return "", err
+	}
+	if action == recovery.AdminReplaced {
+		a.Infof("The former key of %s is revoked. Warnings about what they have seen matter if somebody else may have that machine.", o.handle)
 	}
 	printExposedHooks(a, change)
 	printConsequences(a, change)

@@ -184,7 +184,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		return nil
 	}
 	for _, line := range changed {
-		r.app.Infof("  %s", line)
+		r.app.Infof("%s", line)
 	}
 	return bus.E(bus.Conflict, "the files in this directory (+) differ from those that the cluster last had (-)").
 		WithHint("choose an empty --dir; or, if you want these changes: --own-inventory")

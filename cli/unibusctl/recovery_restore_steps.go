@@ -169,8 +169,17 @@ func (r *clusterRestore) backUp(ctx context.Context) error {
 
 func (r *clusterRestore) reviveCommand() string {
 	access := r.choice.Access()
-	return bus.Command("unibusctl --direct restore %s --signer %s --age-identity %s --merge --without-messages --without-files --revive-tokens ID",
-		access.Path, access.Signer, filepath.Join(r.files.Secrets, "backup.key"))
+	command := bus.Command("unibusctl --direct restore %s --signer %s --age-identity %s --merge --without-messages --without-files",
+		access.Path, access.Signer, r.backupKeyFile())
+	for _, user := range r.options.Revoked { // the tokens that they have seen stay dead
+		command += bus.Command(" --revoked %s", user)
+	}
+	return command + " --revive-tokens ID"
+}
+
+// backupKeyFile returns the file that reads the newest backups. After a change of the key, that is not the first one.
+func (r *clusterRestore) backupKeyFile() string {
+	return filepath.Join(r.files.Secrets, cmp.Or(r.file.BackupKeyOf(r.cluster.Inventory), "backup.key"))
 }
 
 func (r *clusterRestore) printResult(format string, args ...any) error {

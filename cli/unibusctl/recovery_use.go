@@ -78,7 +78,7 @@ func (t *takeover) run(ctx context.Context) error {
 		a.Infof("The keys and your profile are in place, so the commands for the nodes work. Repeat this one to become an admin.")
 		return err
 	}
-	if t.inventory.Backup.IsDeclared() && !t.file.ReadsBackupsOf(t.inventory) {
+	if t.inventory.Backup.IsDeclared() && t.file.BackupKeyOf(t.inventory) == "" {
 		a.WarnAlways("the recovery file has no key that reads the backups of this cluster: ask for a newer file")
 	}
 	defer a.Infof("Next: unibusctl cluster apply --check")

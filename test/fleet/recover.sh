@@ -77,7 +77,7 @@ last_changes() {
 	bob user revoke mallory --yes
 	bob account add late --yes
 	# The first call may only wait for a run that the timer has begun.
-	on 1 'systemctl start unibus-backup-state.service && systemctl start unibus-backup-state.service'
+	on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
 	refuses "have the cluster already" with_file bob restore "$safe/first.age" --backups "$work/offsite" --handle bob
 	step "after the last full backup, a user is revoked and an account is added"
 }

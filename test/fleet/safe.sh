@@ -7,7 +7,7 @@ bob() { laptop bob unibusctl "$@"; }
 
 # The safe is what survives the loss of every machine.
 safe=$work/safe
-mkdir "$safe"
+mkdir -p "$safe"
 (umask 077 && echo 'six words that nobody will guess' >"$safe/passphrase")
 
 # with_file OPERATOR VERB ARGUMENT...: runs a recovery command with the passphrase.

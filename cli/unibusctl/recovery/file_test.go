@@ -102,6 +102,17 @@ func TestFileRoundTrip(t *testing.T) {
 	wantError(t, err, "is no recovery file")
 }
 
+func TestBackupKeyOf(t *testing.T) {
+	d := newDirectory(t)
+	second := must(age.GenerateHybridIdentity())
+	d.inventory.Backup.Recipients = []string{second.Recipient().String()}
+	before := d.collect().BackupKeyOf(d.inventory)
+	check(Keys{"backup-2.key": []byte(second.String())}.write(d.secrets))
+	if after := d.collect().BackupKeyOf(d.inventory); before != "" || after != "backup-2.key" {
+		t.Errorf("%q without the key, and %q with it", before, after)
+	}
+}
+
 func TestFileNamesStayInTheirDirectories(t *testing.T) {
 	for name, isAccepted := range map[string]bool{
 		"ops.nk": true, "offsite/id": true,

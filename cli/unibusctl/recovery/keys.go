@@ -180,20 +180,25 @@ func (k Keys) BackupKeys() []age.Identity {
 	return all
 }
 
-// ReadsBackupsOf reports whether the file holds a key for the backups that inv declares.
-func (f *File) ReadsBackupsOf(inv *nodes.Inventory) bool {
+// BackupKeyOf returns the name of a key that reads the backups that inv declares, or "" if the file has none.
+func (f *File) BackupKeyOf(inv *nodes.Inventory) string {
 	//nolint:staticcheck // operators may have X25519 keys of age
-	recipients, err := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n")))
-	return err == nil && slices.ContainsFunc(recipients, f.HasKeyFor)
+	recipients, _ := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n"))) // it fails if there are none
+	for _, name := range slices.Sorted(maps.Keys(f.Secrets)) {
+		if one := (Keys{name: f.Secrets[name]}); slices.ContainsFunc(recipients, one.HasKeyFor) {
+			return name
+		}
+	}
+	return ""
 }
 
-// HasKeyFor reports whether the file holds a key that reads what is encrypted to recipient.
-func (f *File) HasKeyFor(recipient age.Recipient) bool {
+// HasKeyFor reports whether one of the keys reads what is encrypted to recipient.
+func (k Keys) HasKeyFor(recipient age.Recipient) bool {
 	var probe bytes.Buffer
 	w, err := age.Encrypt(&probe, recipient)
 	if err != nil || w.Close() != nil {
 		return false
 	}
-	_, err = age.Decrypt(&probe, f.Secrets.BackupKeys()...)
+	_, err = age.Decrypt(&probe, k.BackupKeys()...)
 	return err == nil
 }
