@@ -5,7 +5,7 @@ SHELL         := bash
 .SHELLFLAGS   := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-MODULES := bus cli/unibusctl docs internal services/authcallout services/membership test
+MODULES := bus cli/unibusctl deploy/monitoring docs internal services/authcallout services/membership test
 UNITS   := $(filter-out test,$(MODULES))
 BIN     := $(CURDIR)/bin
 TOOLS   := $(CURDIR)/bin/tools

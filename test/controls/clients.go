@@ -46,6 +46,21 @@ var clients = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{
+		"scrape-secret", "anybody reads the metrics over the API's port",
+		[]Edit{{"services/membership/internal/exposition/handler.go", "if !access.Allows(bearerToken(r)) {", "if false {"}},
+		[]Test{{Dir: "services/membership/internal/exposition", Name: "TestScrapeNeedsTheCurrentSecret", WantMessage: "status 200, want 401"}},
+	},
+	{
+		"scrape-ended-secret", "an operator's older file passes for the secret of the metrics",
+		[]Edit{{"cli/unibusctl/monitoring/secret.go", "if !(scrape.Access{Hashes: hashes}).Allows(secret) {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/monitoring", Name: "TestPlanSecret", WantMessage: "another operator has replaced it"}},
+	},
+	{
+		"anonymous-probe", "a server with a new configuration is not tried with an anonymous login",
+		[]Edit{{"services/membership/api/anonymous_probe.go", " && current == p.config", ""}},
+		[]Test{{Dir: "services/membership/api", Name: "TestRefusalProofEnds", WantMessage: "after a reload"}},
+	},
+	{
 		"stock-error", "a stock publisher takes a refusal for a success",
 		[]Edit{{"services/membership/recorder/stock_ack.go", "ack.Error = e", "_ = e"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestStockAck"}},
