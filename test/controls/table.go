@@ -625,6 +625,31 @@ var core = []Control{
 		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestDeployFit"}},
 	},
 	{
+		"apply-unseen", "an older directory reopens an ended share",
+		[]Edit{{"cli/unibusctl/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen && false || isOutdated)"}},
+		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndone", WantMessage: "an older directory"}},
+	},
+	{
+		"apply-old-keys", "an older directory brings a replaced key back",
+		[]Edit{{"cli/unibusctl/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen || isOutdated && false)"}},
+		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndone", WantMessage: "old keys after a pull"}},
+	},
+	{
+		"apply-not-done", "a share is reported as ended while a node still has it",
+		[]Edit{{"cli/unibusctl/rollout/apply_plan.go", "case len(lacking) > 0:", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestEndOfAccessIsNotDoneWithANodeDown", WantMessage: "is reported as done"}},
+	},
+	{
+		"deploy-level", "the nodes get programs that cannot read their data",
+		[]Edit{{"cli/unibusctl/deploy/level.go", "if programs[program] < cluster {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestCheckLevel", WantMessage: "programs of level 9 at level 10"}},
+	},
+	{
+		"deploy-lock", "two runs change the nodes at once",
+		[]Edit{{"cli/unibusctl/nodes/lock.go", "wasAsked || h.IsLocal()", "wasAsked || true"}},
+		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestLock", WantMessage: "a second run"}},
+	},
+	{
 		"deploy-known", "a stage cuts the nodes off with other secrets, or brings a stolen CA back",
 		[]Edit{{"cli/unibusctl/deploy/trust.go", "return 2*n <= len(reports)", "return true"}},
 		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestStageOfWhatTheNodesKnow"}},

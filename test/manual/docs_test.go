@@ -46,6 +46,7 @@ var notRun = []rule{
 		"needs root on three machines, or the image; make grow runs those of one-machine.md as they stand",
 	},
 	{`unibusctl backup (declare|now)`, "needs ssh to three machines; test/fleet/backups.sh does the same"},
+	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
