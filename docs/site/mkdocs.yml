@@ -105,6 +105,7 @@ nav:
       - operate/remove.md
   - Reference:
       - reference/commands.md
+      - reference/install-by-hand.md
       - reference/api.md
       - reference/protocol.md
       - reference/jetstream.md

@@ -5,6 +5,11 @@ const bridgeDir = "services/membership/internal/bridge"
 // networks has the controls for WebSocket on the API port, and for what clients believe about addresses.
 var networks = []Control{
 	{
+		"route-tunnel", "doctor takes a broken ssh connection for a route port that refuses strangers",
+		[]Edit{{"cli/unibusctl/nodes/tunnel.go", "if err != nil && t.failure != nil {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestBrokenTunnelIsNoRefusal", WantMessage: "looks like a refusal"}},
+	},
+	{
 		"websocket-users-only", "a stolen key of an operator or service works wherever the API can be reached",
 		[]Edit{{bridgeDir + "/session.go", "if !isUser {", "if !isUser && false {"}},
 		[]Test{{Dir: "test/network", Name: "TestWebSocket/only_users", WantMessage: "the ops key logs in over WebSocket"}},

@@ -3,6 +3,11 @@ package controls
 // settings guard changes of the identity provider, access files, and empty values.
 var settings = []Control{
 	{
+		"init-other-cluster", "cluster init overwrites a node of another cluster",
+		[]Edit{{"cli/unibusctl/install/cluster.go", "if owners[i] == anotherCluster || hasUnknownData {", "if hasUnknownData {"}},
+		[]Test{{Dir: "cli/unibusctl/install", Name: "TestOnlyEmptyAndOwnMachinesAreInstalled", WantMessage: "would be overwritten"}},
+	},
+	{
 		"sso-provider-change", "a new issuer lets a revoked person sign in under a new name, and nobody is warned",
 		[]Edit{{"bus/change/sso.go", "access.MayChangeProvider(state, to); err != nil {", "access.MayChangeProvider(state, to); false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithAnotherIssuer"}},

@@ -47,6 +47,10 @@ var notRun = []rule{
 	},
 	{`unibusctl backup (declare|now)`, "needs ssh to three machines; test/fleet/backups.sh does the same"},
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
+	{
+		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,
+		"needs ssh to three machines; test/fleet/init.sh runs those of install.md",
+	},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
