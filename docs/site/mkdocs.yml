@@ -61,6 +61,7 @@ nav:
       - use/account-rights.md
       - use/differences.md
       - use/moving-an-application.md
+      - use/proxy.md
   - Manage access:
       - use/people.md
       - use/rooms.md

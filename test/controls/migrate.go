@@ -18,6 +18,11 @@ var migratePlanControls = []Control{
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},
 	},
 	{
+		"moved-origin", "a mirror that no export allows gets a share of its origin",
+		[]Edit{{planDirectory + "/origins.go", "; !isOffered {", "; !isOffered && false {"}},
+		[]Test{{Dir: planDirectory, Name: "TestPlanNamesWhatProgramsNotice", WantMessage: "mirror without an export"}},
+	},
+	{
 		"moved-secret", "an error of the parser quotes a part of a password",
 		[]Edit{{"cli/unibusctl/lint/foreign_conf.go", `quotedInputPattern.ReplaceAllString(wrong.problem, "")`, "wrong.problem"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},

@@ -41,7 +41,7 @@ var amendments = map[string][]amendment{
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
 		moreSubscriptions, auditorRoutes, commandWithM,
 		longerAnswer("lease_fencing")),
-	cluster.Release10: longerAnswer("lease_fencing"),
+	cluster.Release10: slices.Concat(longerAnswer("lease_fencing"), silentPlan),
 }
 
 func longerAnswer(file string) []amendment {
@@ -268,6 +268,12 @@ type amendment struct {
 	file, before, after string // before occurs once in the file
 	reason              string
 }
+
+var silentPlan = []amendment{{
+	"test/accounts/migrate_test.go", `return f.Kind == "note" ||`,
+	`return f.Kind == "change" || strings.HasPrefix(f.What, "Behind a proxy") || f.Kind == "note" ||`,
+	"the plan of a move did not name TLS, lower limits, replicas or the end of sessions",
+}}
 
 var fullAccount = []amendment{
 	{

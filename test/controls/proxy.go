@@ -1,0 +1,42 @@
+package controls
+
+const proxyDirectory = ctlDir + "/proxy"
+
+// proxyControls has the controls for unibusctl proxy.
+var proxyControls = []Control{
+	{
+		"proxy-second-login", "a program logs in again through its proxy, and leaves the account",
+		[]Edit{{proxyDirectory + "/protocol.go", "return []byte(noOperation), 0, nil", "return line, 0, nil"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestProgramCannotLogInAgain", WantMessage: "the node gets"}},
+	},
+	{
+		"proxy-web-page", "the request of a web page passes for a NATS operation",
+		[]Edit{{proxyDirectory + "/protocol.go", "if isHTTPRequest(line) {", "if false {"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestFirstLineMustBeNATS", WantMessage: "SUB /a"}},
+	},
+	{
+		"proxy-loopback", "a proxy lends its user to the network without being told to",
+		[]Edit{{proxyDirectory + "/listener.go", "case !l.Address.Addr().IsLoopback() &&", "case false &&"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestOtherMachinesNeedAFlagOrCertificates", WantMessage: "listen on 0.0.0.0"}},
+	},
+	{
+		"proxy-client-name", "any certificate of the CA opens a proxy",
+		[]Edit{{proxyDirectory + "/listener.go", "if slices.Contains(listed, name) {", "if len(name) > 0 {"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestClientNamesMatchExactly", WantMessage: "b.example.org"}},
+	},
+	{
+		"proxy-account", "a proxy leads to the rooms",
+		[]Edit{{proxyDirectory + "/login.go", "return checkAccount(n.facts.Account, c.account)", "return nil"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/rooms", WantMessage: "the node has received"}},
+	},
+	{
+		"proxy-nonce", "a proxy signs a request to the API",
+		[]Edit{{proxyDirectory + "/credential.go", "if !bus.IsServerNonce([]byte(nonce)) {", "if false {"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/request_as_nonce", WantMessage: "the node has received"}},
+	},
+	{
+		"proxy-node-certificate", "a proxy sends its login to anybody",
+		[]Edit{{proxyDirectory + "/node_conn.go", "RootCAs: c.roots,", "InsecureSkipVerify: true,"}},
+		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/foreign_certificate", WantMessage: "the node has received"}},
+	},
+}
