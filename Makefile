@@ -324,7 +324,7 @@ site: ## The manual with navigation and search in bin/site/; it needs no web ser
 FLEET_FULL ?= 1
 .PHONY: fleet fleet-base
 fleet-base:
-	$(call want,systemd-nspawn mmdebstrap ip ssh rsync)
+	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone)
 	@test/fleet/fleet.sh --base
 
 fleet: package fleet-base ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)

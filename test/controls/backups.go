@@ -3,6 +3,21 @@ package controls
 // backupControls guard state backups, the export of the audit log, and the files of others.
 var backupControls = []Control{
 	{
+		"offsite-path", "a line of the inventory sends ops.nk to the nodes",
+		[]Edit{{"cli/unibusctl/nodes/backup_settings.go", `if !wordPattern.MatchString(name) {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestBackupSettings"}},
+	},
+	{
+		"offsite-key", "the key that decrypts backups comes onto the nodes",
+		[]Edit{{"cli/unibusctl/nodeconf/backups.go", `case bytes.Contains(`, `case false && bytes.Contains(`}},
+		[]Test{{Dir: "cli/unibusctl/nodeconf", Name: "TestBackupFiles"}},
+	},
+	{
+		"command-printable", "a plan cannot show all of the backup command",
+		[]Edit{{"cli/unibusctl/nodes/backup_settings.go", `return !unicode.IsPrint(r)`, `return false && !unicode.IsPrint(r)`}},
+		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestBackupSettings"}},
+	},
+	{
 		"state-older", "an older state backup brings back a user whom the backup has revoked",
 		[]Edit{{"bus/rescue/combine.go", "if isOlder(state, full) {", "if false {"}},
 		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesOlderState"}},

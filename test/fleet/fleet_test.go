@@ -22,3 +22,8 @@ func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release10)
 }
+
+func TestFleetBackups(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=backups")
+}

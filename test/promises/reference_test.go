@@ -112,7 +112,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 	others := []string{ // the browser, and formats of files
 		"ui/", "consequence/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
-		"backup/account_part.go", "streamio/",
+		"backup/account_part.go", "backup/scheduled.go", "streamio/",
 		"access/installations.go", "access/workloads.go", "migrate/oldconf/", "migrate/streamcopy/ledger.go",
 		"nodes/app_info.go", "nodes/app_losses.go", "rollout/balance.go", // responses of servers and nodes
 		"migrate/oldcluster/", "migrate/streamcopy/stream.go",
