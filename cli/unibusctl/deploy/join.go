@@ -17,28 +17,39 @@ import (
 // This file gives a machine that joins a running cluster its certificates and programs.
 
 // findJoining marks the machines that are to become nodes. Their certificates stay out of the operator's directory until
-// Install, because those for a change that is refused would not fit the inventory.
+// SaveFiles, because those for a change that is refused would not fit the inventory.
 func (d *deployment) findJoining(dir pki.Dir) error {
 	if !d.isApply || !slices.ContainsFunc(d.hosts, func(h *host) bool { return h.isDeployed() }) {
 		return nil
 	}
+	changesNodes := d.lacksRecordedNode()
 	for _, h := range d.reached() {
 		h.joins = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
-		if h.joins {
-			d.draftPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // no node has this name
-		}
+		changesNodes = changesNodes || h.joins
 	}
-	if d.draftPKI == "" {
+	if !changesNodes {
 		return nil
 	}
+	d.draftPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // no node has this name
 	return dir.Draft(pki.Issuer{Now: d.Now(), Rand: rand.Reader}, d.inventory, d.draftPKI)
+}
+
+// lacksRecordedNode reports whether a row was removed. The certificates of the others may still name that node.
+func (d *deployment) lacksRecordedNode() bool {
+	return d.record != nil && slices.ContainsFunc(recordedHosts(d.record, nodes.Access{}), func(h *nodes.Host) bool {
+		_, err := d.inventory.Node(h.Name)
+		return err != nil
+	})
 }
 
 // isEmpty reports whether no node runs on the machine yet, whatever files it has.
 func (h *host) isEmpty() bool { return !h.isDeployed() || (h.joins && !h.join.HasStore) }
 
-// SaveFiles writes the inventory and the certificates with the new node into the operator's directory.
+// SaveFiles writes the inventory and the certificates into the operator's directory, if the nodes change.
 func (s *Staging) SaveFiles() error {
+	if s.draftPKI == "" {
+		return nil
+	}
 	if s.options.Draft != nil {
 		if err := s.options.Draft.Save(); err != nil {
 			return err

@@ -168,7 +168,7 @@ func (g *healthGate) findLostCopies(ctx context.Context, joining string) (lost [
 func (a *Application) prepareJoin(ctx context.Context) error {
 	j := a.facts.join
 	if j == nil {
-		return nil
+		return a.staging.SaveFiles() // the row of a forgotten node may be gone
 	}
 	if err := a.staging.CopyPrograms(ctx, j.programs, j.host); err != nil {
 		return err
