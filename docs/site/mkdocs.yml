@@ -98,6 +98,8 @@ nav:
       - Troubleshooting: operate/when-something-is-wrong.md
       - operate/monitoring.md
       - operate/backups.md
+      - operate/recover.md
+      - operate/team.md
       - operate/certificates-and-keys.md
       - operate/maintenance.md
       - operate/settings.md

@@ -51,6 +51,7 @@ var notRun = []rule{
 		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,
 		"needs ssh to three machines; test/fleet/init.sh runs those of install.md",
 	},
+	{`unibusctl recovery `, "needs a passphrase, and ssh to three machines; TestFleetRecovers does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},

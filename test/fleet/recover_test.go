@@ -1,0 +1,18 @@
+package fleet
+
+import (
+	"testing"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+func TestFleetRecovers(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover")
+}
+
+func TestFleetKeepsItsKeys(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=keys")
+}
