@@ -92,6 +92,7 @@ nav:
       - operate/containers.md
       - operate/company-accounts.md
       - operate/accounts.md
+      - operate/account-streams.md
       - operate/load-balancer.md
       - operate/moving-in.md
   - Operate:
@@ -115,6 +116,7 @@ nav:
       - reference/jetstream-calls.md
       - reference/core-clients.md
       - reference/message-loss.md
+      - reference/account-limits.md
       - reference/metrics.md
       - reference/performance.md
       - reference/storage.md

@@ -8,6 +8,26 @@ const (
 // appServerControls has the controls for application accounts in the servers' configuration and in operations.
 var appServerControls = []Control{
 	{
+		"replace-living-node", "a node is forgotten while it has connections",
+		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `case j.signOfLife != "":`, "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestWhoMayJoin", WantMessage: "a living node"}},
+	},
+	{
+		"replace-last-copies", "a script gives up the only copy of a stream",
+		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLose`, "false"}},
+		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestWhoMayJoin", WantMessage: "last copies"}},
+	},
+	{
+		"join-beside-unhealthy", "an empty node starts beside a single one with data",
+		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `case n.whyDown != "":`, "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
+	},
+	{
+		"join-agreed-programs", "one node chooses what a new node runs",
+		[]Edit{{"cli/unibusctl/deploy/join.go", `return !slices.Contains(lists[name], f)`, "return false"}},
+		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestNewNodeGetsOnlyAgreedPrograms", WantMessage: "has added a file"}},
+	},
+	{
 		"local-refused-config", "local up stops all three servers for a configuration with which none can start",
 		[]Edit{{"cli/unibusctl/local/up.go", "if !slices.Contains(keys, processKey(n.Name, natsServer)) {", "if true {"}},
 		[]Test{{Dir: "cli/unibusctl/local", Name: "TestServerIsNotStoppedForARefusedConfiguration"}},

@@ -18,6 +18,11 @@ func TestFleetGrowsFromOneMachine(t *testing.T) {
 	cluster.Make(t, "grow")
 }
 
+func TestFleetReplacesNodes(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=replace")
+}
+
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release10)

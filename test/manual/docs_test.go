@@ -52,6 +52,7 @@ var notRun = []rule{
 		"needs ssh to three machines; test/fleet/init.sh runs those of install.md",
 	},
 	{`unibusctl recovery `, "needs a passphrase, and ssh to three machines; TestFleetRecovers does the same"},
+	{`unibusctl (cluster|node) replace`, "needs ssh to four machines; test/fleet/replace.sh does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
