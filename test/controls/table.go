@@ -82,8 +82,47 @@ func (t Test) SharedPattern() string {
 
 // Table has all controls. docs/security/leases.md explains the terms of the first ones, and
 // docs/reference/encryption.md those of encrypted rooms.
-var Table = slices.Concat(core, migratePlanControls, proxyControls, requests, topics, gateway, backupControls, streamCopyControls, leases, delegation, settings, inputs, singleSignOn, damageControls, accountDamageControls, networks, clients, queueControls, inviteControls, cursors, loginControls, grantControls, closedLoginControls, overloadControls, workloadControls, credentialControls, appServerControls, figuresControls, leftoverControls, shareControls, connectionLimitControls, appRepairControls, emptyStartControls, auditorControls, diagnosisControls, webUIControls, patternControls, extendedRightsControls)
-var Table = slices.Concat(core, migratePlanControls, requests, topics, gateway, backupControls, recoveryControls, streamCopyControls, leases, delegation, settings, inputs, singleSignOn, damageControls, accountDamageControls, networks, clients, queueControls, inviteControls, cursors, loginControls, grantControls, closedLoginControls, overloadControls, workloadControls, credentialControls, appServerControls, figuresControls, leftoverControls, shareControls, connectionLimitControls, appRepairControls, emptyStartControls, auditorControls, diagnosisControls, webUIControls, patternControls, extendedRightsControls)
+var Table = slices.Concat(
+	core,
+	migratePlanControls,
+	proxyControls,
+	requests,
+	topics,
+	gateway,
+	backupControls,
+	streamCopyControls,
+	leases,
+	delegation,
+	settings,
+	inputs,
+	singleSignOn,
+	damageControls,
+	accountDamageControls,
+	networks,
+	clients,
+	queueControls,
+	inviteControls,
+	cursors,
+	loginControls,
+	grantControls,
+	closedLoginControls,
+	overloadControls,
+	workloadControls,
+	credentialControls,
+	appServerControls,
+	figuresControls,
+	leftoverControls,
+	shareControls,
+	connectionLimitControls,
+	appRepairControls,
+	emptyStartControls,
+	auditorControls,
+	diagnosisControls,
+	webUIControls,
+	patternControls,
+	extendedRightsControls,
+	recoveryControls,
+)
 
 var core = []Control{
 	// Decisions about access
