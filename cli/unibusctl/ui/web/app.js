@@ -167,7 +167,7 @@ function frame() {
   const at = place()[0], unread = top.rooms.reduce((n, r) => n + r.unread, 0);
   const listed = top.inspects ? forOperators : may().filter(p => !pages[p].under);
   put(el("nav", { id: "nav", "aria-label": "Pages" }, listed.map(p => el("a", { href: "#/" + p, "aria-current": p === (listed.includes(at) ? at : pages[at].under) && "page" },
-    names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
+    p === "queues" && innerWidth <= 900 ? "Queues" : names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
   const bad = top.dots.some(d => d === "down") || top.off;
   put(el("a", { id: "glance", class: "glance", href: "#/cluster", data: top.short ? { is: bad ? "down" : "sick" } : {} },
     dots(top.dots, top.off), top.short ? el("b", {}, top.short) : el("span", { class: "sr" }, "All nodes are healthy")));

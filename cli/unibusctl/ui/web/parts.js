@@ -95,8 +95,8 @@ export const silentNodes = (nodes, what) => nodes.length > 0 && el("p", { class:
 
 /** Returns the links between the pages about users. @param {string} current */
 export function userTabs(current) {
-  const pages = { people: "Users", fleets: "Fleets" };
-  return el("nav", { id: "tabs", class: "tabs", "aria-label": "Users and fleets" },
+  const pages = { people: "Users", fleets: "Fleets", connections: "Connections" };
+  return el("nav", { id: "tabs", class: "tabs", "aria-label": "Pages about users" },
     Object.entries(pages).map(([page, name]) => el("a", { href: "#/" + page, "aria-current": page === current && "page" }, name)));
 }
 
