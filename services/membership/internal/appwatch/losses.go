@@ -34,7 +34,8 @@ func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *c
 // hasAppliedRetention reports whether a limit can have removed messages since the oldest one was from firstAt. If not, the missing
 // messages were purged, deleted or replaced, which somebody has asked for.
 func (s *serverStream) hasAppliedRetention(firstAt, now time.Time) bool {
-	return s.hasAppliedMaxAge(firstAt, now) || s.isPushingOut()
+	answeredBy := now.Add(readInterval) // a reading has the time of its request
+	return s.hasAppliedMaxAge(firstAt, answeredBy) || s.isPushingOut()
 }
 
 func (s *serverStream) hasAppliedMaxAge(firstAt, now time.Time) bool {

@@ -92,7 +92,10 @@ func (o *oldest) hasAgedOut(s *serverStream, settledBy time.Time) bool {
 }
 
 func (o *oldest) isPushedOut(s *serverStream) bool {
-	mayBeAcked := s.isRemovingAcked() && !s.isAtLimit()
+	// The messages of other consumers push out old ones and then leave, so that no reading finds the stream quite full.
+	const touchingPercent = 95
+	isTouchingLimit := s.State.NumDeleted > 0 && s.percentFull() >= touchingPercent
+	mayBeAcked := s.isRemovingAcked() && !s.isAtLimit() && !isTouchingLimit
 	firstAtNextReading := s.State.FirstSeq + excess(s.State.FirstSeq, o.FirstSeq)
 	return s.isPushingOut() && !mayBeAcked && firstAtNextReading > o.MaxSeq
 }

@@ -17,8 +17,9 @@ import (
 
 // verdicts is all that the watchers have ever said about one trial.
 type verdicts struct {
-	said map[string]bool // kinds of items, and "neighbour" for any fault of that consumer
-	lost uint64
+	said    map[string]bool // kinds of items, and "neighbour" for any fault of that consumer
+	lost    uint64
+	unacked int
 }
 
 // Workers of many habits run against random settings on three real servers, and record what becomes of each message. Every loss and
@@ -127,7 +128,7 @@ func collectVerdicts(w *Watcher, found map[string]*verdicts) {
 			v.said["consumer_stalled"] = true
 		}
 		if c.Name == "worker" {
-			v.lost = c.Lost
+			v.lost, v.unacked = c.Lost, c.Unacked
 		} else if c.Condition.NeedsAttention() && c.Condition != bus.AppUnavailable {
 			v.said["neighbour"] = true
 		}
@@ -135,18 +136,19 @@ func collectVerdicts(w *Watcher, found map[string]*verdicts) {
 }
 
 // isLossHidden has the rows of the guide's table of what cannot be seen that these trials can meet.
-func (tr *trial) isLossHidden() bool {
+func (tr *trial) isLossHidden(v *verdicts, lost uint64) bool {
 	isSingleAttemptAmongGood := tr.MaxDeliver == 1 && tr.Habit == choking
 	isOvertakenAsItWorks := tr.IsFiltered && tr.Habit == batch && tr.MaxAge > longJob-readInterval
-	return isSingleAttemptAmongGood || isOvertakenAsItWorks
+	isOutnumbered := tr.MaxDeliver > 1 && tr.MaxAge == 0 && tr.MaxMsgs == 0 && lost <= uint64(v.unacked)
+	return isOutnumbered || isSingleAttemptAmongGood || isOvertakenAsItWorks
 }
 
 func (tr *trial) listMissed(v *verdicts, lost uint64) (faults []string) {
 	isFinishingNothing := tr.Habit == failing || tr.Habit == hanging
 	isPutOff := tr.HasBackoff // by an hour, from the second delivery on
 	for kind, isDue := range map[string]bool{
-		"consumer_losing":   lost > 0 && tr.Habit != mistyped && tr.Habit != vanishing && !tr.isLossHidden(),
-		"consumer_stalled":  tr.Habit == dead || (isFinishingNothing && lost == 0 && !isPutOff),
+		"consumer_losing":   lost > 0 && tr.Habit != mistyped && tr.Habit != vanishing && !tr.isLossHidden(v, lost),
+		"consumer_stalled":  tr.Habit == dead || (isFinishingNothing && !v.said["consumer_losing"] && !isPutOff),
 		"consumer_vanished": tr.Habit == vanishing,
 		"stream_unmatched":  tr.Habit == mistyped && (tr.MaxAge == 0 || tr.MaxAge > time.Minute),
 		"stream_losing":     tr.Habit == mistyped && lost > 0,
