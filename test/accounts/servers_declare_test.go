@@ -82,7 +82,7 @@ func sshNodes(t *testing.T, w *team.World) (env map[string]string, writeInventor
 for word; do host=$last; last=$word; done
 export NODE="${host#*@}"
 etc="`+w.Dir+`/$NODE/etc"
-sed -e "s|^base=.*|base=`+dir+`|" -e "s|/etc/unibus|$etc|g" -e "s|/usr/lib/unibus/|`+w.Bin+`/|g" | sh -s | sed "s|$etc|/etc/unibus|"
+sed -e "s|^base=.*|base=`+dir+`/$NODE|" -e "s|/etc/unibus|$etc|g" -e "s|/usr/lib/unibus/|`+w.Bin+`/|g" | sh -s | sed "s|$etc|/etc/unibus|"
 `)
 	write("systemctl", `#!/bin/sh
 [ "$1" != reload ] || exec kill -HUP "$(cat "`+dir+`/$NODE.pid")"

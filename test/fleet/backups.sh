@@ -88,7 +88,7 @@ retention() {
 
 too_little_space() {
 	local before
-	on 1 "cp -a $declared /root/kept && mount -t tmpfs -o size=4m tmpfs $declared && cp -a /root/kept/. $declared"
+	on 1 "cp -a $declared /var/tmp/kept && mount -t tmpfs -o size=4m tmpfs $declared && cp -a /var/tmp/kept/. $declared"
 	head -c 5000000 /dev/urandom >"$work/large"
 	alice_runs room put ops "$work/large"
 	before=$(kept_on 1)

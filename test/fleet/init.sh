@@ -169,7 +169,7 @@ killed_in_each_phase() {
 	sha256sum --quiet -c "$work/keys.sums" || fail "a key was replaced"
 	[[ $(ls "$work/carol/.config/unibus") == unibus ]] || fail "there is more than one profile"
 	! compgen -G "$work/carol/cluster/.unfinished-*" || fail "files of the killed runs are left"
-	compgen -G "$work/n?/root/var/lib/unibus-backup/copy-*" >/dev/null || fail "the command has got no backup"
+	compgen -G "$work/n?/*/var/lib/unibus-backup/copy-*" >/dev/null || fail "the command has got no backup"
 	laptop carol unibusctl cluster apply --check >/dev/null
 	laptop carol unibusctl status >/dev/null
 	step "the installation has finished with its first keys"

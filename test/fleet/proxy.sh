@@ -47,7 +47,7 @@ scenario() {
 	on 1 'install -m 640 -g unibus-proxy ~ann/orders.credential /etc/unibus/proxy/orders/ && mkdir /etc/unibus/proxy/other'
 	within 30 responds
 	# shellcheck disable=SC2016 # the machine expands it
-	[[ $(on 1 'ls /proc/$(systemctl show -P MainPID unibus-proxy@orders)/root/etc/unibus/proxy') == orders ]] || fail "the unit sees other proxies"
+	[[ $(on 1 'cd /proc/$(systemctl show -P MainPID unibus-proxy@orders) && ls root/etc/unibus/proxy') == orders ]] || fail "the unit sees other proxies"
 
 	step "a crash and a clean stop"
 	on 1 'systemctl kill -s KILL unibus-proxy@orders'

@@ -39,9 +39,9 @@ var amendments = map[string][]amendment{
 		commandWithM,
 		longerAnswer("lease_fencing")),
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
-		moreSubscriptions, auditorRoutes, commandWithM,
+		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing")),
-	cluster.Release10: slices.Concat(longerAnswer("lease_fencing"), silentPlan),
+	cluster.Release10: slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
 }
 
 func longerAnswer(file string) []amendment {
@@ -268,6 +268,19 @@ type amendment struct {
 	file, before, after string // before occurs once in the file
 	reason              string
 }
+
+var separateMachines = []amendment{{
+	"test/accounts/servers_declare_test.go", "base=`+dir+`|", "base=`+dir+`/$NODE|",
+	"the stand-ins for three machines shared one directory, in which each node now keeps its lock",
+}}
+
+var fixedConnectionLimit = []amendment{{
+	"test/accounts/servers_declare_test.go", `ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")`,
+	`noError(t, os.WriteFile(filepath.Join(l.dir, "nats.conf"), []byte("max_connections: 10000"), 0o600))
+	ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")
+	noError(t, os.Remove(filepath.Join(l.dir, "nats.conf")))`,
+	"max_connections did not follow the accounts",
+}}
 
 var silentPlan = []amendment{{
 	"test/accounts/migrate_test.go", `return f.Kind == "note" ||`,
