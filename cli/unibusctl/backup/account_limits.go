@@ -19,7 +19,7 @@ import (
 const maxDiskOverrun = 32 << 20
 
 // declareHint tells how to give an account a row or other limits.
-const declareHint = "in nodes.env, and apply that with deploy stage and cluster rollout reload (on one machine: local account add); or add --skip-account %s"
+const declareHint = "in nodes.env, and apply that with cluster apply (on one machine: local account add); or add --skip-account %s"
 
 func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, streams []*StreamReport) error {
 	for _, node := range slices.Sorted(maps.Keys(declared)) {
@@ -102,7 +102,7 @@ func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAcc
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
 			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
 				report.Stream, account, size, (size+1<<20-1)>>20).
-				WithHint("raise it in nats.conf, and apply that with deploy stage and cluster rollout reload; or add --skip-account %s", account)
+				WithHint("raise it in nats.conf, and apply that with cluster apply; or add --skip-account %s", account)
 		}
 	}
 	return nil

@@ -56,6 +56,9 @@ func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Cha
 		}
 	}
 	for _, c := range nodes.BackupChanges(before, d.inventory.Backup) {
+		if c.IsAccess {
+			c.Text = "CHANGE OF ACCESS to " + c.Text
+		}
 		changes = append(changes, applied.Change{Item: backupSettings, Effect: applied.Alters, Text: c.Text})
 	}
 	return changes
