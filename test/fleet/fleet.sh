@@ -208,7 +208,7 @@ boot() {
 			{ mkdir -p "$group/$id/n$1" && echo "$BASHPID" >"$group/$id/n$1/cgroup.procs"; } || true
 		done < <(cgroups)
 		exec systemd-nspawn -q -D "$work/n$1/root" --machine="$id-n$1" --register=no --keep-unit \
-			--network-namespace-path="/run/netns/$id-n$1" --boot
+			--network-namespace-path="/run/netns/$id-n$1" --capability=CAP_NET_ADMIN --boot
 	) </dev/null >"$work/n$1.console" 2>&1 &
 	pids[$1]=$!
 }
