@@ -192,10 +192,15 @@ same_name_at_new_address() {
 }
 
 new_row() {
+	local older=$work/older
+	cp -a "$(dirname "$inventory")" "$older"
 	empty_machine 4
 	printf 'NODE_4="n5 ssh=root@10.77.0.4 public=10.77.0.4 private=10.88.0.4"\r\n' >>"$inventory"
 	does cluster apply --yes
 	is_full_node n5 4 4
+	declines 'has not seen revision' cluster apply --inventory "$older/nodes.env" --yes
+	declines 'has not seen revision' pki renew --inventory "$older/nodes.env" --yes
+	does pki renew --yes
 	sed -i '/^NODE_4=/d' "$inventory"
 	declines 'n5 is a node of the cluster, but has no row' cluster apply --yes
 	step "a new row adds a node, and a removed row is refused"

@@ -143,6 +143,13 @@ func (r *Record) Undone(wanted Items, seen Seen, chosen ...Kind) (undone []Chang
 	return undone
 }
 
+// UndoneNames returns those changes of Undone that decide which names the nodes' certificates have.
+func (r *Record) UndoneNames(declared Items, seen Seen) []Change {
+	return slices.DeleteFunc(r.Undone(r.Complete(declared), seen), func(c Change) bool {
+		return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")
+	})
+}
+
 // LastChangeOf returns the newest revision that has changed one of the items, or else the newest of all.
 func (r *Record) LastChangeOf(changes []Change) Revision {
 	isAmong := func(c Change) bool {

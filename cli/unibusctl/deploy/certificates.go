@@ -12,7 +12,7 @@ import (
 )
 
 // ChangeCertificates calls change, which copies the certificates of dir to the nodes, under the lock. It refuses a directory
-// whose CAs have been replaced, and records what has changed, also if change fails halfway.
+// whose CAs or nodes have been replaced, and records what has changed, also if change fails halfway.
 func ChangeCertificates(ctx context.Context, c *term.Console, o Options, dir pki.Dir, change func(context.Context) error) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -25,6 +25,12 @@ func ChangeCertificates(ctx context.Context, c *term.Console, o Options, dir pki
 	defer unlock()
 	if err := d.readNodes(ctx); err != nil {
 		return err
+	}
+	if err := d.checkNamesSeen(); err != nil {
+		if d.seen != nil {
+			return err
+		}
+		c.WarnAlways("%v", err) // scripts from before the records have no such file
 	}
 	if err := d.checkCAsAreCurrent(dir); err != nil {
 		return err

@@ -105,6 +105,18 @@ func (d *deployment) checkSeen(sources Sources) error {
 	return nil
 }
 
+// checkNamesSeen is the part of checkSeen about the names in certificates. It needs only the inventory.
+func (d *deployment) checkNamesSeen() error {
+	if d.options.Overwrite {
+		return nil
+	}
+	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file vouches for nothing
+	if undone := d.record.UndoneNames(d.texts.Items(d.inventory), d.seen); len(undone) > 0 {
+		return d.undoError(undone)
+	}
+	return nil
+}
+
 func (d *deployment) undoError(undone []applied.Change) error {
 	has := func(kinds ...applied.Kind) bool {
 		return slices.ContainsFunc(undone, func(c applied.Change) bool { return slices.Contains(kinds, c.Item.Kind()) })

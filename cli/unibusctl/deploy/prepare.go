@@ -144,10 +144,14 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if err := d.adoptCertificates(pki.Dir(sources.PKI)); err != nil {
 		return err
 	}
-	if err := d.findJoining(pki.Dir(sources.PKI)); err != nil {
-		return err
+	if err = d.findJoining(pki.Dir(sources.PKI)); err == nil {
+		err = d.compare(ctx, sources)
 	}
-	if err := d.compare(ctx, sources); err != nil {
+	if err != nil {
+		// The nodes' certificates do not fit an outdated inventory, and the advice to issue others would do harm.
+		if outdated := d.checkNamesSeen(); outdated != nil && (d.isApply || d.seen != nil) {
+			return outdated
+		}
 		return err
 	}
 	return d.readDirectory(sources, d.programs)
