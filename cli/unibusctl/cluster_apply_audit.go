@@ -129,7 +129,7 @@ func changeCertificates(ctx context.Context, a *app, o rollout.CertificateOption
 		log.reach.OpsSeed = filepath.Join(filepath.Dir(log.reach.SysSeed), "ops.nk")
 	}
 	options := deploy.Options{
-		Inventory: o.Inventory, SSHConfig: o.Access.SSHConfig,
+		Inventory: o.Inventory, SSHConfig: o.Access.SSHConfig, Operator: log.nameOperator(ctx),
 		Audit: func(ctx context.Context, changes []string) { log.recordOutcomes(ctx, changes, "ok") },
 	}
 	return deploy.ChangeCertificates(ctx, &a.Console, options, o.Dir, change)

@@ -340,10 +340,10 @@ type certificateOptions struct {
 
 func certificateFlags(o *certificateOptions) []cli.Flag {
 	return []cli.Flag{
-		pkiDirFlag(&o.Dir, true),
+		pkiDirFlag(&o.Dir, false),
 		&cli.StringFlag{
-			Name: "inventory", Required: true, TakesFile: true,
-			Usage: "the nodes and how they are reached, `nodes.env`", Destination: &o.Inventory,
+			Name: "inventory", TakesFile: true,
+			Usage: "the nodes and how they are reached, `nodes.env`; by default this and --dir are in the cluster directory", Destination: &o.Inventory,
 		},
 		sysSeedFlag(&o.sysSeed),
 		sshConfigFlag(&o.Access),
@@ -358,6 +358,12 @@ func (o certificateOptions) runWithTimeout(
 	if o.Endpoints, err = endpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
+	files := clusterFiles{}
+	files.Inventory = o.Inventory
+	files.PKI = string(o.Dir)
+	files.applyDefaults(a)
+	o.Inventory = files.Inventory
+	o.Dir = pki.Dir(files.PKI)
 	o.Rand = a.rand
 	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)
 	defer cancel()
@@ -374,7 +380,7 @@ func pkiRenewCommand(a *app) *cli.Command {
 			"load them one after the other, without a restart: nats-server by a reload, which closes no\n" +
 			"connection, the API by itself. A node gets a certificate only after all nodes trust its CA. Without\n" +
 			"--yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
-			"   unibusctl pki renew --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
+			"   unibusctl pki renew --yes",
 		Flags: append(certificateFlags(&o),
 			&cli.StringSliceFlag{
 				Name:   "node",
@@ -412,7 +418,7 @@ func pkiRotateCommand(a *app) *cli.Command {
 			"Of the client CA: between trust and issue give DIR/client-ca.crt, which holds both, to all users and\n" +
 			"load balancers; nobody can ask them whether they have it.\n" +
 			"Without --yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
-			"   unibusctl pki rotate-ca --authority cluster --stage trust --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
+			"   unibusctl pki rotate-ca --authority cluster --stage trust --yes",
 		Flags: slices.Concat(certificateFlags(&o), []cli.Flag{
 			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: parseInto(&role, parseCA)},
 			stageFlag(&stage),

@@ -67,7 +67,7 @@ func IgnoreKeys(dir string, paths ...string) error {
 			patterns = append(patterns, "/"+gitPatternEscaper.Replace(filepath.ToSlash(inside)))
 		}
 	}
-	patterns = append(patterns, "*.nk", "*.key", "*.pass", "*.age", "*.token", "*.credential", UnfinishedPrefix+"*")
+	patterns = append(patterns, "*.nk", "*.key", "*.pass", "*.age", "*.token", "*.credential", "*.before-fetch*", UnfinishedPrefix+"*")
 	file := filepath.Join(dir, ".gitignore")
 	text, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
