@@ -18,6 +18,7 @@ func TestOneVerdict(t *testing.T) {
 	headlines := map[string]int{"OK": 0, "WARNING": 1, "DEGRADED": 1, "CRITICAL": 2, "DOWN": 2, "UNKNOWN": 3}
 	nodestest.Run(t, func(t *testing.T, c nodestest.Case) {
 		env := map[string]string{"UNIBUS_API_URL": strings.Join(c.Reach.API, ","), "UNIBUS_CA": c.Reach.CA, "UNIBUS_IDENTITY": c.SeedFile}
+		env["UNIBUS_TIMEOUT"] = c.Reach.Timeout.String()
 		run := func(a *app, want int, args ...string) {
 			a.Getenv, a.Now, a.rand = func(name string) string { return env[name] }, time.Now, rand.Reader
 			if code := a.run(t.Context(), args); code != want {

@@ -375,7 +375,7 @@ func (w *world) testRemovalKeepsOtherRooms(t *testing.T) {
 		"--inbox-prefix", bus.InboxPrefix(p.Key()), "sub", "room.r-lost.>")
 	var printed cluster.Buffer
 	raw.Stdout, raw.Stderr = &printed, &printed
-	raw.Env = []string{"HOME=" + t.TempDir()} // the user who runs the tests may have selected a context that is gone
+	raw.Env = []string{"XDG_CONFIG_HOME=" + t.TempDir()} // the user who runs the tests may have selected a context that is gone
 	noError(t, raw.Start())
 	t.Cleanup(func() { _ = raw.Process.Kill(); _ = raw.Wait() })
 	cluster.WaitFor(t, 10*time.Second, "the stock client to hear", func() error {

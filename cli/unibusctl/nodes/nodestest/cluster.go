@@ -114,6 +114,7 @@ func Run(t *testing.T, check func(*testing.T, Case)) {
 }
 
 func (c *cluster) serve(t *testing.T) (reach nodes.Reach) {
+	reach.Timeout = time.Minute // or a busy machine makes a node look silent
 	t.Helper()
 	for i := 1; i <= size; i++ {
 		s := httptest.NewUnstartedServer(c.handler(i))
