@@ -156,8 +156,8 @@ func backupDeclareCommand(a *app) *cli.Command {
 		Name: "declare", Usage: "add nightly backups to the inventory, or set their off-site command",
 		Description: "It makes secrets/backup.key unless that exists, writes the BACKUP_ lines, and applies them. The nodes then\n" +
 			"make their first backups. For the schedule and the number to keep, edit those lines: unibusctl help backups.\n\n" +
-			"   unibusctl backup declare --backup-secret rclone.conf --backup-command \\\n" +
-			"      'rclone --config rclone.conf rcat offsite:unibus/$UNIBUS_BACKUP_NAME'",
+			"   unibusctl backup declare --backup-secret r.conf --backup-command \\\n" +
+			"      'rclone --config r.conf rcat site:$UNIBUS_BACKUP_NAME'",
 		Flags:  append(b.flags(), files.flags()...),
 		Action: func(c *cli.Context) error { return runBackupDeclare(c.Context, a, &files, &b) },
 	}
