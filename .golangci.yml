@@ -114,11 +114,12 @@ linters:
           list-mode: lax
           allow:
             - unibus.internal/bus/access
+            - unibus.internal/bus/internal/quorum
             - unibus.internal/bus/stream
             - unibus.internal/bus/sys
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/lease imports only access, stream and sys, and nothing that changes records
+              desc: bus/lease imports only access, quorum, stream and sys, and nothing that changes records
         change:
           files: ["**/bus/change/*.go", "**/bus/roomkeys/*.go"]
           deny:

@@ -87,7 +87,7 @@ func describeVersions(ctx context.Context, a *app, o applyOptions, installed str
 	case installed == "":
 		return nil
 	case !o.KeepsPrograms:
-		return []string{fmt.Sprintf("the nodes have %s, and get %s", installed, o.Sources.Version(ctx, a.Version))}
+		return []string{fmt.Sprintf("the nodes have %s, and get %s", installed, o.Version(ctx, a.Version))}
 	case a.Version != "" && installed != a.Version:
 		return []string{fmt.Sprintf("the nodes keep %s; only --programs installs %s", installed, a.Version)}
 	}
