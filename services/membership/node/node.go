@@ -388,8 +388,6 @@ func (n *Node) updateClusterView(in healthInput, own bus.NodeReport) {
 // auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the first
 // working one by name writes.
 func (n *Node) auditPeerChanges(in healthInput) {
-	isEarlierWriter := func(p peer) bool { return p.Node < n.cfg.Node && p.Able && in.isFresh(p) }
-	isWriter := in.operational && !slices.ContainsFunc(in.peers, isEarlierWriter)
 	for _, p := range in.peers {
 		status := peerStatus(p, in.now)
 		if status == bus.NodeUnavailable { // it may just be starting
@@ -409,7 +407,11 @@ func (n *Node) auditPeerChanges(in healthInput) {
 		} else {
 			delete(n.auditedStatus, p.Node)
 		}
-		if isWriter {
+		// A node does not track itself, so another writes that it is back.
+		isEarlierWriter := func(other peer) bool {
+			return other.Node != p.Node && other.Node < n.cfg.Node && other.Able && in.isFresh(other)
+		}
+		if in.operational && !slices.ContainsFunc(in.peers, isEarlierWriter) {
 			n.cfg.Audit(e)
 		}
 	}
