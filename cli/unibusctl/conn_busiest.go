@@ -71,6 +71,9 @@ func printBusiest(a *app, conns []busiest.Connection, list bus.ConnectionList) e
 	if len(conns) == 0 && !a.JSON {
 		a.Infof("no matching connections (servers %s)", list.Servers)
 	}
+	if len(conns) > 0 && !a.JSON {
+		defer a.Infof(`To stop one, see "A link is congested" in: %s`, troubleshootingCommand)
+	}
 	header := table.Row{"user", "account", "node", "address", "sends", "receives"}
 	var shortened []string
 	row := func(c busiest.Connection) table.Row {

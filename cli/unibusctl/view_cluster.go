@@ -71,6 +71,9 @@ func checkAllServing(a *app, v nodes.Verdict, health []nodes.Health) error {
 		if v.State.Severity() == term.Critical {
 			return bus.E(bus.Unavailable, "%s", v.Headline()).WithHint(troubleshootingCommand)
 		}
+		if v.State == nodes.LinkFails && !a.JSON && !a.IsPretty() { // or the last lines would be about lesser problems
+			a.Infof("WARNING: %s", v.Headline())
+		}
 		return nil
 	}
 	why := v.QuorumHint()
