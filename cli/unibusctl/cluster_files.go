@@ -44,7 +44,10 @@ func (f *clusterFiles) sshFlag() cli.Flag {
 func (f *clusterFiles) programFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes; default: those of this release", Destination: &f.Bin},
-		&cli.StringFlag{Name: "units", Usage: "`DIR` of the systemd units; default: those of this release", Destination: &f.Units},
+		&cli.StringFlag{ // it has no Value, because a directory that the operator names must exist
+			Name: "units", Destination: &f.Units,
+			Usage: "`DIR` of the systemd units (default " + deploy.DefaultUnitsDir + "); without one, those of this release",
+		},
 	}
 }
 
