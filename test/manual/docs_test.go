@@ -45,7 +45,7 @@ var notRun = []rule{
 		`^sudo -u unibus-local|/etc/unibus/local\.env|^mkdir ~/bus|^cat >nodes\.env|^(UNIBUS_CLUSTER|ROUTE_NETWORK|NODE_\d)=|^END$|^podman exec`,
 		"needs root on three machines, or the image; make grow runs those of one-machine.md as they stand",
 	},
-	{`unibusctl backup (declare|now)`, "needs ssh to three machines; test/fleet/backups.sh does the same"},
+	{`unibusctl backup (declare|now)|^copy=.rclone `, "needs ssh to three machines; test/fleet/backups.sh does the same"},
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
 	{
 		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,

@@ -115,6 +115,9 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"backup/account_part.go", "backup/scheduled.go", "streamio/",
 		"access/installations.go", "access/workloads.go", "migrate/oldconf/", "migrate/streamcopy/ledger.go",
 		"nodes/app_info.go", "nodes/app_losses.go", "rollout/balance.go", // responses of servers and nodes
+		"proxy/protocol.go", "proxy/credential.go", // NATS, and the claims of a token
+		"applied/items.go", "applied/record.go", "deploy/level.go", "recovery_restore_steps.go", // stored on nodes, in programs, between runs
+		"migrate/streamcopy/shared.go", "migrate/streamcopy/downtime.go",
 		"migrate/oldcluster/", "migrate/streamcopy/stream.go",
 		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
 	}
