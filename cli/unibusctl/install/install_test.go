@@ -98,7 +98,7 @@ func TestIgnoreKeysCompletesTheFileOnce(t *testing.T) {
 	if err := os.WriteFile(file, []byte("*.key\r\nnotes"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	const want = "*.key\r\nnotes\n# The keys of unibus stay out of Git.\n/my\\ \\[keys]\n*.nk\n*.pass\n*.age\n*.token\n*.credential\n.unfinished-*\n"
+	const want = "*.key\r\nnotes\n# The keys of unibus stay out of Git.\n/my\\ \\[keys]\n*.nk\n*.pass\n*.age\n*.token\n*.credential\n*.before-fetch*\n.unfinished-*\n"
 	for range 2 {
 		err := IgnoreKeys(dir, filepath.Join(dir, "my [keys]"), t.TempDir())
 		if got, _ := os.ReadFile(file); err != nil || string(got) != want {
