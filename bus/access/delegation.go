@@ -32,7 +32,7 @@ type Delegation struct {
 func MayDelegate(s State, by string, d Delegation) error {
 	k, err := bus.ParseUserKey(by)
 	if err != nil {
-		return nil //nolint:nilerr // an operator or a service
+		return nil // an operator or a service
 	}
 	u, _, _ := s.User(k)
 	own, _, _ := s.Membership(d.Room, k)

@@ -22,9 +22,9 @@ func TestPersonSpansKeyRotations(t *testing.T) {
 		if i < len(keys)-1 {
 			u.Status, u.RotatedTo = bus.Revoked, &keys[i+1]
 		}
-		put(t, v, uint64(i+1), k.Hex(), encode(t, u)) //nolint:gosec // small
+		put(t, v, uint64(i+1), k.Hex(), encode(t, u))
 		id := []bus.RoomID{"one", "two", "three"}[i]
-		put(t, v, uint64(i+1), access.RoomKey(id), encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: k})) //nolint:gosec // small
+		put(t, v, uint64(i+1), access.RoomKey(id), encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: k}))
 	}
 	now := v.State().Now
 	for i, r := range []bus.Room{ // archived and purged rooms do not count
@@ -32,7 +32,7 @@ func TestPersonSpansKeyRotations(t *testing.T) {
 		{ID: "purged", Status: bus.RoomArchived, ArchivedAt: &now, Durable: true, Purged: true},
 	} {
 		r.V, r.Creator = 1, keys[0]
-		put(t, v, uint64(i+5), access.RoomKey(r.ID), encode(t, r)) //nolint:gosec // small
+		put(t, v, uint64(i+5), access.RoomKey(r.ID), encode(t, r))
 	}
 	put(t, v, 9, access.RoomKey("other"), encode(t, bus.Room{V: 1, ID: "other", Status: bus.RoomActive, Creator: newKey(t)}))
 	for _, k := range keys {
@@ -65,7 +65,7 @@ func TestKeyReplacedByOthersStaysVisible(t *testing.T) {
 		case 2:
 			u.Rotates, u.CreatedBy = &second, second.NKey()
 		}
-		put(t, v, uint64(i+2), k.Hex(), encode(t, u)) //nolint:gosec // small
+		put(t, v, uint64(i+2), k.Hex(), encode(t, u))
 	}
 	if g := v.State().LastRotationByOther(first); g != nil {
 		t.Errorf("the first key: %+v", g)

@@ -85,7 +85,7 @@ func TestConsequencesAgreeWithTheStore(t *testing.T) {
 	}
 	kinds := map[string]int{}
 	for seed := range seeds {
-		steps := newRun(t).explore(operations, rand.New(rand.NewPCG(seed, 1))) //nolint:gosec // a seed must repeat a run
+		steps := newRun(t).explore(operations, rand.New(rand.NewPCG(seed, 1)))
 		r := newRun(t)
 		for _, s := range steps {
 			now := r.cluster.State().Now

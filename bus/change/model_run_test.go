@@ -69,7 +69,7 @@ func exploreSeeds(t *testing.T, seeds uint64, ops []operation, opening []step) {
 		for _, s := range opening {
 			r.runStep(s)
 		}
-		steps := slices.Concat(opening, r.explore(ops, rand.New(rand.NewPCG(seed, 0)))) //nolint:gosec // a seed must repeat a run
+		steps := slices.Concat(opening, r.explore(ops, rand.New(rand.NewPCG(seed, 0))))
 		for _, name := range r.done {
 			done[name]++
 		}

@@ -112,8 +112,8 @@ func (c *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, rec
 	if err := checkBucketQuota(role, exempt, bucket, sample.UsedFraction(), known); err != nil {
 		return err
 	}
-	sample.Messages += uint64(records)                    //nolint:gosec // not negative
-	sample.Bytes += uint64(size + records*recordOverhead) //nolint:gosec // not negative
+	sample.Messages += uint64(records)
+	sample.Bytes += uint64(size + records*recordOverhead)
 	c.bucketUsage[stream.Name(bucket)] = sample
 	return nil
 }

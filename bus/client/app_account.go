@@ -34,5 +34,5 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 	if cfg.CAFile != "" {
 		own = append(own, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
 	}
-	return nats.Connect(strings.Join(cfg.URLs, ","), append(own, options...)...) //nolint:wrapcheck // the caller is a NATS program
+	return nats.Connect(strings.Join(cfg.URLs, ","), append(own, options...)...)
 }

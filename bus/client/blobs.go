@@ -135,7 +135,7 @@ func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
 	var err error
 	r.offset, err = r.content.Seek(offset, whence)
 	r.sum = sha256.New()
-	return r.offset, err //nolint:wrapcheck // as io.Seeker wants it
+	return r.offset, err
 }
 
 func (r *stableReader) Read(p []byte) (int, error) {
@@ -155,7 +155,7 @@ func (r *stableReader) Read(p []byte) (int, error) {
 	case r.offset == r.size && !bytes.Equal(r.firstSum, r.sum.Sum(nil)):
 		return 0, errFileChanged
 	}
-	return n, err //nolint:wrapcheck // as io.Reader wants it
+	return n, err
 }
 
 // encryptingReader encrypts content as it is read.
@@ -171,11 +171,11 @@ func (r *encryptingReader) Seek(offset int64, whence int) (int64, error) {
 		return 0, errors.ErrUnsupported
 	}
 	r.encrypted = r.file.Encrypt(r.content)
-	return r.content.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
+	return r.content.Seek(0, io.SeekStart)
 }
 
 func (r *encryptingReader) Read(p []byte) (int, error) {
-	return r.encrypted.Read(p) //nolint:wrapcheck // as io.Reader wants it
+	return r.encrypted.Read(p)
 }
 
 func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (size int64, err error) {

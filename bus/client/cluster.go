@@ -157,7 +157,7 @@ type response struct {
 // retryAfter returns the value of the Retry-After header.
 func (r *response) retryAfter() time.Duration {
 	s, _ := strconv.ParseUint(r.header.Get("Retry-After"), 10, 16) // 0 if it is no number
-	return time.Duration(s) * time.Second                          //nolint:gosec // at most 16 bits
+	return time.Duration(s) * time.Second
 }
 
 // isUnavailable reports whether the node is overloaded or unavailable, so that another node should be
@@ -376,9 +376,9 @@ func (c *cluster) acceptResponse(i int, resp *response, maybeApplied bool) *resp
 // use up the time of every call whose context ends soon.
 func (c *cluster) updatePreferredNode(i int, works bool) {
 	if works {
-		c.preferredNode.Store(int32(i)) //nolint:gosec // a small number
+		c.preferredNode.Store(int32(i))
 	} else {
-		c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.urls()))) //nolint:gosec // small numbers
+		c.preferredNode.CompareAndSwap(int32(i), int32((i+1)%len(c.urls())))
 	}
 }
 

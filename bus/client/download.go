@@ -130,7 +130,7 @@ func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) e
 			d.sum.Write(buf[:n])
 			if _, err := d.w.Write(buf[:n]); err != nil {
 				if e := new(bus.Error); errors.As(err, &e) { // the file cannot be decrypted
-					return err //nolint:wrapcheck // already a *bus.Error
+					return err
 				}
 				return bus.E(bus.Invalid, "cannot write the downloaded data: %w", err)
 			}
@@ -141,7 +141,7 @@ func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) e
 			}
 		}
 		if err != nil && d.received < d.size {
-			return err //nolint:wrapcheck // a network error, which runTransfer retries
+			return err
 		}
 	}
 	return nil

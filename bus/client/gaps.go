@@ -119,7 +119,7 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 		}
 		if len(messages) > 0 || len(page.Messages) == 0 || q.Newest {
 			if omitted > 0 {
-				r.conn.reportMissed(r.id, errUndecryptable(r.id, uint64(omitted))) //nolint:gosec // not negative
+				r.conn.reportMissed(r.id, errUndecryptable(r.id, uint64(omitted)))
 			}
 			return messages, gaps, nil
 		}

@@ -139,7 +139,7 @@ func readProfile(dir string) (Profile, error) {
 func checkMisspelledKeys(data []byte) error {
 	var keys map[string]json.RawMessage
 	if err := json.Unmarshal(data, &keys); err != nil {
-		return err //nolint:wrapcheck // readProfile wraps it
+		return err
 	}
 	plain := func(key string) string {
 		return strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(key))

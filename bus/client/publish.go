@@ -424,7 +424,7 @@ func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	r.mu.Lock()
 	delete(r.unacked, future.number)
 	base := r.lowestUnacked()
-	decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
+	decided := int(base - r.releasedBase)
 	r.releasedBase = base
 	expectsRepeats := future.duplicate || err != nil // after an error, the caller may repeat the message
 	if future.hasCallerID && (future.exclusive || expectsRepeats) {

@@ -59,7 +59,7 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 	if err != nil || subjectErr != nil || room != q.room.id {
 		return nil
 	}
-	count := int(meta.NumDelivered) //nolint:gosec // it fits
+	count := int(meta.NumDelivered)
 	job := &Job{
 		Message: Message{
 			Room: room, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: meta.Sequence.Stream, Time: meta.Timestamp.UTC(),

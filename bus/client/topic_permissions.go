@@ -84,7 +84,7 @@ func (c *Conn) checkPublishTopic(ctx context.Context, room bus.RoomID, topic str
 func (c *Conn) checkDeniedTopic(room bus.RoomID, m *nats.Msg) error {
 	_, _, topic, err := bus.ParseRoomSubject(m.Subject)
 	if err != nil || c.topicsOf(room).MayPublish(topic) {
-		return nil //nolint:nilerr // the subject was built from a valid topic
+		return nil // the subject was built from a valid topic
 	}
 	return c.topicError(room, "publish on", topic)
 }

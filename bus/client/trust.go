@@ -222,7 +222,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 // point is overwritten in place instead.
 func replaceFile(path string, b []byte) error {
 	if isMount, err := bus.OverwriteMount(path, b); isMount {
-		return err //nolint:wrapcheck // the callers wrap it
+		return err
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null
 		return errors.New("it is not a regular file, and is not replaced by one")

@@ -124,5 +124,5 @@ func (b *uploadBody) Read(p []byte) (int, error) {
 			b.upload.options.Progress(b.sent, b.upload.size)
 		}
 	}
-	return n, err //nolint:wrapcheck // as io.Reader wants it
+	return n, err
 }

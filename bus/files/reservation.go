@@ -61,7 +61,7 @@ func (s *Store) checkSpace(ctx context.Context, size int64) error {
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
 	i := blobStream.CachedInfo()
-	need := int64(i.State.Bytes) + size + reservedBytes //nolint:gosec // it fits
+	need := int64(i.State.Bytes) + size + reservedBytes
 	if limit := s.limit(i.Config); limit > 0 && need > limit {
 		return limitError(i.Config, limit)
 	}
@@ -114,7 +114,7 @@ func (s *Store) grow(ctx context.Context) *bus.Error {
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
 	i := blobStream.CachedInfo()
-	used := int64(i.State.Bytes) //nolint:gosec // it fits
+	used := int64(i.State.Bytes)
 	limit := s.limit(i.Config)
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
@@ -143,7 +143,7 @@ func (s *Store) releaseSpace(ctx context.Context) error {
 		return s.wrapStoreError(err, "the blob store cannot be read now")
 	}
 	i := blobStream.CachedInfo()
-	need := int64(i.State.Bytes) + reservedBytes //nolint:gosec // it fits
+	need := int64(i.State.Bytes) + reservedBytes
 	if !isElastic(i.Config) || i.Config.MaxBytes < need+reservationStep {
 		return nil
 	}

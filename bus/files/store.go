@@ -191,7 +191,7 @@ func (s *Store) Usage(ctx context.Context) (used, may int64, err error) {
 		return 0, 0, err
 	}
 	i := blobStream.CachedInfo()
-	return int64(i.State.Bytes), cmp.Or(s.limit(i.Config), StreamBytes) - reservedBytes, nil //nolint:gosec // it fits
+	return int64(i.State.Bytes), cmp.Or(s.limit(i.Config), StreamBytes) - reservedBytes, nil
 }
 
 // Size returns the total size of the files of some rooms, in bytes.

@@ -197,7 +197,7 @@ func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 }
 
 // Buffer returns a pooled chunk buffer to fill and pass to Upload.Write. The caller may also just discard it.
-func (s *Store) Buffer() *[ChunkSize]byte { return s.buffers.Get().(*[ChunkSize]byte) } //nolint:forcetypeassert // New makes no other
+func (s *Store) Buffer() *[ChunkSize]byte { return s.buffers.Get().(*[ChunkSize]byte) }
 
 // Write stores the first n bytes of buf as the file's next chunk. Every chunk but the last must be full. Write returns
 // before the chunk is stored, so an error refers to an earlier chunk. It blocks while too many chunks are in

@@ -131,7 +131,7 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 		return wrapStreamError(room.ID, err)
 	}
 	want := Stream(room.ID, room.Retention, level)
-	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1) //nolint:gosec // after 1970
+	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1)
 	if _, err := stream.JetStream(nc).CreateStream(ctx, want); err != nil {
 		return wrapStreamError(room.ID, err)
 	}

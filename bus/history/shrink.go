@@ -23,7 +23,7 @@ func Shrink(ctx context.Context, nc *nats.Conn, room bus.RoomID) (int64, error) 
 		return 0, wrapStreamError(room, err)
 	}
 	config := s.CachedInfo().Config
-	stored := int64(s.CachedInfo().State.Bytes) //nolint:gosec // it fits
+	stored := int64(s.CachedInfo().State.Bytes)
 	holds := max(1, (stored+reservationUnit-1)/reservationUnit) * reservationUnit
 	if config.MaxBytes <= holds {
 		return config.MaxBytes, nil

@@ -185,8 +185,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 	preferredNode := p.chooseNode(info.Cluster, own, v.cfg.Brief)
 	holes := p.countIncomplete(info.Cluster)
 	if reader == nil {
-		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey //nolint:gosec // a count of keys
-		if !hurry && preferredNode != "" {                                           // the right node is worth more time than a leader that does not answer
+		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey
+		if !hurry && preferredNode != "" { // the right node is worth more time than a leader that does not answer
 			timeout += stream.APITimeout
 		}
 		v.mu.Lock()

@@ -36,7 +36,7 @@ func (d *viewData) confirmLoss(before jetstream.StreamState, again func() (jetst
 // If only the newest record of a key is lost, an older one reappears, such as the one from before a revoke. The count does not
 // show that; isOutdated does.
 func (d *viewData) lacksRecords(before jetstream.StreamState) bool {
-	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated() //nolint:gosec // not negative
+	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated()
 }
 
 // denyMissingKeys marks as unreadable the keys that the stream leader lists but no replica delivers. It reports whether the leader

@@ -127,7 +127,7 @@ func TestTheDeadlineMovesWhileRecordsArrive(t *testing.T) {
 			began := time.Now()
 			ctx, cancel := v.WithLoadDeadline(t.Context(), began.Add(2*time.Second), nil)
 			defer cancel()
-			for n := range uint64(x.records) { //nolint:gosec // small
+			for n := range uint64(x.records) {
 				_ = stream.Pause(ctx, time.Second)
 				v.updateProgress(n+1, 99-n)
 			}

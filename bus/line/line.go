@@ -88,7 +88,7 @@ func (o *Outbox) Put(f Frame) bool {
 	}
 	at := len(o.queued)
 	o.queued = f.appendTo(binary.BigEndian.AppendUint32(o.queued, 0))
-	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-lengthSize)) //nolint:gosec // a frame is far smaller than 4 GiB
+	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-lengthSize))
 	if !o.writing {
 		o.writing = true
 		go o.writeLoop()

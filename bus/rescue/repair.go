@@ -197,7 +197,7 @@ const loadPrefix = "unibus.repair."
 func EmptyCopy(name string, now time.Time) Copy {
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	return func(each func(stream.Record) error) error {
-		return each(stream.Record{Key: prefix + stream.ProbeKey, Revision: uint64(now.UnixMilli()), At: now, Value: []byte{}}) //nolint:gosec // after 1970
+		return each(stream.Record{Key: prefix + stream.ProbeKey, Revision: uint64(now.UnixMilli()), At: now, Value: []byte{}})
 	}
 }
 

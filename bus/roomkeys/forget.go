@@ -97,6 +97,6 @@ func firstNeededEpoch(ctx context.Context, from recordReader, room bus.RoomID, s
 		}
 	}
 	since = since.Add(-keyGracePeriod)
-	before := sort.Search(int(newest.Epoch)-1, func(i int) bool { return begun(uint64(i) + 2).After(since) }) //nolint:gosec // the API allows 1,000,000,000
-	return uint64(before) + 1, err                                                                            //nolint:gosec // not negative
+	before := sort.Search(int(newest.Epoch)-1, func(i int) bool { return begun(uint64(i) + 2).After(since) })
+	return uint64(before) + 1, err
 }

@@ -78,7 +78,7 @@ func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now tim
 	if _, err := io.ReadFull(random, salt); err != nil {
 		return nil, bus.E(bus.Internal, "generate random bytes for a file: %w", err)
 	}
-	h = appendU64(append(h, salt...), uint64(now.UnixMilli())) //nolint:gosec // after 1970
+	h = appendU64(append(h, salt...), uint64(now.UnixMilli()))
 	f := &File{room: e.Roster.Room, signer: s, header: h, associatedData: fileAssociatedData(e.Roster, name, h)}
 	f.aead, f.nonceKey = fileKeys(e, f.associatedData)
 	return f, nil
@@ -87,7 +87,7 @@ func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now tim
 func fileAssociatedData(r *Roster, name bus.BlobName, header []byte) []byte {
 	b := appendRoom([]byte(domainFile), r.Room)
 	b = append(b, r.hash[:]...)
-	b = binary.BigEndian.AppendUint16(b, uint16(min(len(name), math.MaxUint16))) //nolint:gosec // bounded right there
+	b = binary.BigEndian.AppendUint16(b, uint16(min(len(name), math.MaxUint16)))
 	return append(append(b, name...), header...)
 }
 
@@ -163,7 +163,7 @@ func (r *fileReader) encryptChunk() error {
 	}
 	last := err == io.EOF // an error that wraps io.EOF is a failure, as for io.Copy
 	if err != nil && !last {
-		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
+		return err
 	}
 	position := filePosition(r.chunkIndex, last)
 	r.buf = append(r.buf[:0], fileNonce(r.file.nonceKey, position, r.plaintext[:n])...)

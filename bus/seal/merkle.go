@@ -61,7 +61,7 @@ func hashChildren(left, right Hash) Hash {
 // appendPath appends the Merkle proof of a leaf: its node index as one byte, and the sibling of each node up to the root.
 func (t merkleTree) appendPath(out []byte, leaf int) []byte {
 	n := len(t)/2 + leaf
-	out = append(out, byte(n)) //nolint:gosec // below 2*MaxBatchSize
+	out = append(out, byte(n))
 	for ; n > 1; n /= 2 {
 		out = append(out, t[n^1][:]...)
 	}

@@ -138,7 +138,7 @@ func messageAssociatedData(r *Roster, sender bus.UserKey, topic string, header [
 	b := make([]byte, 0, len(domainMessage)+1+len(r.Room)+len(r.hash)+len(sender)+2+len(topic)+len(header))
 	b = appendRoom(append(b, domainMessage...), r.Room)
 	b = append(append(b, r.hash[:]...), sender[:]...)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(topic))) //nolint:gosec // callers bound it
+	b = binary.BigEndian.AppendUint16(b, uint16(len(topic)))
 	return append(append(b, topic...), header...)
 }
 

@@ -98,7 +98,7 @@ func (r *Roster) signedBytes() []byte {
 	} else {
 		b = append(append(append(b, kindAppointed), r.Appointed.Admin[:]...), r.Appointed.Signature...)
 	}
-	b = binary.BigEndian.AppendUint32(b, uint32(len(r.Members))) //nolint:gosec // check bounds it
+	b = binary.BigEndian.AppendUint32(b, uint32(len(r.Members)))
 	for _, m := range r.Members {
 		b = append(append(b, m.User[:]...), byte(m.Role.Rank()))
 		b = append(appendU64(b, m.N), m.Key[:]...)

@@ -132,7 +132,7 @@ func (r *wireReader) user() bus.UserKey { return bus.UserKey(r.bytes(32)) }
 func (r *wireReader) time() time.Time {
 	millis := r.u64()
 	r.failed = r.failed || millis > 1<<53
-	return time.UnixMilli(int64(millis)).UTC() //nolint:gosec // or bad
+	return time.UnixMilli(int64(millis)).UTC()
 }
 
 // role reads 1 for a reader, 2 for a writer, 3 for an owner.

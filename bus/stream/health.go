@@ -154,8 +154,8 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 	name := info.Config.Name
 	h := Health{Stream: name, Replicas: info.Config.Replicas, Messages: info.State.Msgs, Bytes: info.State.Bytes}
 	if info.Config.Discard == jetstream.DiscardNew {
-		h.LimitBytes = uint64(max(0, info.Config.MaxBytes))   //nolint:gosec // not negative
-		h.LimitMessages = uint64(max(0, info.Config.MaxMsgs)) //nolint:gosec // not negative
+		h.LimitBytes = uint64(max(0, info.Config.MaxBytes))
+		h.LimitMessages = uint64(max(0, info.Config.MaxMsgs))
 	}
 	h.Remade = info.Config.FirstSeq > 1
 	_, h.Missing = RetentionShortfall(name, info.State, info.TimeStamp)

@@ -283,6 +283,6 @@ func showAccountStreams(a *app, streams []bus.AppStream) error {
 		case s.Leader == "":
 			replicas += ", no leader"
 		}
-		return table.Row{s.Name, storage, replicas, s.Messages, term.FormatSize(int64(s.Bytes)), s.Consumers} //nolint:gosec // no disk is that large
+		return table.Row{s.Name, storage, replicas, s.Messages, term.FormatSize(int64(s.Bytes)), s.Consumers}
 	})
 }

@@ -157,7 +157,7 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 				if err == nil && string(got) != "what is piped" {
 					t.Errorf("%s --%s: %q", strings.Join(path, " "), s.Name, got)
 				}
-				return err //nolint:wrapcheck // reported below
+				return err
 			}
 			if err := a.Run(t.Context(), root, append(line, "--"+s.Name, "-"), nil); err != nil {
 				t.Errorf("%s --%s -: %v", strings.Join(path, " "), s.Name, err)

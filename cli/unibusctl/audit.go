@@ -427,7 +427,7 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 		if err != nil {
 			return err
 		}
-		f, err := os.Open(path) //nolint:gosec // named on the command line
+		f, err := os.Open(path)
 		if err == nil {
 			var lines io.Reader
 			if lines, err = journal.Decode(f); err == nil {

@@ -285,7 +285,7 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 func diagnoseFrozenStream(ctx context.Context, a *app, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
 	reach, err := endpointsWithSysSeed(a, sysSeed)
 	if r.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
-		return nil //nolint:nilerr // the check is optional
+		return nil // the check is optional
 	}
 	system, err := reach.DialSys(ctx)
 	if err != nil {

@@ -29,11 +29,11 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 			return fs.SkipDir
 		}
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".md") {
-			return err //nolint:wrapcheck // an error in the test's own tree
+			return err
 		}
 		text, err := os.ReadFile(path)
 		if err != nil {
-			return err //nolint:wrapcheck // as above
+			return err
 		}
 		block, isConsole := false, false
 		for n, line := range strings.Split(string(text), "\n") {
@@ -185,11 +185,11 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			return fs.SkipDir
 		}
 		if err != nil || d.IsDir() || !slices.Contains([]string{".md", ".go", ".yml", ".service"}, filepath.Ext(path)) {
-			return err //nolint:wrapcheck // of the test's own tree
+			return err
 		}
 		text, err := os.ReadFile(path)
 		if err != nil {
-			return err //nolint:wrapcheck // as above
+			return err
 		}
 		for _, page := range pages.FindAllString(string(text), -1) {
 			if _, err := os.Stat("../../" + page); err != nil {

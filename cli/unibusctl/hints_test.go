@@ -26,7 +26,7 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !slices.Contains([]string{".go", ".yml", ".service"},
 				filepath.Ext(path)) || strings.HasSuffix(path, "_test.go") {
-				return err //nolint:wrapcheck // of the test's own tree
+				return err
 			}
 			source, err := os.ReadFile(path)
 			if filepath.Ext(path) != ".go" {
@@ -35,7 +35,7 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 						see(fmt.Sprintf("%s:%d", path, n+1), line)
 					}
 				}
-				return err //nolint:wrapcheck // as above
+				return err
 			}
 			var s scanner.Scanner
 			file := token.NewFileSet().AddFile(path, -1, len(source))
@@ -47,7 +47,7 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 					see(file.Position(at).String(), text)
 				}
 			}
-			return err //nolint:wrapcheck // as above
+			return err
 		})
 		if err != nil {
 			t.Fatal(err)

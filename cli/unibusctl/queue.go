@@ -224,7 +224,7 @@ func queueDeleteCommand(a *app) *cli.Command {
 }
 
 func runQueueDelete(ctx context.Context, a *app, r *client.Room, q client.QueueInfo) error {
-	unfinished := countOf(q.Waiting+uint64(q.InProgress), "unfinished job") //nolint:gosec // not negative
+	unfinished := countOf(q.Waiting+uint64(q.InProgress), "unfinished job")
 	if err := a.Confirm(fmt.Sprintf("delete queue %s of room %s, with %s?", q.Name, q.Room, unfinished)); err != nil {
 		return err
 	}

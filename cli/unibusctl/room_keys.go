@@ -479,7 +479,7 @@ func keysIfEncrypted(ctx context.Context, a *app, b backend, id bus.RoomID) (*cl
 	}
 	if _, err = m.keys.PublishEncryptionKey(ctx); err != nil {
 		warnRekeyFailed(a, id, err)
-		return nil, nil //nolint:nilerr // the change itself is still made
+		return nil, nil // the change itself is still made
 	}
 	inheritRooms(ctx, a, m)
 	return m.keys, nil

@@ -26,7 +26,7 @@ func diskFree(n nodes.NodeVerdict) string {
 	if r == nil || n.State == nodes.Down || r.Status == bus.NodeUnresponsive || r.Space.Free == 0 {
 		return ""
 	}
-	return term.FormatSize(int64(r.Space.Free)) //nolint:gosec // no disk is that large
+	return term.FormatSize(int64(r.Space.Free))
 }
 
 func nodeStatusWord(n nodes.NodeVerdict) string {
@@ -184,7 +184,7 @@ func showNodes(a *app, all []nodes.NodeVerdict) error {
 func showNodeDetails(a *app, all []nodes.NodeVerdict) error {
 	reported := slices.DeleteFunc(slices.Clone(all), func(n nodes.NodeVerdict) bool { return n.Report == nil })
 	header := table.Row{"node", "clock offset", "leader of", "stored", "reserved", "msgs/min"}
-	size := func(bytes uint64) string { return term.FormatSize(int64(bytes)) } //nolint:gosec // no disk is that large
+	size := func(bytes uint64) string { return term.FormatSize(int64(bytes)) }
 	return showList(a, reported, header, func(n nodes.NodeVerdict) table.Row {
 		r := n.Report
 		rate := int64(0)

@@ -24,7 +24,7 @@ func ageOrDash(a *app, t *time.Time) string {
 func senderOf(job bus.JobInfo) string { return cmp.Or(string(job.Handle), job.NKey) }
 
 func unfinishedJobs(q bus.QueueStatus) uint64 {
-	return q.Waiting + uint64(q.Running+q.Delayed) //nolint:gosec // not negative
+	return q.Waiting + uint64(q.Running+q.Delayed)
 }
 
 func printJobs(a *app, list bus.JobList, limit int) error {

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) } //nolint:gosec // it fits
+func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) }
 
 func printCreatedQueue(a *app, q client.QueueInfo, isJobRoom bool) error {
 	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))

@@ -104,7 +104,7 @@ func streamFaultAdvice(fault bus.AppCondition) string {
 
 // lossAdvice continues a sentence about a consumer, by the way in which it has lost most of its messages.
 func lossAdvice(c bus.AppConsumerInfo, connections string) string {
-	messages := func(count uint64) string { return term.Pluralize(int(count), "message") } //nolint:gosec // no stream has stored that many
+	messages := func(count uint64) string { return term.Pluralize(int(count), "message") }
 	removed := c.Lost - min(c.Lost, c.GivenUp)
 	switch {
 	case c.GivenUp >= removed:

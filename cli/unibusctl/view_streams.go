@@ -38,7 +38,7 @@ func streamStatus(s bus.AppStreamInfo) string {
 	return cmp.Or(strings.Join(faults, ", "), string(bus.AppOK))
 }
 
-func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) } //nolint:gosec // no disk is that large
+func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) }
 
 func printAppStreams(a *app, list bus.AppStreamList) error {
 	defer noteCoverage(a, list.AppCoverage)

@@ -108,7 +108,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 func refuseRoot(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, "jetstream"))
 	if err != nil {
-		return nil //nolint:nilerr // before the first start there is no store; other errors show later
+		return nil // before the first start there is no store; other errors show later
 	}
 	if s, ok := info.Sys().(*syscall.Stat_t); ok && s.Uid != 0 && os.Geteuid() == 0 {
 		return fmt.Errorf("%s belongs to another user: runuser -u unibus-nats -- unibus-membership store ARGUMENTS", dir)

@@ -164,7 +164,7 @@ func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	w, stop := a.startWriter(t, "unibusctl-export", a.signer.Pair)
 	written := func(what string) func() error {
 		return func() error {
-			text, err := os.ReadFile(file) //nolint:gosec // of this test
+			text, err := os.ReadFile(file)
 			if err == nil && !bytes.Contains(text, []byte(what)) {
 				err = fmt.Errorf("%d bytes without %s", len(text), what)
 			}
@@ -188,7 +188,7 @@ func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	running := start()
 	cluster.WaitFor(t, time.Minute, "the first entries in the file", written("export.first"))
 	cluster.WaitFor(t, time.Minute, "the cursor, without which a rotated file is left as it is", func() error {
-		cursor, err := os.ReadFile(file + ".place") //nolint:gosec // of this test
+		cursor, err := os.ReadFile(file + ".place")
 		if err == nil && len(cursor) == 0 {
 			err = errors.New("it is empty")
 		}
@@ -196,7 +196,7 @@ func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	})
 	_ = running.Process.Kill()
 	_ = running.Wait()
-	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0) //nolint:gosec // of this test
+	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteString(`{"seq":1,"index":0,"instance":"exp`)
 		err = errors.Join(err, f.Close())
@@ -243,7 +243,7 @@ func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	}
 	var got, want []string
 	for _, name := range files {
-		text, err := os.ReadFile(name) //nolint:gosec // of this test
+		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}

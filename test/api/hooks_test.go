@@ -361,7 +361,7 @@ func (h *hookWorld) testWrongSecretsGetSameResponse(t *testing.T) {
 			t.Fatalf("%q: %d %s", secret, status, answer)
 		}
 	}
-	if r, err := h.HTTP.Get(h.APIURL(1) + "/hooks/" + made.Secret); err != nil || r.StatusCode != http.StatusMethodNotAllowed { //nolint:bodyclose,noctx // empty
+	if r, err := h.HTTP.Get(h.APIURL(1) + "/hooks/" + made.Secret); err != nil || r.StatusCode != http.StatusMethodNotAllowed { //nolint:bodyclose // empty
 		t.Errorf("GET: %v %v", r, err)
 	}
 }
@@ -623,7 +623,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 		t.Fatalf("docs/use/hooks.md has no such job:\n%s", job)
 	}
 	for file, text := range map[string]string{"job": job, "handle": "#!/bin/sh\ncat >> heard\n", "next": "new\n"} {
-		if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o700); err != nil { //nolint:gosec // they are run
+		if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -50,7 +50,7 @@ func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 			return "PUT", room(i) + "/members/bob", jsonObject{"role": "owner"}
 		},
 		stream.Users: func(i int) (string, string, any) {
-			_, k := th.alice.SealKey(t, uint64(i+2)) //nolint:gosec // small
+			_, k := th.alice.SealKey(t, uint64(i+2))
 			return "PUT", "/v1/me/encryption-key", k
 		},
 		stream.RoomKeys: func(int) (string, string, any) {
@@ -123,7 +123,7 @@ func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 // still revoke a user with --direct.
 func (th *threatWorld) checkDirectRevokeWhenFull(t *testing.T) {
 	victim := th.AddUser("victim-direct")
-	th.setBucketLimit(t, stream.Users, func(i jetstream.StreamInfo) int64 { return int64(i.State.Bytes) }) //nolint:gosec // small
+	th.setBucketLimit(t, stream.Users, func(i jetstream.StreamInfo) int64 { return int64(i.State.Bytes) })
 	r := th.CLI("--direct", "user", "revoke", victim.Name, "--yes")
 	if r.Code != 0 || !strings.Contains(r.Stderr, "KV_UNIBUS_users was full") || !strings.Contains(r.Stdout, "revoked") {
 		t.Errorf("--direct with a full bucket: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)

@@ -267,7 +267,7 @@ const plantedSeed = "SUAPLANTEDPLANTEDPLANTEDPLANTEDPLANTEDPLANTEDPLANTEDPLANTE"
 
 // build makes request i.
 func (f *schemaFuzz) build(i int) *fuzzCase {
-	rng := rand.New(rand.NewPCG(f.seed, uint64(i))) //nolint:gosec // a test that can be repeated
+	rng := rand.New(rand.NewPCG(f.seed, uint64(i)))
 	c := &fuzzCase{i: i, op: f.ops[i%len(f.ops)], header: http.Header{}}
 	c.method = c.op.method
 	round := i / len(f.ops)

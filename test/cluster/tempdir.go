@@ -28,7 +28,7 @@ var tempDirPattern = regexp.MustCompile(`^unibus-test-(\d+)-`)
 func TempDir(t testing.TB) string {
 	t.Helper()
 	var fs syscall.Statfs_t
-	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic || fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes { //nolint:gosec // a block has a size
+	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic || fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes {
 		return t.TempDir()
 	}
 	removeStaleEntries(tmpfsDir, tempDirPattern, func(name string) { _ = os.RemoveAll(filepath.Join(tmpfsDir, name)) })

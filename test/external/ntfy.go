@@ -90,7 +90,7 @@ func (n Notification) Press(t testing.TB, prefix string) {
 		t.Fatalf("no button: %+v", n)
 	}
 	body := strings.NewReader(prefix + n.Actions[0].Body)
-	resp, err := http.Post(n.Actions[0].URL, "text/plain", body) //nolint:noctx // the server is in this test
+	resp, err := http.Post(n.Actions[0].URL, "text/plain", body)
 	if err != nil {
 		t.Fatal(err)
 	}

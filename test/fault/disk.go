@@ -66,7 +66,7 @@ func (d *Disk) CutPower() error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush), dir.Close()) //nolint:gosec // a descriptor is small
+	return errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush), dir.Close())
 }
 
 func (d *Disk) mount() error {

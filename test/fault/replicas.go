@@ -109,7 +109,7 @@ func AllowServerStop(t *testing.T, w *team.World, node int, signal string) (star
 	dir := t.TempDir()
 	pid, command := filepath.Join(dir, "pid"), filepath.Join(dir, "command")
 	script := "#!/bin/sh\n[ \"$1\" = start ] && exit\np=$(cat " + pid + ")\nkill -" + signal + " \"$p\" && sleep 2 && kill -KILL \"$p\" 2>/dev/null\nexit 0\n"
-	if err := os.WriteFile(command, []byte(script), 0o700); err != nil { //nolint:gosec // it is a program
+	if err := os.WriteFile(command, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	w.SetEnv(node, cluster.Membership, "UNIBUS_STOP_SERVER", command)

@@ -32,7 +32,7 @@ func TestApplyObeysAccessRules(t *testing.T) {
 	r := &applyRun{
 		fleetWorld: w, t: t, token: invite.Token, entries: map[seatName]string{}, limits: map[seatName]string{{"fleet", hostName}: "cmd.{handle}.>"},
 		keys:   map[string]bus.UserKey{hostName: w.enrol(t, invite, hostName).Key(), "bob": w.AddUser("bob").Key()},
-		random: rand.New(rand.NewPCG(seed, 0)), //nolint:gosec // a seed must repeat a run
+		random: rand.New(rand.NewPCG(seed, 0)),
 		counts: map[string]int{},
 	}
 	steps := []func(seatName){r.editEntry, r.editEntry, r.limit, r.leave, r.leave, r.replaceKey, r.editHostKey, r.apply, r.apply, r.apply}

@@ -91,7 +91,7 @@ var ownClusterLock sync.Mutex
 
 func startSession(t *testing.T, p *page) *session {
 	t.Helper()
-	root, err := os.MkdirTemp("", "page") //nolint:usetesting // a terminal would cut the long paths of t.TempDir in two
+	root, err := os.MkdirTemp("", "page") // a terminal would cut the long paths of t.TempDir in two
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +243,7 @@ func (s *session) saveFile(st *step) {
 	if strings.Contains(st.content, ntfyURL) {
 		s.toReal = append(s.toReal, ntfyURL, external.StartNtfy(s.t).URL, "its password", external.NtfyPassword)
 	}
-	//nolint:gosec // scripts are run
+
 	if err := os.WriteFile(filepath.Join(s.dir, st.text), []byte(s.fillCommand(st.content)), 0o700); err != nil {
 		s.t.Fatal(err)
 	}

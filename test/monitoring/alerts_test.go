@@ -343,7 +343,7 @@ func bucketNearLimit(t *testing.T, m *monitored, _ *prometheus) func() {
 	was := int64(0)
 	limit(func(i jetstream.StreamInfo) int64 {
 		was = i.Config.MaxBytes
-		return int64(i.State.Bytes) * 10 / 9 //nolint:gosec // the bucket has some kilobytes
+		return int64(i.State.Bytes) * 10 / 9
 	})
 	return func() { limit(func(jetstream.StreamInfo) int64 { return was }) }
 }

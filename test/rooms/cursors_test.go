@@ -288,7 +288,7 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 
 	// While the forwarder may not use its file of trusted keys, it is stuck, and skips nothing.
 	trust := forwarder + ".trust"
-	noError(t, os.Chmod(trust, 0o666)) //nolint:gosec // the fault
+	noError(t, os.Chmod(trust, 0o666))
 	_, err = owner.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{Force: true})
 	noError(t, err)
 	texts = publish(t, room, "stalled", 1)
@@ -515,7 +515,7 @@ func (c *cursorWorld) testForwarderWorksWithFullBucket(t *testing.T) {
 	used := func() int64 {
 		s, err := js.Stream(t.Context(), name)
 		noError(t, err)
-		return int64(s.CachedInfo().State.Bytes) //nolint:gosec // it is small
+		return int64(s.CachedInfo().State.Bytes)
 	}
 	for n := range 20 { // in place of thousands of invites
 		_, err := js.Publish(t.Context(), stream.Subject(stream.Invites, fmt.Sprint("fill.", n)), make([]byte, 60<<10))

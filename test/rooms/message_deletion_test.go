@@ -194,11 +194,11 @@ func checkFilesLackText(dir, part, text string) error {
 	looked := 0
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() || !strings.Contains(path, part) {
-			return nil //nolint:nilerr // files come and go under a running server
+			return nil // files come and go under a running server
 		}
 		data, err := os.ReadFile(path)
 		if err != nil {
-			return nil //nolint:nilerr // the same
+			return nil
 		}
 		if looked++; bytes.Contains(data, []byte(text)) {
 			return fmt.Errorf("%s has it", path)

@@ -416,7 +416,7 @@ func (w *encryptedWorld) scanDisks(t *testing.T, scan func(kind, where string, d
 	for _, i := range w.Nodes() {
 		if err := filepath.WalkDir(w.NodeDir(i), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
-				return nil //nolint:nilerr // files come and go under a running server
+				return nil // files come and go under a running server
 			}
 			if data, err := os.ReadFile(path); err == nil {
 				scan("a disk", path, data)

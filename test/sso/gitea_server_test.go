@@ -34,7 +34,7 @@ type gitea struct {
 
 const (
 	giteaAdmin    = "owner"
-	giteaPassword = "correct-horse" //nolint:gosec // of a server that lives as long as the test
+	giteaPassword = "correct-horse"
 )
 
 const giteaConfig = `RUN_MODE = prod

@@ -276,7 +276,7 @@ type capturedLogin struct {
 // accessToken returns what Gitea gives to programs that act for a person there.
 func (l capturedLogin) accessToken(t *testing.T) string {
 	t.Helper()
-	r, err := http.PostForm(l.from.TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {l.tokens.Refresh}, "client_id": {l.offer.ClientID}}) //nolint:noctx // of the test's own server
+	r, err := http.PostForm(l.from.TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {l.tokens.Refresh}, "client_id": {l.offer.ClientID}})
 	if err != nil {
 		t.Fatal(err)
 	}

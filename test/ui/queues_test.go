@@ -117,7 +117,7 @@ func TestUIQueues(t *testing.T) {
 	createQueue(t, room, "test")
 	startWorker(t, createQueue(t, room, "mail"), 2, func(*sdk.Job) string { return "" })
 	reasons := []string{"exit status 65: no decoder for heic", "the picture has 0 pixels", markup}
-	stop := startWorker(t, createQueue(t, room, "resize"), 1, func(job *sdk.Job) string { return reasons[int(job.Seq-1)%len(reasons)] }) //nolint:gosec // it is small
+	stop := startWorker(t, createQueue(t, room, "resize"), 1, func(job *sdk.Job) string { return reasons[int(job.Seq-1)%len(reasons)] })
 	publishMany(t, room, "resize", `{"file":"photo-%d.heic","width":1200}`, 2)
 	publishMany(t, room, "resize", markup+"%d", 1)
 	publishMany(t, room, "test", `{"commit":"54d63e2","shard":%d}`, 240)

@@ -188,7 +188,7 @@ func freeRoomBytes(current bus.Cluster) (least int64) {
 		}
 	}
 	for _, n := range current.Nodes {
-		limit(int64(n.Space.Limit), int64(n.Space.Reserved)) //nolint:gosec // sizes of disks
+		limit(int64(n.Space.Limit), int64(n.Space.Reserved))
 	}
 	for _, l := range current.Limits {
 		if l.Name == bus.LimitRooms {

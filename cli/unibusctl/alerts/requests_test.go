@@ -51,7 +51,7 @@ func TestAccessRequestsBecomeAlerts(t *testing.T) {
 			if _, err := bus.ParseTopic(m.Topic); err != nil {
 				t.Error(err)
 			}
-			msg := client.Message{Sender: bob, Topic: m.Topic, Data: m.Data, Header: m.Header, Seq: uint64(seq), Time: testStart} //nolint:gosec // a few
+			msg := client.Message{Sender: bob, Topic: m.Topic, Data: m.Data, Header: m.Header, Seq: uint64(seq), Time: testStart}
 			before := texts()
 			if s.Apply(msg, testMembers[bob]); texts() != before {
 				t.Errorf("%s: bob says %q himself", step.what, m.Topic)

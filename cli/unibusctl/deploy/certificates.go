@@ -53,7 +53,7 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	}
 	wanted, err := withCAs(d.record.Items, dir)
 	if err != nil {
-		return nil //nolint:nilerr // the change says better what the directory lacks
+		return nil // the change says better what the directory lacks
 	}
 	// The stages of a rotation check their own order, so only a return to former CAs is left to refuse.
 	d.seen = applied.SeenOf(d.record.Items)

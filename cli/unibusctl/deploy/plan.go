@@ -191,7 +191,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 func (d *deployment) runDiff(ctx context.Context, label string, before, after []byte) (string, error) {
 	program, err := exec.LookPath("diff")
 	if err != nil {
-		return "", nil //nolint:nilerr // a plan is useful without diffs too
+		return "", nil // a plan is useful without diffs too
 	}
 	a := filepath.Join(d.workDir, "old")
 	b := filepath.Join(d.workDir, "new")

@@ -40,7 +40,7 @@ func readInstallation(ctx context.Context, h *nodes.Host) (i installation, err e
 		i.present, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
 	}
 	if err != nil {
-		return installation{err: err}, nil //nolint:nilerr // the caller decides whether it can do without the node
+		return installation{err: err}, nil // the caller decides whether it can do without the node
 	}
 	i.revision, _ = strconv.Atoi(output.Get("revision")) // 0 is unknown
 	i.level = parseStoreLevel(output)

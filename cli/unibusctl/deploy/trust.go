@@ -27,11 +27,11 @@ type trustReport struct {
 func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) error {
 	reports, err := nodes.MapConcurrently(d.all, func(h *host) (*trustReport, error) {
 		if h.err != nil {
-			return nil, nil //nolint:nilerr,nilnil // it has not answered before, and does not change
+			return nil, nil // it has not answered before, and does not change
 		}
 		report, err := readTrustReport(ctx, h.Host, sources)
 		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
-			return nil, nil //nolint:nilerr,nilnil // this node does not change, and the others are enough
+			return nil, nil // this node does not change, and the others are enough
 		}
 		return report, err
 	})
@@ -67,7 +67,7 @@ func readTrustReport(ctx context.Context, h *nodes.Host, sources Sources) (*trus
 	maps.DeleteFunc(files, func(name string, _ []byte) bool { return !slices.Contains(pki.CertificateFiles(), name) })
 	state, err := pki.ReadNodeCerts(h.Name, files)
 	if err != nil {
-		return report, nil //nolint:nilerr // the stage repairs a damaged file
+		return report, nil // the stage repairs a damaged file
 	}
 	report.untrustedCAs, err = state.UntrustedCAs(pki.Dir(sources.PKI))
 	return report, err

@@ -25,7 +25,7 @@ for word; do host=$last; last=$word; done
 export NODE="`+dir+`/${host#*@}"
 [ ! -e "$NODE/off" ] || exit 255
 sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|$NODE/etc|/etc/unibus|g"
-`), 0o700); err != nil { //nolint:gosec // a program
+`), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	inv, err := nodes.ReadInventory(o.Inventory)

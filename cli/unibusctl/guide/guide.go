@@ -20,12 +20,12 @@ type Page struct {
 func Pages(in fs.FS) (pages []Page, err error) {
 	err = fs.WalkDir(in, ".", func(file string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
-			return err //nolint:wrapcheck // of the program's own files
+			return err
 		}
 		text, err := fs.ReadFile(in, file)
 		title, rest, _ := strings.Cut(string(text), "\n")
 		pages = append(pages, Page{pageName(file), strings.TrimPrefix(title, "# "), rest})
-		return err //nolint:wrapcheck // as above
+		return err
 	})
 	slices.SortFunc(pages, func(a, b Page) int { return strings.Compare(a.Name, b.Name) })
 	return pages, err

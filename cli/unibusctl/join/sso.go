@@ -286,7 +286,7 @@ func (s *Session) openBrowser(ctx context.Context, page string) {
 		}
 		program = []string{"xdg-open"}
 	}
-	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...) //nolint:gosec // the person's own setting, or one of three
+	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...)
 	term.SetProcessGroup(browser)
 	if err := browser.Start(); err != nil {
 		s.Infof("no browser was started: %v", err)

@@ -57,7 +57,7 @@ func (j *Journal) loadCursor() error {
 	j.lastWrittenAt = info.ModTime()
 	sums, err := os.OpenFile(j.cursorFile.Name()+fingerprintSuffix, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil //nolint:nilerr // in a directory that we may not write to, the export itself has the fingerprint
+		return nil // in a directory that we may not write to, the export itself has the fingerprint
 	}
 	text, err = io.ReadAll(io.LimitReader(sums, 128))
 	match := fingerprintLinePattern.FindSubmatch(text)
@@ -166,7 +166,7 @@ func readTail(name string) (fileTail, error) {
 	case err != nil:
 		return fileTail{}, err
 	}
-	f, err := os.Open(name) //nolint:gosec // named by the operator
+	f, err := os.Open(name)
 	if err != nil {
 		return fileTail{}, err
 	}

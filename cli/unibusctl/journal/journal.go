@@ -79,7 +79,7 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 
 // lockCursor waits for an exclusive lock on the cursor file, and loads the cursor.
 func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
-	if j.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil { //nolint:gosec // named by the operator
+	if j.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return writeError(j.path, err)
 	}
 	locked := make(chan error, 1)
@@ -130,7 +130,7 @@ func (j *Journal) reopen() error {
 		_ = j.file.Close() // it was synced
 	}
 	var err error
-	j.file, err = os.OpenFile(j.path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640) //nolint:gosec // log collectors read it as members of a group
+	j.file, err = os.OpenFile(j.path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640)
 	return err
 }
 

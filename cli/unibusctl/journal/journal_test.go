@@ -76,7 +76,7 @@ func TestResume(t *testing.T) {
 			run(6, 9)
 			got := []byte{}
 			for _, name := range []string{filepath.Join(filepath.Dir(file), "old"), file + ".1", file + "-20261224", file} {
-				text, _ := os.ReadFile(name) //nolint:gosec // of this test
+				text, _ := os.ReadFile(name)
 				got = append(got, text...)
 			}
 			if !bytes.Equal(got, want) {
@@ -87,7 +87,7 @@ func TestResume(t *testing.T) {
 }
 
 func appendTo(file, text string) error {
-	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0) //nolint:gosec // of this test
+	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func TestFullDisk(t *testing.T) {
 	if err := os.Symlink("/dev/full", file); err != nil {
 		t.Fatal(err)
 	}
-	cursorFile, err := os.Create(file + cursorSuffix) //nolint:gosec // of this test
+	cursorFile, err := os.Create(file + cursorSuffix)
 	if err != nil {
 		t.Fatal(err)
 	}

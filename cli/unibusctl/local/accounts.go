@@ -36,7 +36,7 @@ func (c *Cluster) checkAccountRules() error {
 // checkServerAccepts returns an error if nats-server cannot load the configuration. The next start would stop all three nodes.
 func (c *Cluster) checkServerAccepts(ctx context.Context) error {
 	if c.findPrograms() != nil {
-		return nil //nolint:nilerr // without the server nothing can start, and local up says so
+		return nil // without the server nothing can start, and local up says so
 	}
 	for _, n := range c.localNodes() {
 		if err := c.checkServerConfig(ctx, n.Name); err != nil {

@@ -146,7 +146,7 @@ func (c command) start() (*exec.Cmd, error) {
 // rotateLog copies a large log to PATH.1 and empties it. Its writer appends, and so need not reopen it.
 func rotateLog(path string) error {
 	if info, err := os.Stat(path); err != nil || info.Size() < maxLogBytes {
-		return nil //nolint:nilerr // there is no log yet
+		return nil // there is no log yet
 	}
 	tail, err := readTail(path, 2*maxLogBytes)
 	if err == nil {

@@ -305,7 +305,7 @@ func (s *Session) FindNewest(
 			found = slices.DeleteFunc(newest, func(m client.Message) bool { return !match(m) })
 		}
 	}
-	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 { //nolint:gosec // not negative
+	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 {
 		begin := end - min(end-first, step)
 		var earlier []client.Message
 		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
@@ -337,7 +337,7 @@ func (s *Session) readStored(
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for size := min(cmp.Or(q.Limit, maxHistoryPage), maxHistoryPage); q.After+1 < end; size = min(4*size, maxHistoryPage) {
-			q.Limit = int(min(uint64(size), end-1-q.After)) //nolint:gosec // from 1 to 1000
+			q.Limit = int(min(uint64(size), end-1-q.After))
 			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, q)
 			cancel()

@@ -275,7 +275,7 @@ func whyNotRead(config jsapi.StreamConfig, consumers, accountLimit int, level st
 // streams.
 func readTimeout(messages, bytes uint64) time.Duration {
 	const bytesPerSecond, messagesPerSecond = 2 << 20, 2000
-	return 2*time.Minute + time.Duration(bytes/bytesPerSecond+messages/messagesPerSecond)*time.Second //nolint:gosec // no stream is that large
+	return 2*time.Minute + time.Duration(bytes/bytesPerSecond+messages/messagesPerSecond)*time.Second
 }
 
 // readUntilCertain compares the replicas of a stream, and does so once more unless they all have the same messages. A program may

@@ -31,7 +31,7 @@ func TestParseAppStream(t *testing.T) {
 func TestStreamNamesStayTextOnANode(t *testing.T) {
 	dir := t.TempDir()
 	runuser := "#!/bin/sh\nshift 4\nprintf '%s ' \"$#\" \"$@\" '\\c\\n'\nexit 1\n"
-	if err := os.WriteFile(filepath.Join(dir, "runuser"), []byte(runuser), 0o700); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(filepath.Join(dir, "runuser"), []byte(runuser), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))

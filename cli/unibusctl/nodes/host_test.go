@@ -257,7 +257,7 @@ func TestRsyncShell(t *testing.T) {
 		t.Fatal(err)
 	}
 	shell, config := filepath.Join(dir, "ssh"), filepath.Join(dir, `con"fig`)
-	if err := os.WriteFile(shell, []byte("#!/bin/sh\nprintf '<%s>' \"$@\" >&2\nexit 1\n"), 0o700); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(shell, []byte("#!/bin/sh\nprintf '<%s>' \"$@\" >&2\nexit 1\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	out, _ := exec.CommandContext(t.Context(), "rsync", "-e", rsyncShell([]string{shell, "-F", config}), shell, "host:/").CombinedOutput()
@@ -272,7 +272,7 @@ func hostWithFakeSSH(t *testing.T, shell string) *Host {
 	t.Helper()
 	dir := t.TempDir()
 	text := "#!/bin/sh\nfor command; do :; done\n" + shell + "\n"
-	if err := os.WriteFile(filepath.Join(dir, "ssh"), []byte(text), 0o700); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(filepath.Join(dir, "ssh"), []byte(text), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))

@@ -277,7 +277,7 @@ func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) err
 	}
 	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: allValid})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.CANotAuthorizedForThisName {
-		return err //nolint:wrapcheck // the caller does
+		return err
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 	h := state.Host
 	if state.Err != nil {
 		n.whyDown = state.Err.Error()
-		return n, nil //nolint:nilerr // the plan decides whether it can do without the node
+		return n, nil // the plan decides whether it can do without the node
 	}
 	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
 		n.whyDown = "it is an empty machine"
@@ -91,7 +91,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 	}
 	if err != nil {
 		n.whyDown = "its server does not answer"
-		return n, nil //nolint:nilerr // as above
+		return n, nil
 	}
 	n.loadedDigest = configDigest(varz)
 	n.loaded = varz.Metadata

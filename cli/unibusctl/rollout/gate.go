@@ -63,7 +63,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 	}
 	streams, err := g.endpoints.Streams(ctx)
 	if err != nil {
-		return "the streams do not answer: " + err.Error(), nil //nolint:nilerr // a closed gate, not a failed command
+		return "the streams do not answer: " + err.Error(), nil // a closed gate, not a failed command
 	}
 	verdict := nodes.EvaluateHealth(health, streams, g.endpoints.ProbeWrites(ctx))
 	isExplained := verdict.Code == int(term.Warning) && excepted // a warning means that a node or a replica is missing
@@ -72,7 +72,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 	}
 	stores, err := g.storeFaults(ctx)
 	if err != nil {
-		return "the servers do not answer: " + err.Error(), nil //nolint:nilerr // as above
+		return "the servers do not answer: " + err.Error(), nil
 	}
 	return describeIncompleteStore(g.inventory, stores, except), nil
 }

@@ -168,7 +168,7 @@ func (r lateReplica) rank() int {
 func (g *healthGate) checkAccounts(ctx context.Context, wait *accountsWait, except string) (why, warning string, err error) {
 	late, err := g.lateReplicas(ctx, except)
 	if err != nil {
-		return err.Error(), "", nil //nolint:nilerr // a closed gate, not a failed command
+		return err.Error(), "", nil // a closed gate, not a failed command
 	}
 	return wait.judge(late, g.Now())
 }

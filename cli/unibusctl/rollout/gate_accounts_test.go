@@ -15,7 +15,7 @@ import (
 // next step destroys a store, the gate fails instead of opening.
 func TestGateWaitsForAccounts(t *testing.T) {
 	copying := func(name string, lastSeq int) []lateReplica {
-		return []lateReplica{{replicaID: replicaID{"n2", name}, isCopying: true, lastSeq: uint64(lastSeq)}} //nolint:gosec // not negative
+		return []lateReplica{{replicaID: replicaID{"n2", name}, isCopying: true, lastSeq: uint64(lastSeq)}}
 	}
 	dead := func(int) []lateReplica {
 		return []lateReplica{{replicaID: replicaID{"n2", "shop/A"}, isCopying: true, isLeaderless: true}}

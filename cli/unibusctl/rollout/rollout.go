@@ -138,7 +138,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 	}
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
-		return running, nil //nolint:nilerr // the gate says what is wrong, and rollNode checks again
+		return running, nil // the gate says what is wrong, and rollNode checks again
 	}
 	var changes AccountChanges
 	var addedShares []bus.AppShare

@@ -171,7 +171,7 @@ func (l *nodeLog) readFiles(path string) error {
 }
 
 func (l *nodeLog) readFile(path string, zone *time.Location) error {
-	f, err := os.Open(path) //nolint:gosec // in the directory of the cluster
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}

@@ -79,7 +79,7 @@ func (w *Writer) waitForStream(ctx context.Context) error {
 	err := Retry(ctx, TransferTimeout(w.Bytes), func() error {
 		var info jsapi.StreamInfo
 		if info, failure = w.Client.WaitForLeader(ctx, w.name()); failure != nil {
-			return nil //nolint:nilerr // this ends the retries
+			return nil // this ends the retries
 		}
 		hasAllPeers := len(info.Cluster.Replicas)+1 >= info.Config.Replicas
 		if info.State.LastSeq < w.LastSeq || info.Cluster.Desired != nil || !hasAllPeers {

@@ -20,7 +20,7 @@ func LockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK
 func DiskSpace(dir string) (free, size uint64, err error) {
 	var fs syscall.Statfs_t
 	err = syscall.Statfs(dir, &fs)
-	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), err //nolint:gosec,unconvert // a block has a size, whose type depends on the system
+	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), err
 }
 
 // keepOwner gives a new file the owner and the mode of the old one, if this process may.

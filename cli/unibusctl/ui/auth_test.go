@@ -359,7 +359,7 @@ func TestUnauthenticatedGetOnlyStaticFiles(t *testing.T) {
 // uses no inline scripts or markup from strings, and is small.
 func TestContentSecurityPolicy(t *testing.T) {
 	p := newTestServer(t)
-	r, err := http.Get(p.url) //nolint:noctx // of the test
+	r, err := http.Get(p.url)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -91,7 +91,7 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 	}
 	if last >= first+maxBacklog {
 		first = last - maxBacklog + 1
-		r.untrackedUnread = int(first - min(first, read+1)) //nolint:gosec // no room has so many
+		r.untrackedUnread = int(first - min(first, read+1))
 	}
 	return &backlog{first: first, last: last, read: read}, nil
 }

@@ -43,7 +43,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	}
 	ended := make(chan error, 1)
 	if err == nil {
-		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...) //nolint:gosec // the program is one of three
+		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...)
 		// Ctrl-C must not reach the browser, which may show other pages too
 		term.SetProcessGroup(browser)
 		if err = browser.Start(); err == nil {

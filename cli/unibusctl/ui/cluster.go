@@ -270,7 +270,7 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 		facts = append(facts, "unibus "+term.Printable(n.Health.Version))
 	}
 	if n.Report != nil && n.Report.Space.Limit > 0 {
-		facts = append(facts, term.FormatSize(int64(n.Report.Space.Free))+" of disk free") //nolint:gosec // no disk is that large
+		facts = append(facts, term.FormatSize(int64(n.Report.Space.Free))+" of disk free")
 	}
 	return facts
 }

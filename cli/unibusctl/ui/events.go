@@ -34,7 +34,7 @@ type event struct {
 // HTTP handler's goroutine writes to the connection.
 type eventStream struct {
 	*server
-	ctx     context.Context //nolint:containedctx // the context of the request
+	ctx     context.Context // the context of the request
 	cancel  context.CancelFunc
 	evicted bool // set before cancel, if a newer tab has replaced this one
 	lines   chan []byte

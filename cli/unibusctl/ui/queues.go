@@ -40,7 +40,7 @@ func judgeQueue(q bus.QueueStatus, now time.Time) finding {
 	if q.OldestAt != nil {
 		age = now.Sub(*q.OldestAt)
 	}
-	waiting := plural(int(q.Waiting), "waiting job") //nolint:gosec // it fits
+	waiting := plural(int(q.Waiting), "waiting job")
 	hasWorker := q.IdleWorkers+q.Running > 0
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
@@ -63,7 +63,7 @@ func judgeConsumer(c bus.ConsumerInfo, now time.Time) finding {
 	if c.Kind != bus.ConsumerDurable || c.Lag == 0 || isRead {
 		return finding{}
 	}
-	return finding{"not read", "is " + plural(int(c.Lag), "message") + " behind, and nobody reads it", false, 1} //nolint:gosec // it fits
+	return finding{"not read", "is " + plural(int(c.Lag), "message") + " behind, and nobody reads it", false, 1}
 }
 
 type queueRow struct {
@@ -197,7 +197,7 @@ const repairTimeout = 10 * time.Minute
 func repairQueue(ctx context.Context, s *server, in actionRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), repairTimeout)
 	defer cancel()
-	defer context.AfterFunc(s.runCtx, cancel)() //nolint:contextcheck // it also ends with the command
+	defer context.AfterFunc(s.runCtx, cancel)() // it also ends with the command
 	defer s.queues.changed.notify()
 	which := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm}
 	switch in.Change {

@@ -613,7 +613,7 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
-		r.untrackedUnread -= int(position - r.readCursor) //nolint:gosec // no room has so many
+		r.untrackedUnread -= int(position - r.readCursor)
 		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
 		if r.untrackedUnread < 0 || reachesTracked {
 			r.untrackedUnread = 0

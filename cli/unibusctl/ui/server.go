@@ -86,7 +86,7 @@ type server struct {
 	queues        *queueMonitor
 	prefs         *prefsStore
 	accountConns  accountConns
-	runCtx        context.Context //nolint:containedctx // the context of Run: it ends the open streams
+	runCtx        context.Context // the context of Run: it ends the open streams
 
 	mu      sync.Mutex
 	streams []*eventStream // open streams, the oldest first

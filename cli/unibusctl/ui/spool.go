@@ -48,7 +48,7 @@ func (s *spoolFile) Seek(offset int64, whence int) (int64, error) {
 		return 0, errors.ErrUnsupported
 	}
 	s.StreamReader = cipher.StreamReader{S: s.stream(), R: s.file}
-	return s.file.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
+	return s.file.Seek(0, io.SeekStart)
 }
 
 func (s *spoolFile) close() {

@@ -243,7 +243,7 @@ func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
 	}
 	ok := read("", raw)
 	r.Version = int(version)
-	client.ID = uint64(max(0, id)) //nolint:gosec // not negative
+	client.ID = uint64(max(0, id))
 	return c, ok
 }
 

@@ -34,7 +34,7 @@ func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequ
 	}
 	g, _, _, err := access.GrantForRequest(a.view.State(), in.Room, c.key, c.key)
 	if err != nil { // an owner must approve, or the room does not exist
-		return asked, nil //nolint:nilerr // the caller must not learn which
+		return asked, nil // the caller must not learn which
 	}
 	g.Asked = true
 	return c.admin.AdmitMember(ctx, in.Room, c.key.NKey(), g)

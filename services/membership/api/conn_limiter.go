@@ -54,7 +54,7 @@ type trackedConn struct {
 func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); limit == 0 && err == nil {
-		limit = int(min(files.Cur*3/4, maxDefaultConns)) //nolint:gosec // it fits
+		limit = int(min(files.Cur*3/4, maxDefaultConns))
 	}
 	return &connLimiter{
 		maxConns: limit, proxies: proxies, conns: map[net.Conn]*trackedConn{}, anonymous: list.New(),
@@ -99,7 +99,7 @@ func (l *connLimiter) addConn(c net.Conn) {
 // evictOldest closes the oldest unauthenticated connection that matches. The caller must hold mu.
 func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 	for e := l.anonymous.Front(); e != nil; e = e.Next() {
-		if tracked := e.Value.(*trackedConn); match(tracked) { //nolint:forcetypeassert // nothing else is in it
+		if tracked := e.Value.(*trackedConn); match(tracked) {
 			l.removeConn(tracked)
 			go closeTCP(tracked.conn)
 			return true

@@ -51,7 +51,7 @@ func TestConnLimiterEvictsAnonymousFirst(t *testing.T) {
 		t.Cleanup(func() { _ = c.Close() })
 		ask("/me")
 	}
-	other := &http.Client{Transport: &http.Transport{TLSClientConfig: s.Client().Transport.(*http.Transport).TLSClientConfig}, Timeout: 5 * time.Second} //nolint:forcetypeassert // httptest's own
+	other := &http.Client{Transport: &http.Transport{TLSClientConfig: s.Client().Transport.(*http.Transport).TLSClientConfig}, Timeout: 5 * time.Second}
 	r, err := other.Get(s.URL + "/healthz")
 	if err != nil {
 		t.Fatalf("a load balancer: %v", err)

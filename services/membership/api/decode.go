@@ -234,7 +234,7 @@ func (p parameter) parseInto(f reflect.Value, text string) error {
 	case reflect.Int:
 		f.SetInt(n)
 	case reflect.Uint64:
-		f.SetUint(uint64(n)) //nolint:gosec // its minimum is 0
+		f.SetUint(uint64(n))
 	case reflect.String:
 		f.SetString(text)
 	default:

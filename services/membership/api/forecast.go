@@ -161,7 +161,7 @@ func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit
 		}[strings.TrimPrefix(h.Stream, "KV_")]
 		if what != "" && h.LimitBytes > 0 {
 			out = append(out, bus.Limit{
-				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberStorageFraction * float64(h.LimitBytes)), //nolint:gosec // they fit
+				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberStorageFraction * float64(h.LimitBytes)),
 				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", h.Stream),
 			})
 		}

@@ -35,7 +35,7 @@ func (a *api) getRoomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (
 			return roomKeysAnswer{}, err
 		}
 	}
-	keys, err := roomkeys.Read(ctx, c.admin.Store, in.Room, c.key, recipient, uint64(in.After), in.Limit) //nolint:gosec // the schema allows no negative values
+	keys, err := roomkeys.Read(ctx, c.admin.Store, in.Room, c.key, recipient, uint64(in.After), in.Limit)
 	return roomKeysAnswer{keys}, err
 }
 
@@ -90,7 +90,7 @@ type grantedKey struct {
 func (a *api) grantKeys(ctx context.Context, c *caller, in *grantKeysRequest) (bus.Change, error) {
 	granted := make([]bus.GrantedKey, len(in.Envelopes))
 	for i, g := range in.Envelopes {
-		granted[i] = bus.GrantedKey{Epoch: uint64(g.Epoch), Envelope: g.Envelope} //nolint:gosec // the schema allows no negative values
+		granted[i] = bus.GrantedKey{Epoch: uint64(g.Epoch), Envelope: g.Envelope}
 	}
 	k, err := bus.ParseUserKey(string(in.User))
 	if err != nil {

@@ -69,7 +69,7 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	}
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
-		q.wait = time.Duration(seconds) * time.Second //nolint:gosec // 16 bits
+		q.wait = time.Duration(seconds) * time.Second
 		if err != nil || q.wait > maxReadWait {
 			return q, bus.E(bus.Invalid, "wait must be 0 to %d seconds", int(maxReadWait/time.Second))
 		}

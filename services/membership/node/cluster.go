@@ -58,7 +58,7 @@ func (n *Node) publishStats(ctx context.Context) {
 			usedByRooms := out.Space.Used
 			n.measureAccounts(ctx, &apps, &out)
 			if out.Space.Free > 0 { // otherwise it is unknown, or has a warning of its own
-				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms) //nolint:gosec // no disk is that large
+				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms)
 				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
 			}
 			out.Warnings = append(out.Warnings, out.Config.CheckMemory(out.Memory.Limit)...)

@@ -101,7 +101,7 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	out = nodeStats{
 		Node: c.node, Server: varz.Version, Store: jsz.Config.Directory, Replicas: jsz.Replicas(),
 		MetaLeader:   jsz.Meta != nil && jsz.Meta.Leader == varz.Name,
-		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))}, //nolint:gosec // not negative
+		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))},
 		Memory:       bus.NodeMemory{Used: varz.Mem, Limit: varz.MemLimit},
 		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: c.apiCertExpiry().UTC()}},
 		Messages:     append([]int64{}, c.perMinute...),
@@ -197,7 +197,7 @@ func diskSpace(dir string) (free, size uint64) {
 		var fs syscall.Statfs_t
 		err := syscall.Statfs(dir, &fs)
 		if err == nil {
-			return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize) //nolint:gosec // a block has a size
+			return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize)
 		}
 		if !os.IsPermission(err) || dir == "/" {
 			break

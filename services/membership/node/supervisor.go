@@ -157,7 +157,7 @@ func (s *supervisor) runCommand(ctx context.Context, action string) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	args := append(slices.Clone(s.cfg.ServerCommand[1:]), action)
-	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], args...) //nolint:gosec // the operator's own setting
+	cmd := exec.CommandContext(ctx, s.cfg.ServerCommand[0], args...)
 	output, err := cmd.CombinedOutput()
 	output = bytes.TrimSpace(output)
 	if err != nil {

@@ -82,7 +82,7 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 // last. In a state room or a job room, most sequences no longer have a message, so it
 // uses a binary search.
 func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
-	want := uint64(limit) //nolint:gosec // a limit is positive
+	want := uint64(limit)
 	low := uint64(0)
 	high := last - min(last, want)
 	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {

@@ -302,7 +302,7 @@ func (r *Recorder) refreshRoomUsage(n *room) {
 		return
 	}
 	state := s.CachedInfo().State
-	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime} //nolint:gosec // it fits
+	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime}
 	if cluster := s.CachedInfo().Cluster; cluster != nil && !n.wasPlain {
 		// senders open publish streams to the leader
 		n.usage.leader = cluster.Leader

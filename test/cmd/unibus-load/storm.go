@@ -68,7 +68,7 @@ func runConnectStorm(ctx context.Context, identity, urls, ca string, userCount, 
 // deriveUserKeys derives the keys of n users from a seed.
 func deriveUserKeys(seed []byte, n int) (keys []nkeys.KeyPair, err error) {
 	for i := range n {
-		raw := sha256.Sum256(binary.BigEndian.AppendUint64(slices.Clone(seed), uint64(i))) //nolint:gosec // i is positive
+		raw := sha256.Sum256(binary.BigEndian.AppendUint64(slices.Clone(seed), uint64(i)))
 		kp, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, raw[:])
 		if err != nil {
 			return nil, err
@@ -137,7 +137,7 @@ func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n in
 				if err == nil {
 					return
 				}
-				pause := time.NewTimer(time.Second + rand.N(time.Second)) //nolint:gosec // not a secret
+				pause := time.NewTimer(time.Second + rand.N(time.Second))
 				select {
 				case <-ctx.Done():
 				case <-pause.C:

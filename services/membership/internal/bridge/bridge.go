@@ -124,7 +124,7 @@ func (b *Bridge) Open(w http.ResponseWriter, r *http.Request, peer Peer) (upgrad
 	ws, err := websocket.Accept(hijacker{w, s}, r, &websocket.AcceptOptions{InsecureSkipVerify: true})
 	if err != nil {
 		b.remove(s)
-		return false, nil //nolint:nilerr // Accept has sent the error
+		return false, nil // Accept has sent the error
 	}
 	go func() {
 		defer b.remove(s)

@@ -61,7 +61,7 @@ func (s ticketSealer) seal(t ticket) string {
 	const nonceSize = chacha20poly1305.NonceSizeX
 	b := make([]byte, nonceSize, nonceSize+ticketHeaderSize+len(t.room)+len(t.topic)+len(t.inbox)+2+chacha20poly1305.Overhead)
 	_, _ = rand.Read(b)
-	b = binary.BigEndian.AppendUint64(b, uint64(t.expires.Sub(s.start))) //nolint:gosec // open converts it back
+	b = binary.BigEndian.AppendUint64(b, uint64(t.expires.Sub(s.start)))
 	flag := byte(0)
 	if t.wantsErrors {
 		flag |= flagWantsErrors
@@ -95,7 +95,7 @@ func (s ticketSealer) open(token string, now time.Time) (t ticket, ok bool) {
 	t = ticket{
 		id: id, room: bus.RoomID(room), topic: topic, requester: bus.UserKey(b[ticketKeyOffset:ticketHeaderSize]), inbox: inbox,
 		wantsErrors: b[ticketFlagsOffset]&flagWantsErrors != 0, oneEach: b[ticketFlagsOffset]&flagOneEach != 0,
-		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))), //nolint:gosec // see seal
+		expires: s.start.Add(time.Duration(binary.BigEndian.Uint64(b))),
 	}
 	return t, now.Before(t.expires)
 }

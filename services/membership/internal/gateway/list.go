@@ -47,7 +47,7 @@ func (g *Gateway) listStreams(ctx context.Context, user bus.UserKey, c *apiCall)
 		}
 		info, err := g.streamInfo(ctx, room, streamInfoRequest{})
 		if isGone(err) || g.grantOf(user, room).Role == "" { // the caller may have been removed meanwhile
-			return nil, nil //nolint:nilnil // see listPage
+			return nil, nil // see listPage
 		}
 		return info, err
 	})
@@ -90,7 +90,7 @@ func (g *Gateway) listConsumers(ctx context.Context, user bus.UserKey, c *apiCal
 		}
 		info, err := g.consumerInfo(ctx, c.room, n)
 		if isGone(err) {
-			return nil, nil //nolint:nilnil // see listPage
+			return nil, nil // see listPage
 		}
 		return info.forClient(), err
 	})

@@ -179,7 +179,7 @@ func (c *roomCleaner) pass(ctx context.Context, room bus.Room) (isDone bool, err
 	if err != nil {
 		return false, err
 	}
-	excess := int64(state.Bytes) - recorder.FinishedJobsLimit(room.Retention.WithDefaults().MaxBytes) //nolint:gosec // it fits
+	excess := int64(state.Bytes) - recorder.FinishedJobsLimit(room.Retention.WithDefaults().MaxBytes)
 	if excess <= 0 {
 		return true, nil
 	}

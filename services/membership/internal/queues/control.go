@@ -136,7 +136,7 @@ func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard
 				return 0, err
 			}
 			through = state.LastSeq
-			purged = info.NumPending + uint64(info.NumAckPending) //nolint:gosec // not negative
+			purged = info.NumPending + uint64(info.NumAckPending)
 			isCounted = true
 		}
 		if err := guard.do(func() error { return rewind(ctx, api, room, info, through+1) }); err != nil {

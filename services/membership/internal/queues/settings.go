@@ -19,7 +19,7 @@ func TopicFilter(room bus.RoomID, topic string) string {
 }
 
 func countUnfinished(info *jetstream.ConsumerInfo) uint64 {
-	return info.NumPending + uint64(info.NumAckPending) //nolint:gosec // not negative
+	return info.NumPending + uint64(info.NumAckPending)
 }
 
 func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQueue {

@@ -98,7 +98,7 @@ func (s *Service) statusOf(ctx context.Context, api serverAPI, id queueID, info 
 	returned := delivered.counts[bus.JobWaiting]
 	status := bus.QueueStatus{
 		Room: id.room, Name: id.name, Paused: isPausedByOwner(info), IdleWorkers: info.NumWaiting,
-		Waiting: info.NumPending + uint64(returned), Returned: returned, //nolint:gosec // not negative
+		Waiting: info.NumPending + uint64(returned), Returned: returned,
 		Running: delivered.counts[bus.JobRunning], Delayed: delivered.counts[bus.JobDelayed],
 		Deliveries:   info.Delivered.Consumer,
 		AtMaxPending: info.NumPending > 0 && info.Config.MaxAckPending > 0 && info.NumAckPending >= info.Config.MaxAckPending,

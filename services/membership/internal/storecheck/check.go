@@ -41,7 +41,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	}
 	orders := s.readOrders()
 	if s.checkServerVersion(orders) != nil {
-		return nil, nil //nolint:nilerr // Watch reports it, for as long as that server runs
+		return nil, nil // Watch reports it, for as long as that server runs
 	}
 	if err := s.findReplicas(); err != nil {
 		return nil, err

@@ -128,7 +128,7 @@ func storedSince(before, now map[bus.RoomID]RoomStream) map[bus.RoomID]int64 {
 	stored := map[bus.RoomID]int64{}
 	for id, r := range now {
 		if was, isKnown := before[id]; isKnown && r.IsLeader && r.LastSeq > was.LastSeq {
-			stored[id] = int64(r.LastSeq - was.LastSeq) //nolint:gosec // it fits
+			stored[id] = int64(r.LastSeq - was.LastSeq)
 		}
 	}
 	return stored
