@@ -171,7 +171,23 @@ func (a *Application) runRound(ctx context.Context, steps []Step) error {
 			}
 		}
 	}
+	for _, s := range steps {
+		if s.servesNewCertificates() {
+			if err := a.waitForCertificates(ctx, a.factsOf(s).Host); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
 	return nil
+}
+
+// waitForCertificates waits for the membership service, which neither a reload nor a signal reaches: it polls its certificate's file.
+func (a *Application) waitForCertificates(ctx context.Context, h *nodes.Host) error {
+	onDisk, err := readDiskCerts(ctx, h)
+	if err != nil {
+		return err
+	}
+	return waitForCertLoad(ctx, func(ctx context.Context) error { return checkServedCerts(ctx, a.inventory, h, onDisk) })
 }
 
 func (a *Application) factsOf(s Step) nodeFacts {

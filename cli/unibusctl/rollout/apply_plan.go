@@ -71,6 +71,11 @@ func (s Step) restarts() bool { return len(s.Restart) > 0 }
 
 func (s Step) hasWork() bool { return len(s.Files) > 0 || s.Reload || s.Joins || s.restarts() }
 
+// servesNewCertificates reports whether a node that stays up gets a certificate. One that is down loads it at its start.
+func (s Step) servesNewCertificates() bool {
+	return !s.isDown && slices.ContainsFunc(s.Files, func(name string) bool { return slices.Contains(pki.CertificateFiles(), name) })
+}
+
 // HasWork reports whether the cluster differs from the files in something that the plan mends.
 func (p Plan) HasWork() bool { return len(p.Changes) > 0 || slices.ContainsFunc(p.Steps, Step.hasWork) }
 

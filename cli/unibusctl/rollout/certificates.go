@@ -409,22 +409,36 @@ func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 	return result, nil
 }
 
-// waitForServedCerts waits until the node's ports use the certificates that are on its disk.
+// waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.
 func (d *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
+	return waitForCertLoad(ctx, func(ctx context.Context) error {
+		if err := checkServedCerts(ctx, d.inventory, h, s); err != nil {
+			return err
+		}
+		return d.endpoints.AllReady(ctx)
+	})
+}
+
+// waitForCertLoad repeats check until it passes, and otherwise returns its last error.
+func waitForCertLoad(ctx context.Context, check func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
 	for {
-		ports, err := d.inventory.ProbePorts(wait, h.Node, h.Access())
-		if err == nil {
-			s.SetServedCerts(ports)
-			if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
-				err = bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
-			} else {
-				err = d.endpoints.AllReady(wait)
-			}
-		}
-		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
+		if err := check(wait); err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
 			return err
 		}
 	}
+}
+
+// checkServedCerts returns an error unless the node's ports use the certificates that s has read from its disk.
+func checkServedCerts(ctx context.Context, inv *nodes.Inventory, h *nodes.Host, s *pki.State) error {
+	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
+	if err != nil {
+		return err
+	}
+	s.SetServedCerts(ports)
+	if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
+		return bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
+	}
+	return nil
 }
