@@ -19,7 +19,6 @@ import (
 // applyOptions are the options of `cluster apply`, and of the commands that edit the inventory and apply it.
 type applyOptions struct {
 	clusterFiles
-	Draft    *nodes.InventoryFile // an edited inventory, which is saved only once its plan is accepted
 	Programs bool
 	DryRun   bool
 	Check    bool
@@ -68,7 +67,6 @@ func (f *clusterFiles) reach(a *app, inv *nodes.Inventory) nodes.Reach {
 // applyCluster plans, asks and applies.
 func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 	o.applyDefaults(a)
-	o.Options.Draft = o.Draft
 	o.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == ""
 	inv, _, err := o.ReadFiles()
 	if err != nil {

@@ -170,7 +170,7 @@ func alertNames(ctx context.Context, a *app, room string) (names []string) {
 // nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are
 // down or not yet installed. Without an inventory it queries the cluster, which requires an admin.
 func nodeNames(ctx context.Context, a *app) []string {
-	if inv, err := nodes.ReadInventory(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), "nodes.env")); err == nil {
+	if inv, err := nodes.ReadInventory(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), defaultInventory(a))); err == nil {
 		return collectNames(inv.Nodes, func(n nodes.Node) (string, bool) { return n.Name, true })
 	}
 	api, err := a.openAPI()

@@ -69,7 +69,9 @@ func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) e
 	if err != nil {
 		return err
 	}
-	return applyCluster(ctx, c.app, applyOptions{clusterFiles: *c.files, Draft: d.File, AsksOnlyIfHarmful: true, NoResult: true})
+	o := applyOptions{clusterFiles: *c.files, AsksOnlyIfHarmful: true, NoResult: true}
+	o.Draft = d.File
+	return applyCluster(ctx, c.app, o)
 }
 
 func (c deployedCluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err error) {

@@ -207,7 +207,7 @@ func showStreams(a *app, streams []nodes.StreamHealth) error {
 
 // nameFromInventory fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
 func nameFromInventory(a *app, health []nodes.Health) {
-	file := cmp.Or(a.Getenv("UNIBUS_INVENTORY"), "nodes.env")
+	file := cmp.Or(a.Getenv("UNIBUS_INVENTORY"), defaultInventory(a))
 	if cluster := findLocalCluster(a); cluster != nil {
 		file = cluster.InventoryFile()
 	}

@@ -3,7 +3,6 @@ package nodes
 import (
 	"context"
 	"fmt"
-	"os/exec"
 	"strings"
 
 	"unibus.internal/bus"
@@ -73,7 +72,7 @@ func (h *Host) Download(ctx context.Context, listed []ListedFile) (files []File,
 		stdout.limit += f.Size
 	}
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
-	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, rootShellCommand)...)
+	cmd := h.sshCommand(ctx, rootShellCommand)
 	cmd.Stdin = strings.NewReader(bus.Command("exec cat -- %s", paths) + "\n")
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr

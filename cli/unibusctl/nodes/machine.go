@@ -136,14 +136,20 @@ func (h *Host) Unreachable(ctx context.Context, addresses []string) ([]string, e
 
 // LoginAddress returns the name or address to which ssh connects for this node. h.SSH may be an alias, which only ssh knows.
 func (h *Host) LoginAddress(ctx context.Context) (string, error) {
+	settings, err := h.sshSettings(ctx)
+	return strings.TrimSpace(settings.Get("hostname")), err
+}
+
+// sshSettings returns the settings that ssh would use for this node. It does not connect.
+func (h *Host) sshSettings(ctx context.Context) (ScriptOutput, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "-G", "--", h.SSH)...)
 	cmd.Stderr = &stderr
 	settings, err := cmd.Output()
 	if err != nil {
-		return "", h.commandError(ctx, "ssh", err, stderr.String())
+		return nil, h.commandError(ctx, "ssh", err, stderr.String())
 	}
-	return strings.TrimSpace(ScriptOutput(strings.Split(string(settings), "\n")).Get("hostname")), nil
+	return strings.Split(string(settings), "\n"), nil
 }
 
 // ConfirmHostKey logs in once, and lets ssh ask at the terminal about a host key that it does not know. The next command on the

@@ -9,7 +9,6 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 )
@@ -59,8 +58,7 @@ func (h *Host) sharedOptions(ctx context.Context) []string {
 
 // newOptions returns nil if the connection cannot be shared, or the operator shares it already: theirs may be the only way in.
 func (s *sharedLogins) newOptions(ctx context.Context, h *Host) []string {
-	text, _ := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "-G", "--", h.SSH)...).Output()
-	settings := ScriptOutput(strings.Split(string(text), "\n"))
+	settings, _ := h.sshSettings(ctx) // the command itself reports a faulty configuration
 	if settings.Get("controlmaster") != "false" || settings.Get("controlpath") != "" {
 		return nil
 	}
