@@ -32,4 +32,9 @@ var auditorControls = []Control{
 		[]Edit{{"bus/change/roles.go", "stream.Level9", "stream.Level8"}},
 		[]Test{{Dir: "bus/change", Name: "TestAuditorsNeedLevel9"}},
 	},
+	{
+		"routine-actor", "an admin hides a change among the entries of doctor, which the audit log's screens leave out",
+		[]Edit{{"cli/unibusctl/selftest/selftest.go", `if e.Actor != admin.Direct {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/selftest", Name: "TestIsRoutine", WantMessage: "an admin's change"}},
+	},
 }

@@ -37,4 +37,9 @@ var recoveryControls = []Control{
 		[]Edit{{"cli/unibusctl/pki/adopt.go", `isMeant && isSignedByAny(pair.Cert, trusted)`, `isMeant`}},
 		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestAdoptLeaves"}},
 	},
+	{
+		"unseen-node", "a renewal from older files takes a colleague's new node out of all certificates",
+		[]Edit{{"cli/unibusctl/applied/record.go", `return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")`, `return true`}},
+		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndoneNames", WantMessage: "an unseen node"}},
+	},
 }
