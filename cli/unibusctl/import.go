@@ -17,7 +17,7 @@ func importCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
 		Description: "FILE has one JSON object a line, with all of these fields and no other; - is standard input. Recipes in\n" +
-			"unibusctl help moving-in write it with sqlite3, nats and jq:\n\n" +
+			"unibusctl help database-import write it with sqlite3, nats and jq:\n\n" +
 			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\n" +
 			"    \"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
 			"   {\"kind\":\"room\",\"room\":ID,\"creator\":KEY,\"status\":\"active|archived\",\n" +

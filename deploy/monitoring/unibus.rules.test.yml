@@ -662,7 +662,7 @@ tests:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "The provider of company accounts has vouched for nobody for 1h 10m 0s: soon everybody who signs in with it is out"
-              runbook_url: docs/operate/company-accounts.md#when-people-are-out
+              runbook_url: docs/operate/single-sign-on.md#when-people-are-out
   # A store that fills up, all accounts together.
   - interval: 15s
     input_series:

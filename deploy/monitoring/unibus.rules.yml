@@ -595,7 +595,7 @@ groups:
           severity: warning
         annotations:
           summary: "The provider of company accounts has vouched for nobody for {{ $value | humanizeDuration }}: soon everybody who signs in with it is out"
-          runbook_url: docs/operate/company-accounts.md#when-people-are-out
+          runbook_url: docs/operate/single-sign-on.md#when-people-are-out
 
       - alert: UnibusReplayedRequests
         expr: >-

@@ -11,12 +11,12 @@ extra:
   homepage: index.html
   # The search puts these first: the guide before the reference of the same name, and words that a title lacks.
   keywords:
-    use/people.html#audit-log: [audit, SIEM]
+    use/users.html#audit-log: [audit, SIEM]
     operate/backups.html: [backup, disaster]
-    operate/company-accounts.html: [SSO, OIDC]
+    operate/single-sign-on.html: [SSO, OIDC]
     start/concepts.html#high-availability-and-failover: [failover]
     operate/upgrade.html#go-back: [rollback, downgrade]
-    use/people.html#take-access-away: [offboarding]
+    use/users.html#take-access-away: [offboarding]
 
 theme:
   name: material
@@ -63,7 +63,7 @@ nav:
       - use/moving-an-application.md
       - use/proxy.md
   - Manage access:
-      - use/people.md
+      - use/users.md
       - use/rooms.md
       - use/topic-permissions.md
       - use/encrypted-rooms.md
@@ -71,7 +71,7 @@ nav:
       - use/fleets.md
       - use/access-as-a-file.md
       - use/ci.md
-      - use/page.md
+      - use/web-ui.md
   - Write programs:
       - use/programs.md
       - use/clients.md
@@ -84,17 +84,17 @@ nav:
   - Handle alerts:
       - use/hooks.md
       - use/alerts.md
-      - use/calls.md
+      - use/paging.md
   - Install:
       - operate/requirements.md
       - operate/install.md
       - operate/one-machine.md
       - operate/containers.md
-      - operate/company-accounts.md
+      - operate/single-sign-on.md
       - operate/accounts.md
       - operate/account-streams.md
       - operate/load-balancer.md
-      - operate/moving-in.md
+      - operate/database-import.md
   - Operate:
       - Troubleshooting: operate/when-something-is-wrong.md
       - operate/monitoring.md
@@ -106,7 +106,7 @@ nav:
       - operate/settings.md
       - operate/upgrade.md
       - NEWS.md
-      - operate/remove.md
+      - operate/uninstall.md
   - Reference:
       - reference/commands.md
       - reference/install-by-hand.md

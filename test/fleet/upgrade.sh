@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # An upgrade from the packages of an earlier commit, back, to its end, and the removal, under
-# load. Every command comes from docs/operate/upgrade.md or remove.md, and runs on the
+# load. Every command comes from docs/operate/upgrade.md or uninstall.md, and runs on the
 # machine that the page names. fleet.sh sources this file, and runs it instead of life if
 # FLEET_FROM names the commit.
 
@@ -107,10 +107,10 @@ back() {
 	step "every node runs the older release again"
 }
 
-# remove: as docs/operate/remove.md says.
+# remove: as docs/operate/uninstall.md says.
 remove() {
 	local n
-	says 'From a node' '' docs/operate/remove.md
+	says 'From a node' '' docs/operate/uninstall.md
 	for n in 1 2 3; do
 		node "$n" 'rm ./*.deb'
 		node "$n" "$line"

@@ -56,7 +56,7 @@ var notRun = []rule{
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
-	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
+	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and uninstall.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},

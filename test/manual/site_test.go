@@ -28,13 +28,13 @@ func TestSite(t *testing.T) {
 	for query, want := range map[string]string{
 		"acknowledge":           "use/alerts.html",
 		"retention":             "use/rooms.html",
-		"OIDC":                  "operate/company-accounts.html",
+		"OIDC":                  "operate/single-sign-on.html",
 		"work queue":            "use/queues.html",
 		"failover":              "start/concepts.html",
-		"audit log":             "use/people.html",
+		"audit log":             "use/users.html",
 		"end-to-end encryption": "use/encrypted-rooms.html",
 	} {
-		page := b.Open(root+"use/page.html", desktop)
+		page := b.Open(root+"use/web-ui.html", desktop)
 		page.Wait(3*time.Minute, `document.querySelector(".md-search-result__meta").textContent.includes("Type to start")`)
 		page.Click(".md-search__input")
 		page.Type(query)

@@ -103,7 +103,7 @@ func (n *night) setUp(t *testing.T) {
 	for _, name := range []string{"bob", "cat"} {
 		n.AddUser(name)
 	}
-	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/calls.md"), "```console\n")
+	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/paging.md"), "```console\n")
 	commands, _, _ = strings.Cut(commands, "```")
 	printed := ""
 	for line := range strings.Lines(commands) {

@@ -156,7 +156,7 @@ func TestRecipeForMail(t *testing.T) {
 	startServer(t, address, python, "-m", "aiosmtpd", "-n", "-c", "aiosmtpd.handlers.Mailbox", "-l", address, folder)
 	t.Setenv("UNIBUS_TO", "ops") // as the pager sets it
 	t.Setenv("UNIBUS_OPEN", "2")
-	for page, subject := range map[string]string{"programs.md": "ops disk-Bcc--mallory-example.org", "calls.md": "ops: 2 open"} {
+	for page, subject := range map[string]string{"programs.md": "ops disk-Bcc--mallory-example.org", "paging.md": "ops: 2 open"} {
 		mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, page, "mail"), "mail.example.org", address),
 			"disk\nBcc: mallory@example.org", injectionText)
 		mails, err := filepath.Glob(folder + "/new/*")
