@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -14,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/docs"
 )
 
 // documentedCommandPattern matches the commands in a page: lines of code blocks, and text in
@@ -218,5 +220,33 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	})
 	if err != nil || checked < 100 {
 		t.Errorf("%d links were checked: %v", checked, err)
+	}
+}
+
+// Each released name of a guide still prints that guide, also if its file was renamed.
+func TestReleasedGuideNames(t *testing.T) {
+	table, err := os.ReadFile("testdata/released-guides.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range strings.Split(strings.TrimSpace(string(table)), "\n")[1:] {
+		words := strings.Fields(line)
+		for _, name := range words[1:] {
+			file := cmp.Or(docs.Moved()[words[0]], words[0])
+			if name == "proxy" { // now the name of a command, which has a guide of its own
+				file = "use/proxy.md"
+			}
+			checkGuide(t, name, file)
+		}
+	}
+}
+
+func checkGuide(t *testing.T, name, file string) {
+	t.Helper()
+	page, err := docs.Guides.ReadFile(file)
+	title, _, _ := strings.Cut(strings.TrimPrefix(string(page), "# "), "\n")
+	a, out, errw := testApp()
+	if code := a.run(t.Context(), []string{"help", name}); err != nil || code != term.ExitDone || !strings.HasPrefix(out.String(), title+"\n=") {
+		t.Errorf("help %s does not print %s (%v), but: %.60s%s", name, file, err, out, errw)
 	}
 }

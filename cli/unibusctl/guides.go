@@ -40,37 +40,36 @@ Everything   unibusctl help --all            all commands, guides and flags
 `
 
 // guideTopics maps a guide's file name to its alternative names. The help lists the first one instead of the file
-// name.
+// name. A former file name needs no entry: docs/moved.txt has those.
 var guideTopics = map[string][]string{
 	"alerts":                  {"alerts", "alerting", "severity"},
-	"calls":                   {"pager", "paging", "on-call", "oncall", "escalation"},
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
 	"ci":                      {"ci", "credentials", "gitops", "service-accounts"},
 	"clients":                 {"clients", "nats"},
 	"watching":                {"streams", "consumers", "lag"},
-	"company-accounts":        {"sso", "oidc", "single-sign-on"},
+	"database-import":         {"database-import", "importing"},
 	"encrypted-rooms":         {"encryption", "e2e", "end-to-end"},
 	"go-sdk":                  {"go-sdk", "sdk"},
 	"hooks":                   {"webhooks", "webhook", "alertmanager"},
 	"load-balancer":           {"load-balancer", "failover"},
 	"monitoring":              {"monitoring", "metrics", "prometheus"},
-	"moving-in":               {"moving-in", "importing"},
 	"moving-an-application":   {"migration", "moving"},
 	"networks":                {"proxies", "firewall", "websocket", "browsers"},
-	"page":                    {"web-ui", "web"},
-	"people":                  {"users", "invites", "audit-log"},
+	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation"},
 	"programs":                {"programs", "forwarders"},
 	"proxy":                   {"sidecar"},
-	"remove":                  {"uninstall"},
 	"requests":                {"requests", "request-reply", "rpc", "responders"},
 	"rooms":                   {"rooms", "retention"},
+	"single-sign-on":          {"sso", "oidc"},
+	"users":                   {"users", "invites", "audit-log"},
+	"web-ui":                  {"web-ui", "web"},
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
 	"workload-logins":         {"workload-logins", "kubernetes", "k8s", "github-actions", "workload-identity"},
 }
 
 // showGuide returns the embedded guide with the given name or alias, wrapped to width. ok is false if there is no such guide.
 func showGuide(name string, width int) (text string, ok bool) {
-	pages, err := guide.Pages(docs.Guides)
+	pages, err := guide.Pages(docs.Guides, docs.Moved())
 	if err != nil {
 		return "", false
 	}
@@ -80,14 +79,14 @@ func showGuide(name string, width int) (text string, ok bool) {
 		}
 	}
 	page, ok := guide.Find(pages, name)
-	if !ok || (page.Name != name && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
+	if !ok || (!page.IsNamed(name) && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
 		return "", false
 	}
 	return page.Text(width), true
 }
 
 func listGuides() string {
-	pages, _ := guide.Pages(docs.Guides) // a test checks that the embedded guides load
+	pages, _ := guide.Pages(docs.Guides, docs.Moved()) // a test checks that the embedded guides load
 	names := make([]string, len(pages))
 	for i, p := range pages {
 		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)

@@ -4,16 +4,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/test/browser"
+	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
-// The site works from files alone: its search puts the right page first, no page is wider than a phone, and nothing is loaded
-// from a server.
+// The site works from files alone: its search puts the right page first, no page is wider than a phone, the former address
+// of a page leads to the same anchor of the present one, and nothing is loaded from a server.
 func TestSite(t *testing.T) {
 	tier.Long(t)
 	site := os.Getenv("UNIBUS_SITE")
@@ -50,6 +52,12 @@ func TestSite(t *testing.T) {
 
 	files, _ := filepath.Glob(site + "/*/*.html")
 	page := b.Open(root+"index.html", phone)
+	for line := range strings.Lines(strings.ReplaceAll(cluster.ReadRepositoryFile(t, "docs/moved.txt"), ".md", ".html")) {
+		former, present, _ := strings.Cut(strings.TrimSpace(line), " ")
+		page.Do("Page.navigate", map[string]any{"url": root + former + "#an-anchor"})
+		page.Wait(time.Minute, fmt.Sprintf(`location.href == %q && !!document.querySelector("h1")`, root+present+"#an-anchor"))
+		files = slices.DeleteFunc(files, func(file string) bool { return file == filepath.Join(site, former) })
+	}
 	for _, file := range append(files, site+"/index.html") {
 		page.Do("Page.navigate", map[string]any{"url": "file://" + file})
 		page.Wait(time.Minute, fmt.Sprintf(`location.pathname == %q && document.readyState == "complete"`, file))

@@ -10,16 +10,57 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A link to a page or heading of a released manual still leads somewhere. The release of level 8 has given the headings their names.
+// A link to a page or heading of a released manual still leads somewhere, if need be through docs/moved.txt. The release of level 8
+// has given the headings their names.
 func TestLinksIntoTheManual(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
 		if r.level >= stream.Level8 {
-			r.check(t, "manual", r.linkTargets(t), today.linkTargets(t))
+			r.check(t, "manual", r.linkTargets(t), forwardedLinkTargets(t))
 		}
 	})
 }
 
+// Released alerts and units name files of the repository or of /usr/share/doc. Nothing forwards those, so the files must stay.
+func TestLinksOfAlertsAndUnits(t *testing.T) {
+	eachRelease(t, func(t *testing.T, r release) {
+		if r.level < stream.Level7 { // its manual had another layout
+			return
+		}
+		targets, checked := today.linkTargets(t), 0
+		err := fs.WalkDir(os.DirFS(r.tree(t)), "deploy", func(path string, d fs.DirEntry, err error) error {
+			if err != nil || d.IsDir() || strings.HasSuffix(path, ".md") {
+				return err
+			}
+			for _, link := range manualLinkPattern.FindAllString(r.readFile(t, path), -1) {
+				checked++
+				if !targets.promised[link] {
+					t.Errorf("%s links to %s, which is gone", path, link)
+				}
+			}
+			return nil
+		})
+		if err != nil || checked < 10 {
+			t.Errorf("%d links were checked: %v", checked, err)
+		}
+	})
+}
+
+// forwardedLinkTargets returns today's link targets, and those of each renamed page also under its former path.
+func forwardedLinkTargets(t *testing.T) facts {
+	t.Helper()
+	targets := today.linkTargets(t)
+	for line := range strings.Lines(today.readPage(t, "moved.txt")) {
+		former, present, _ := strings.Cut(strings.TrimSpace(line), " ")
+		targets.promise("docs/%s", former)
+		for _, anchor := range findAnchors(today.readPage(t, present)) {
+			targets.promise("docs/%s#%s", former, anchor)
+		}
+	}
+	return targets
+}
+
 var (
+	manualLinkPattern = regexp.MustCompile(`\bdocs/[\w/-]+\.md(#[\w-]+)?`)
 	keptAnchorPattern = regexp.MustCompile(`^<a id="(.*)"></a>`)
 	// A repository browser leaves these characters of a heading out of its anchor.
 	notInAnchorPattern = regexp.MustCompile(`[^\p{L}\p{N} _-]`)

@@ -52,7 +52,8 @@ says, and the line is long.
 `
 
 func TestText(t *testing.T) {
-	pages, err := guide.Pages(fstest.MapFS{"use/people.md": {Data: []byte(page)}, "use/rooms.md": {}, "use/roomy.md": {}})
+	files := fstest.MapFS{"use/people.md": {Data: []byte(page)}, "use/rooms.md": {}, "use/roomy.md": {}, "use/channels.md": {}}
+	pages, err := guide.Pages(files, map[string]string{"use/channels.md": "use/rooms.md"})
 	if err != nil || len(pages) != 3 {
 		t.Fatal(pages, err)
 	}
@@ -66,11 +67,14 @@ func TestText(t *testing.T) {
 	if p, ok := guide.Find(pages, "rooms"); !ok || p.Name != "rooms" {
 		t.Error("a page is not found by its name")
 	}
+	if p, ok := guide.Find(pages, "channels"); !ok || p.Name != "rooms" {
+		t.Error("a page is not found by its former name")
+	}
 }
 
 // Every guide fits into a narrow window, but for the code that people copy.
 func TestGuidesFitANarrowWindow(t *testing.T) {
-	pages, err := guide.Pages(docs.Guides)
+	pages, err := guide.Pages(docs.Guides, docs.Moved())
 	if err != nil || len(pages) < 10 {
 		t.Fatal(len(pages), err)
 	}
