@@ -53,10 +53,10 @@ within() {
 	done
 }
 
-# documented PAGE WORDS: prints the first command of a page in docs/operate that begins with these words.
+# documented PAGE WORDS: prints the first command of a page in docs that begins with these words.
 documented() {
 	awk -v words="$2" '/^```/ { open = !open; next } open && index($0, words) == 1 { sub(/ +# .*/, ""); print; found = 1; exit }
-		END { exit !found }' "$repo/docs/operate/$1" | sed "s/VERSION/$plain/g" || fail "$1 has no command '$2'"
+		END { exit !found }' "$repo/docs/$1" | sed "s/VERSION/$plain/g" || fail "$1 has no command '$2'"
 }
 
 # serve DIR: starts a web server, and puts its address into url. Like a bucket, it answers 403 for a missing file.

@@ -250,3 +250,23 @@ func checkGuide(t *testing.T, name, file string) {
 		t.Errorf("help %s does not print %s (%v), but: %.60s%s", name, file, err, out, errw)
 	}
 }
+
+// Each page of an operator's path is short, shows no building block, and ends by naming the next one. No command hides it.
+func TestOperatorsPath(t *testing.T) {
+	buildingBlock := regexp.MustCompile(`deploy (plan|stage|start)|cluster (rollout|reload|gate)|config (init|render)|pki (init|issue)|local account|bootstrap`)
+	names := []string{"install", "connect", "change", "watch", "recover"}
+	for i, name := range names {
+		file := "operate/" + name + ".md"
+		checkGuide(t, name, file)
+		page, _ := docs.Guides.ReadFile(file) // checkGuide has reported an error
+		if words := len(strings.Fields(string(page))); words > 800 {
+			t.Errorf("%s has %d words; move the rare cases to the reference", file, words)
+		}
+		if command := buildingBlock.Find(page); command != nil {
+			t.Errorf("%s shows %s, which belongs in the reference", file, command)
+		}
+		if i+1 < len(names) && !strings.HasSuffix(string(page), fmt.Sprintf("(%s.md): `unibusctl help %[1]s`.\n", names[i+1])) {
+			t.Errorf("%s does not lead to %s", file, names[i+1])
+		}
+	}
+}

@@ -45,8 +45,14 @@ markdown_extensions:
       slugify: !!python/name:pymdownx.slugs.gfm # the anchors of a repository browser, which alert rules link to
 
 nav:
+  - Overview: index.md
+  - Run a cluster:
+      - operate/install.md
+      - operate/connect.md
+      - operate/change.md
+      - operate/watch.md
+      - operate/recover.md
   - Get started:
-      - Overview: index.md
       - start/tutorial.md
       - Concepts: start/concepts.md
       - FAQ: start/faq.md
@@ -85,9 +91,8 @@ nav:
       - use/hooks.md
       - use/alerts.md
       - use/paging.md
-  - Install:
+  - Set up:
       - operate/requirements.md
-      - operate/install.md
       - operate/one-machine.md
       - operate/containers.md
       - operate/single-sign-on.md
@@ -99,7 +104,6 @@ nav:
       - Troubleshooting: operate/when-something-is-wrong.md
       - operate/monitoring.md
       - operate/backups.md
-      - operate/recover.md
       - operate/team.md
       - operate/certificates-and-keys.md
       - operate/maintenance.md
@@ -109,7 +113,10 @@ nav:
       - operate/uninstall.md
   - Reference:
       - reference/commands.md
+      - reference/installation.md
       - reference/install-by-hand.md
+      - reference/rollouts.md
+      - reference/recovery.md
       - reference/api.md
       - reference/protocol.md
       - reference/jetstream.md

@@ -18,7 +18,7 @@ check_sums() {
 data = sys.stdin.buffer.read()
 key = data[14:14 + int.from_bytes(data[10:14], "big")]
 print("release", key[4:4 + int.from_bytes(key[:4], "big")].decode(), base64.b64encode(key).decode())' >"$work/download/signers"
-	quietly env -C "$work/download" bash -ec "$(documented install.md 'ssh-keygen -Y verify')"
+	quietly env -C "$work/download" bash -ec "$(documented operate/install.md 'ssh-keygen -Y verify')"
 	listed=$(cut -c67- "$release/SHA256SUMS")
 	! find "$release" -type f ! -name 'SHA256SUMS*' -printf '%P\n' | grep -vxF "$listed" || fail "these files are not signed"
 	echo "SHA256SUMS is signed, and covers all $(wc -l <<<"$listed") files"
@@ -28,9 +28,9 @@ check_rpm_signatures() {
 	command -v rpmkeys >/dev/null || { echo "SKIP elsewhere: there is no rpmkeys"; return; }
 	local keys=(--dbpath "$work/rpmdb" --define '_pkgverify_level signature') line
 	line="rpmkeys() { command rpmkeys ${keys[*]@Q} \"\$@\"; }; cd ${release@Q};"
-	refuses 'NOT OK' bash -c "$line $(documented install.md 'rpmkeys --checksig')"
-	quietly bash -c "$line $(documented install.md 'rpmkeys --import')"
-	quietly bash -c "$line $(documented install.md 'rpmkeys --checksig')"
+	refuses 'NOT OK' bash -c "$line $(documented reference/installation.md 'rpmkeys --checksig')"
+	quietly bash -c "$line $(documented reference/installation.md 'rpmkeys --import')"
+	quietly bash -c "$line $(documented reference/installation.md 'rpmkeys --checksig')"
 	! grep -v ': digests signatures OK$' "$work/said" || fail "these packages are not signed"
 	echo "$(rpmkeys --version) accepts the signatures of $(wc -l <"$work/said") packages"
 	LC_ALL=C sed 's/client of the unibus/Client of the unibus/' "$release"/unibusctl-*."$(uname -m)".rpm >"$work/changed.rpm"

@@ -40,11 +40,11 @@ try_image() {
 		return
 	fi
 	local image=localhost/unibus:$plain run
-	run=$(documented containers.md 'podman run -d')
+	run=$(documented operate/containers.md 'podman run -d')
 	start_podman
 	tar -C "$work" -xf "$release/unibusctl-$plain-linux-$arch.tar.gz"
 	start_clock
-	quietly on_host "$(documented containers.md 'podman load')"
+	quietly on_host "$(documented operate/containers.md 'podman load')"
 	quietly on_host "$run"
 	within 120 on_host 'podman logs unibus 2>&1 | (tee /dev/stderr | grep -c "The cluster is up")'
 	first_message in_trial on_host
@@ -81,11 +81,11 @@ replace_trial() {
 # The clients share the network of the host, where the trial has its published ports.
 run_ci_job() {
 	local job
-	job=$(documented containers.md 'podman run --rm --secret')
+	job=$(documented operate/containers.md 'podman run --rm --secret')
 	job=${job//n1/127.0.0.1} job=${job/--rm/--rm --network host}
 	quietly on_host "cd ~/.config/unibus/bob
-		$(documented containers.md 'podman secret create unibus-key')
-		$(documented containers.md 'podman secret create unibus-ca')
+		$(documented operate/containers.md 'podman secret create unibus-key')
+		$(documented operate/containers.md 'podman secret create unibus-ca')
 		$job"
 	quietly in_trial 'unibusctl history ops'
 	said 'build passed'

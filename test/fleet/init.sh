@@ -54,11 +54,11 @@ unfit_machines() {
 	step "unfit machines are refused, and nothing is written"
 }
 
-# The commands are those of install.md, with these machines, and with flags for the questions.
+# The commands are those of install.md and connect.md, with these machines, and with flags for the questions.
 by_the_manual() {
 	local commands line
-	mapfile -t commands < <(sed -n '/^## Make a cluster/,/^### 5/p' "$repo/docs/operate/install.md" | grep -E '^(unibusctl|nats) ')
-	((${#commands[@]} == 5)) || fail "install.md has ${#commands[@]} commands until a message is stored"
+	mapfile -t commands < <(grep -hE '^(unibusctl|nats) ' "$repo"/docs/operate/{install,connect}.md)
+	((${#commands[@]} == 5)) || fail "install.md and connect.md have ${#commands[@]} commands until a message is stored"
 	occupy 1 8222 # as another nats-server would
 	for line in "${commands[@]}"; do
 		line=${line/root@bus1 root@bus2 root@bus3/${logins[*]} ${answers[*]}}

@@ -49,7 +49,7 @@ var notRun = []rule{
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
 	{
 		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,
-		"needs ssh to three machines; test/fleet/init.sh runs those of install.md",
+		"needs ssh to three machines; test/fleet/init.sh runs those of install.md and connect.md",
 	},
 	{`unibusctl recovery `, "needs a passphrase, and ssh to three machines; TestFleetRecovers does the same"},
 	{`unibusctl (cluster|node) replace`, "needs ssh to four machines; test/fleet/replace.sh does the same"},
