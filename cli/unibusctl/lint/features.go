@@ -11,6 +11,7 @@ import (
 const (
 	featuresBlock = "feature_flags"
 	ackFormatPin  = sys.AckFormatFlag + ": false"
+	sourcesFlag   = "js_snapshot_sources"
 )
 
 // CheckFeatures returns only the findings about the feature flags in a node's directory. It returns none if the configuration
@@ -24,10 +25,20 @@ func CheckFeatures(dir string) term.Findings {
 	return l.findings
 }
 
-// checkFeatures checks the format of ack subjects. A configuration without the block of feature flags comes from an earlier
-// release, and works as long as the server's default format stays the same.
 func (l *linter) checkFeatures() {
 	block := l.setting(featuresBlock)
+	l.checkAckFormat(block)
+	isOperators := block != nil && block.pos.file != l.path(mainConf) // the generated block of an earlier release lacks the flag
+	if isOperators && !block.lookup(sourcesFlag).isTrue() {
+		l.addFinding(term.Warning, block.pos,
+			"this "+featuresBlock+" block turns "+sourcesFlag+" off, so a stream with sources can get finished jobs again",
+			"add "+sourcesFlag+": true")
+	}
+}
+
+// checkAckFormat checks the format of ack subjects. A configuration without the block of feature flags comes from an earlier
+// release, and works as long as the server's default format stays the same.
+func (l *linter) checkAckFormat(block *confValue) {
 	switch flag := block.lookup(sys.AckFormatFlag); {
 	case flag.isTrue():
 		l.addCritical(flag.pos, sys.AckFormatFlag+" is on: no job could be acknowledged, and the node would not serve", ackFormatPin)

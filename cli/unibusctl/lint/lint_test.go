@@ -126,12 +126,11 @@ func TestRenderedNodeHasNoFindings(t *testing.T) {
 	}
 }
 
-// An operator may add feature flags beside the flag that pins the format of acks. The configuration of an earlier
-// release has no flags at all.
+// An operator may add feature flags beside those of unibus. The configuration of an earlier release has only one, or none.
 func TestHarmlessFeatureFlags(t *testing.T) {
 	base := newFixture(t)
 	added := base.render(t)
-	added.appendToFile(nodeconf.LocalConf, "feature_flags { js_api_reply_v2: true, js_ack_fc_v2: false }\n")
+	added.appendToFile(nodeconf.LocalConf, "feature_flags { js_api_reply_v2: true, js_ack_fc_v2: false, js_snapshot_sources: true }\n")
 	if got := formatFindings(added.check(true)); got != "" {
 		t.Errorf("another flag beside the pin:\n%s", got)
 	}
@@ -139,6 +138,11 @@ func TestHarmlessFeatureFlags(t *testing.T) {
 	earlier.replaceInFile(mainConf, "feature_flags {\n  js_ack_fc_v2: false\n  js_snapshot_sources: true\n}\n", "")
 	if got := CheckFeatures(earlier.dir); len(got) > 0 {
 		t.Errorf("no pin: %v", got)
+	}
+	previous := base.render(t)
+	previous.replaceInFile(mainConf, "  js_snapshot_sources: true\n", "")
+	if got := CheckFeatures(previous.dir); len(got) > 0 {
+		t.Errorf("only the pin: %v", got)
 	}
 }
 
@@ -206,8 +210,9 @@ func faultCases() []faultCase {
 		{"monitor by port alone", edit(nodeconf.NodeConf, `http: "127.0.0.1:8222"`, `http_port: 8222`), critical, nodeconf.NodeConf, "without a password"},
 		{"monitor over https on every address", add(nodeconf.LocalConf, "https: 8443\n"), critical, nodeconf.LocalConf, "without a password"},
 		{"no monitor", edit(nodeconf.NodeConf, `http: "127.0.0.1:8222"`, ""), critical, mainConf, "there is no monitor"},
-		{"second ack format", add(nodeconf.LocalConf, "feature_flags { js_ack_fc_v2: true }\n"), critical, nodeconf.LocalConf, "no job could be acknowledged"},
-		{"flags without the ack format", add(nodeconf.LocalConf, "feature_flags { js_api_reply_v2: true }\n"), warning, nodeconf.LocalConf, "add js_ack_fc_v2: false"},
+		{"second ack format", add(nodeconf.LocalConf, "feature_flags { js_ack_fc_v2: true, js_snapshot_sources: true }\n"), critical, nodeconf.LocalConf, "no job could be acknowledged"},
+		{"flags without the ack format", add(nodeconf.LocalConf, "feature_flags { js_snapshot_sources: true }\n"), warning, nodeconf.LocalConf, "add js_ack_fc_v2: false"},
+		{"flags without the sources", add(nodeconf.LocalConf, "feature_flags { js_ack_fc_v2: false }\n"), warning, nodeconf.LocalConf, "add js_snapshot_sources: true"},
 		{"profiler", add(nodeconf.LocalConf, "prof_port: 6060\n"), critical, nodeconf.LocalConf, "profiler"},
 		{"placeholder in a setting", edit(clusterConf, `name: "unibus"`, `name: "CHANGE_ME"`), critical, clusterConf, `still the placeholder "CHANGE_ME"`},
 		{"placeholder in an environment file", edit("membership.env", "UNIBUS_NODE=n1", "UNIBUS_NODE=<node>"), critical, "membership.env", `UNIBUS_NODE is still the placeholder`},
