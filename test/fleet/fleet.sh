@@ -204,9 +204,10 @@ cgroups() {
 # which the first system to end such a unit removes.
 boot() {
 	(
-		while read -r group; do
+		# A process substitution could stay behind as the first child of nspawn, which leader would take for the system.
+		for group in $(cgroups); do
 			{ mkdir -p "$group/$id/n$1" && echo "$BASHPID" >"$group/$id/n$1/cgroup.procs"; } || true
-		done < <(cgroups)
+		done
 		exec systemd-nspawn -q -D "$work/n$1/root" --machine="$id-n$1" --register=no --keep-unit \
 			--network-namespace-path="/run/netns/$id-n$1" --capability=CAP_NET_ADMIN --boot
 	) </dev/null >"$work/n$1.console" 2>&1 &
