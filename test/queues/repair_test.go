@@ -46,6 +46,7 @@ func TestQueueRepair(t *testing.T) {
 		{"late termination", (*world).checkLateTermination},
 		{"states of jobs", (*world).checkJobStates},
 		{"pause and purge", (*world).checkPauseAndPurge},
+		{"refused purge", (*world).checkRefusedPurge},
 		{"consumers", (*world).checkConsumers},
 		{"access and audit", (*world).checkRepairAccess},
 		{"watch", (*world).checkWatch},
@@ -266,6 +267,27 @@ func (w *world) checkPauseAndPurge(t *testing.T) {
 	if got := readLines(dir, "done"); !slices.Equal(got, []string{"after"}) {
 		t.Errorf("the worker has done %q", got)
 	}
+}
+
+// The commands that a refused purge names drop the jobs, and leave a queue with the same settings that gets the next one.
+func (w *world) checkRefusedPurge(t *testing.T) {
+	room := w.addRoom("unpurged", bus.Retention{})
+	must(w.stock(w.owner).CreateConsumer(timeout(t), "ROOM_unpurged", jetstream.ConsumerConfig{
+		Durable: "shared-sms", FilterSubjects: []string{"store.unpurged.*.eu", "store.unpurged.*.us"}, DeliverPolicy: jetstream.DeliverLastPolicy,
+		MaxDeliver: -1, AckWait: 90 * time.Second, MaxAckPending: 7,
+	}))(t)
+	publish(t, room, "eu", "old", "older")
+	_, hint, _ := strings.Cut(w.run(w.owner, 1, "cannot purge", "queue", "purge", "unpurged", "sms", "--yes").Stderr, "Try: ")
+	for command := range strings.SplitSeq(hint, "&&") {
+		w.run(w.owner, 0, "", append(strings.Fields(command)[1:], "--yes")...)
+	}
+	publish(t, room, "us", "new")
+	queue := must(room.Queue(timeout(t), "sms"))(t)
+	info := must(queue.Info(timeout(t)))(t)
+	if got := fmt.Sprint(info.Topics, info.MaxDeliver, info.AckWaitSeconds, info.MaxAckPending); got != "[eu us] -1 90 7" {
+		t.Fatalf("the new queue has the settings %s", got)
+	}
+	take(t, queue, "new")
 }
 
 func (w *world) checkConsumers(t *testing.T) {

@@ -127,8 +127,7 @@ func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard
 	isCounted := false // a repetition must not purge the jobs that have come since
 	return withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (uint64, error) {
 		if !canRewind(info) {
-			return 0, bus.E(bus.Conflict, "nats-server cannot move queue %s, because of where it began; a new queue with its name can skip its jobs", name).
-				WithHint("unibusctl queue delete %s %s, then queue create with --from now", room, name)
+			return 0, cannotPurgeError(id, info)
 		}
 		if !isCounted {
 			state, err := api.streamState(ctx, room)
@@ -145,6 +144,23 @@ func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard
 		s.report(id, jobReport{Seq: through, Kind: reportPurged})
 		return purged, nil
 	})
+}
+
+// cannotPurgeError says how to replace a queue that the server cannot move. The command repeats all settings: with the default topics, the new
+// queue would get none of the later jobs.
+func cannotPurgeError(id queueID, info *jetstream.ConsumerInfo) error {
+	err := bus.E(bus.Conflict, "nats-server cannot purge queue %s, because of the deliver policy that it was created with. "+
+		"A new queue can skip its jobs; its workers must then be started again", id.name)
+	q := describeSettings(id, info)
+	if q.Custom || info.Config.AckWait%time.Second != 0 {
+		return err.WithHint("unibusctl queue delete %s %s; then let its NATS client create it again, with the deliver policy new", id.room, id.name)
+	}
+	var settings []string
+	for _, topic := range q.Topics {
+		settings = append(settings, "--topic", topic)
+	}
+	return err.WithHint("unibusctl queue delete %s %s && unibusctl queue create %s %s --from now %s --max-deliver %d --ack-wait %s --max-pending %d",
+		id.room, id.name, id.room, id.name, settings, q.MaxDeliver, bus.BriefDuration(info.Config.AckWait), q.MaxAckPending)
 }
 
 // maxParallelInfos limits the requests that Consumers has in flight.
