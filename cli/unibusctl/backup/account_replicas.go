@@ -41,7 +41,7 @@ const (
 type gap struct {
 	what       string // one line that names the nodes
 	better     string // the node to copy from instead, if any
-	isOutvoted bool   // all followers contradict the leader
+	isOutvoted bool   // all followers contradict the leader, which holds no more than they do
 	isOutdated bool   // the stream has changed its leader or was made anew, so only a new copy can tell
 }
 
@@ -352,6 +352,11 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 		if isBest && !hasLess && !slices.Contains(abandoned, node) {
 			found.better = node
 		}
+	}
+	// A leader that holds more than the replica which takes over may be the only whole one. It then still counts against the next copy,
+	// as it would if it had followed from the start.
+	if held := now.replicas[found.better].State; excess(own.Messages, held.Messages) > c.unread+distance(own, held) {
+		found.isOutvoted = false
 	}
 	return found
 }

@@ -88,3 +88,29 @@ func TestGapVerdicts(t *testing.T) {
 		}
 	}
 }
+
+// A leader that both followers contradict is left out of the next comparison, unless it holds more: its messages may be the last ones.
+func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
+	for followersHold, want := range map[uint64]bool{70: false, 95: true} {
+		made := &streamCopy{start: jsapi.StreamState{Messages: 90, LastSeq: 100}, ofSnapshot: 90}
+		for seq := uint64(1); seq <= 100; seq++ {
+			if seq <= 40 || seq > 50 {
+				made.sequences.Add(seq)
+			}
+		}
+		now := observation{replicas: map[string]appstream.Replica{}}
+		now.leader.Config.Retention = "limits"
+		now.leader.State = jsapi.StreamState{Messages: 90, FirstSeq: 1, LastSeq: 100}
+		now.leader.Cluster = jsapi.Cluster{Leader: "n1", Replicas: []jsapi.Peer{{Node: "n2", Current: true}, {Node: "n3", Current: true}}}
+		for node, messages := range map[string]uint64{"n1": 90, "n2": followersHold, "n3": followersHold} {
+			held := appstream.Replica{State: sys.ReplicaState{Messages: messages, FirstSeq: 1, LastSeq: 100}}
+			held.Bytes = 1000 * messages
+			now.replicas[node] = held
+		}
+		check := newCopyCheck(made, nil)
+		check.update(now)
+		if found := check.verdict(now, nil); found.isOutvoted != want || found.better == "" {
+			t.Errorf("the followers hold %d messages: %+v", followersHold, found)
+		}
+	}
+}
