@@ -101,11 +101,53 @@ func TestRefillSpreadsNoLossOfAnAccount(t *testing.T) {
 	fillBlocks(t, js, jetstream.StreamConfig{Name: "SPREAD"}, "spread", nil)
 	l.loseBlock("n1", "SPREAD")
 	l.loseBlock("n2", "SPREAD")
-	l.run(2, "cluster check --deep", "only n3 has some messages of shop/SPREAD")
+	const rescue = "nats stream cluster step-down SPREAD --preferred n3; nats backup stream SPREAD DIR"
+	l.run(2, "cluster check --deep", "only n3 has some messages of shop/SPREAD", rescue)
 	l.run(1, "cluster refill n3 --yes", "n3 has messages of shop/SPREAD that no other node has")
-	l.run(1, "cluster refill n3 --stream shop/SPREAD --yes", "n3 has messages of shop/SPREAD that no other node has")
+	l.run(1, "cluster refill n3 --stream shop/SPREAD --yes", "n3 has messages of shop/SPREAD that no other node has", rescue)
 	wantWhole(t, js, "SPREAD", "n3")
-	l.run(0, "cluster refill n3 --stream shop/SPREAD --yes --discard-last-copies", "n3 has the same messages")
+	key := filepath.Join(t.TempDir(), "key")
+	l.run(0, "backup key --out "+key)
+	backUp := "--direct backup create --dir " + t.TempDir() + " --recipients-file " + key + ".pub"
+	l.run(3, backUp, "not in the backup: some messages of stream SPREAD of account shop: n3 holds messages that") // although n3 has led
+	l.run(0, "cluster refill n3 --stream shop/SPREAD --yes --discard-last-copies", "that only n3 has will be lost", rescue, "n3 has the same messages")
+}
+
+// Before it asks, a refill names the consumers that would lose their position. The command that it names keeps the position.
+func TestRefillWarnsOfConsumersWithOneReplica(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	l := startLocal(t)
+	l.run(0, "local account add shop")
+	js := l.connectShop()
+	fillBlocks(t, js, jetstream.StreamConfig{Name: "ORDERS"}, "orders", nil)
+	config := jetstream.ConsumerConfig{Durable: "billing", Replicas: 1}
+	consumer, err := js.CreateConsumer(t.Context(), "ORDERS", config)
+	noError(t, err)
+	first, err := consumer.Next()
+	noError(t, err)
+	noError(t, first.DoubleAck(t.Context()))
+	node := consumer.CachedInfo().Cluster.Leader
+	l.loseBlock(node, "ORDERS")
+	warning := "in shop/ORDERS, these consumers have their only replica on " + node + ", and will get all messages again: billing."
+	for _, refill := range []string{"cluster refill " + node, "cluster refill " + node + " --stream shop/ORDERS"} {
+		l.run(2, refill, warning, "nats consumer edit ORDERS billing --replicas 3", "needs --yes")
+	}
+
+	config.Replicas = 3
+	eventually(t, "three replicas of the consumer", func(ctx context.Context) error {
+		_, err := js.UpdateConsumer(ctx, "ORDERS", config)
+		return err
+	})
+	l.run(0, "cluster gate")
+	l.run(0, "cluster refill "+node+" --yes", "refilled "+node)
+	eventually(t, "the position of the consumer", func(ctx context.Context) error {
+		info, err := consumer.Info(ctx)
+		if err == nil && (info.AckFloor.Stream != 1 || info.NumPending != 99) {
+			err = fmt.Errorf("%+v", info)
+		}
+		return err
+	})
 }
 
 // With fewer than three replicas, cluster refill --stream changes no file, and ends the warning only after a confirmation.

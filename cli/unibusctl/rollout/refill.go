@@ -73,6 +73,8 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := g.checkLastCopies(ctx, h); err != nil {
 			return false, err
 		}
+		accounts, _ := g.surveyAccounts(ctx) // only for a warning
+		g.warnOfLosses(ctx, accounts, result)
 		if leftOut := nodes.DescribeUnjudged(result.Unjudged); leftOut != "" {
 			c.Infof("%s", leftOut)
 		}
@@ -225,7 +227,7 @@ func checkReplicasLost(
 		hasWorkingReplica := hasReplica && !broken
 		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
-				"%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
+				"%s did not answer in time about %s, and may be intact: its store was not changed", node, name).
 				WithHint("repeat the command when the cluster is less busy")
 		}
 	}

@@ -26,7 +26,7 @@ func appLosses(node string, c nodes.AppComparison, mayDiscard bool) (own []repli
 			own = append(own, d)
 		case isSurplus:
 			return nil, bus.E(bus.Conflict, "%s has messages of %s that no other node has, which a refill would destroy: %s", node, c.Stream, d.Found).
-				WithHint("unibusctl --direct backup create; to give them up, repeat the command with --discard-last-copies")
+				WithHint("%s. To give them up, repeat the command with --discard-last-copies", bus.ShellLiteral(nodes.DescribeRescue(d)))
 		case d.Lags && (hasOneHolder || mayDiscard): // a server that was killed may keep an expired message for ever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
@@ -131,7 +131,7 @@ func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison
 		return bus.E(bus.Unavailable, "two other replicas of %s must agree, and only those on %s were compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
 	case !slices.Contains(c.Nodes, node) && !isStuck:
-		return bus.E(bus.Unavailable, "%s was not heard in time about %s, which proves no damage: its store stays as it is", node, c.Stream).
+		return bus.E(bus.Unavailable, "%s did not answer in time about %s, and may be intact: its store was not changed", node, c.Stream).
 			WithHint("repeat the command when the cluster is less busy")
 	}
 	return nil
