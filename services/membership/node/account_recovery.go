@@ -73,10 +73,18 @@ func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Acti
 func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
 	if !plan.isRoutine && action != storecheck.Preserve { // otherwise the warning about the notice names the command
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
-			What: id + " can be recovered from this node's damaged replica, which needs a restart",
+			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
 			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 		})
 	}
+}
+
+// describeRestartLossLocked continues a warning that asks an operator for a restart. It returns "" if a restart loses nothing.
+func (n *Node) describeRestartLossLocked() string {
+	if !n.accounts.hasOnlyCopyInMemory {
+		return ""
+	}
+	return "; a restart loses the memory streams that have their only replica here, so first give them three replicas"
 }
 
 // accountOrdersToKeepLocked returns the orders about application accounts that must stay although the plan no longer has them. A

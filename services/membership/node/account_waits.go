@@ -60,7 +60,7 @@ func (n *Node) planRestartAfterWaitLocked() {
 			continue
 		}
 		r.warnings = append(r.warnings, bus.NodeFault{
-			What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts",
+			What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" + n.describeRestartLossLocked(),
 			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 		})
 		if !n.accounts.hasOnlyCopyInMemory {

@@ -263,3 +263,23 @@ func TestRestartAfterAStartWithoutALeader(t *testing.T) {
 		}
 	}
 }
+
+// A node that leaves a restart to the operator says what it would lose.
+func TestAdvisedRestartNamesItsLoss(t *testing.T) {
+	for _, inMemory := range []bool{false, true} {
+		n := &Node{cfg: Config{Node: "n1"}}
+		n.accounts.hasOnlyCopyInMemory = inMemory
+		n.accounts.isLed = map[string]bool{"shop/A": true}
+		n.recovery.waits.stuck = map[string]time.Time{"shop/A": {}}
+		n.planRestartAfterWaitLocked()
+		n.warnOfWithheldRestartLocked("shop/B", storecheck.Replace, recoveryPlan{})
+		if len(n.recovery.warnings) != 2 {
+			t.Fatalf("the warnings are %+v", n.recovery.warnings)
+		}
+		for _, w := range n.recovery.warnings {
+			if strings.Contains(w.What, "a restart loses the memory streams") != inMemory {
+				t.Errorf("with an only copy in memory %t: %s", inMemory, w.What)
+			}
+		}
+	}
+}
