@@ -217,8 +217,7 @@ func Differences(all []Comparison) error {
 	}
 	if len(differing) > 0 {
 		return bus.E(bus.Conflict, "not moved completely: %s", strings.Join(differing, ", ")).
-			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final; " +
-				"to replace a copy that was changed in unibus, delete it there first")
+			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final. It replaces no stream that was used in unibus")
 	}
 	if len(unknown) > 0 {
 		return bus.E(bus.Unavailable, "not compared: %s", strings.Join(unknown, ", ")).WithHint("repeat the command")

@@ -61,7 +61,7 @@ func OpenLedger(path string) (*Ledger, error) {
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "cannot read the list of earlier copies in %s: %w", path, err).
-			WithHint("remove that file; no stream that a final run has copied is then replaced")
+			WithHint("remove that file. migrate copy then refuses the streams that a final run has copied: they are done, so name only the others with --stream")
 	}
 	if l.records == nil {
 		l.records = map[string]record{}

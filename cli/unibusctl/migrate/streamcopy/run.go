@@ -96,7 +96,8 @@ func (r Report) Err() error {
 			WithHint("stop all publishers and consumers, and repeat the command")
 	case len(names[Refused]) > 0:
 		return bus.E(bus.Conflict, "not copied: %s", strings.Join(names[Refused], ", ")).
-			WithHint("remove the cause, or choose the other streams with --stream; to give up what unibus has of a stream, delete it there")
+			WithHint("remove the cause, or choose the other streams with --stream. A stream that you delete in unibus is copied again, " +
+				"but all that programs have stored or acknowledged in it there is lost: first save it with nats backup stream")
 	case len(names[Failed]) > 0:
 		return bus.E(bus.Unavailable, "not finished: %s", strings.Join(names[Failed], ", ")).WithHint("repeat the command: it does only what is left")
 	}
