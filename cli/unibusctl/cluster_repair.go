@@ -97,7 +97,8 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	if lost != "" {
 		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 			return bus.E(bus.Conflict,
-				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, and must be emptied first", node, in).
+				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, "+
+					"and must be moved away first. Keep it: only it has the node's newer messages, and its streams and consumers with one replica", node, in).
 				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 		}
 		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
@@ -231,8 +232,8 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	if err != nil || o.dryRun {
 		return errors.Join(err, printRepair(a, repair))
 	}
-	if err := a.Confirm(fmt.Sprintf("make the stream of room %s again, empty? Its messages are lost then, and no backup brings them back into it",
-		id)); err != nil {
+	question := fmt.Sprintf("give room %s an empty stream? Once that has a new message, no backup can bring the old ones back into it", id)
+	if err := a.Confirm(question); err != nil {
 		return err
 	}
 	_, err = d.Record(ctx, "cluster.repair",

@@ -91,11 +91,13 @@ func streamFaultAdvice(fault bus.AppCondition) string {
 	case bus.AppSilent:
 		return "See whether its origin exists and has a leader. One of another account also needs its share: unibusctl share list"
 	case bus.AppDiverged:
-		return "It has messages of the former origin, and skips as many of the new one. Save what you need, and create it again."
+		return "It has messages of the former origin, and skips as many of the new one. Delete this mirror, and create it again. " +
+			"That loses its consumers and the messages of the former origin, so first save what you need."
 	case bus.AppBehind:
 		return "Its origin gets messages faster than they are copied. Look for a slow disk or link: unibusctl status"
 	case bus.AppConsumerVanished:
-		return "A consumer was deleted, or its inactive_threshold has passed. Start its program, or create it again. Otherwise this notice ends after a day."
+		return "A consumer was deleted, or its inactive_threshold has passed. Start its program, or create it again. " +
+			"Its position is lost, so it may repeat or skip messages. Otherwise this notice ends after a day."
 	case "restoring":
 		return "Wait for the restore. If it was interrupted, run the same command again."
 	}
