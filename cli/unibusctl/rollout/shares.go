@@ -179,7 +179,7 @@ func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, 
 // that has already crossed to the other account, and a pull request can ask for any number of messages.
 func WarnOfOpenPulls(c *term.Console, s bus.AppShare) {
 	if s.Kind == bus.ShareConsumer {
-		c.Infof("An open pull request of account %s still gets messages. To end it, in account %s: %s",
+		c.Infof("An open pull request of account %s still gets messages. To end it, delete the consumer with its position and backlog, in account %s: %s",
 			s.To, s.From, bus.Command("nats consumer rm %s %s", s.Stream, s.Consumer))
 	}
 }
