@@ -310,7 +310,7 @@ func (r Report) SkippedError() error {
 	}
 	s := r.Streams[i]
 	return bus.E(bus.Conflict, "stream %s of account %s is not restored: %s", s.name(), s.Account, s.Reason).
-		WithHint("restore it under a name that is free, with --as NAME; or stop its programs, and delete it first")
+		WithHint("restore it under a name that is free, with --as NAME; or stop its programs, and delete it first, which loses all that is newer than the backup")
 }
 
 // RestoreAccount writes the streams of one application account that the cluster lacks, or only the one named onlyStream. It
