@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -159,8 +160,12 @@ func cannotPurgeError(id queueID, info *jetstream.ConsumerInfo) error {
 	for _, topic := range q.Topics {
 		settings = append(settings, "--topic", topic)
 	}
-	return err.WithHint("unibusctl queue delete %s %s && unibusctl queue create %s %s --from now %s --max-deliver %d --ack-wait %s --max-pending %d",
-		id.room, id.name, id.room, id.name, settings, q.MaxDeliver, bus.BriefDuration(info.Config.AckWait), q.MaxAckPending)
+	maxDeliver := "unlimited"
+	if q.MaxDeliver > 0 {
+		maxDeliver = strconv.Itoa(q.MaxDeliver)
+	}
+	return err.WithHint("unibusctl queue delete %s %s && unibusctl queue create %s %s --from now %s --max-deliver %s --ack-wait %s --max-pending %d",
+		id.room, id.name, id.room, id.name, settings, maxDeliver, bus.BriefDuration(info.Config.AckWait), q.MaxAckPending)
 }
 
 // maxParallelInfos limits the requests that Consumers has in flight.
