@@ -23,7 +23,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "no node of c1 holds a lease: nobody new is admitted, nothing can be changed"
+              summary: "no node of c1 has a quorum: new logins and all changes are refused"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
       - {eval_time: 55s, alertname: UnibusNoNodeReady, exp_alerts: []}
       - eval_time: 75s
@@ -31,7 +31,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "no node of c1 may serve the API"
+              summary: "no node of c1 is ready to serve the API"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
   # Two machines die with their agents after two minutes, so their series end without a stale marker.
   - interval: 15s
@@ -219,7 +219,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n2, severity: warning}
             exp_annotations:
-              summary: "n2 may not serve: load balancers have turned away"
+              summary: "n2 is not ready, so load balancers send it no requests"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
   # A service that does not answer, and another job that is none of ours.
   - interval: 15s
@@ -257,7 +257,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, job: unibus-membership, severity: warning}
             exp_annotations:
-              summary: "c1 has fewer unibus-membership that are scraped than within the last six hours"
+              summary: "c1 has fewer unibus-membership targets than it had within the last six hours"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
   # All nodes are gone, with their series. One of two is not all.
   - interval: 15s
@@ -661,7 +661,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "The provider of company accounts has vouched for nobody for 1h 10m 0s: soon everybody who signs in with it is out"
+              summary: "The single sign-on provider has confirmed no user for 1h 10m 0s: soon everybody who signs in with it loses access"
               runbook_url: docs/operate/single-sign-on.md#when-people-are-out
   # A store that fills up, all accounts together.
   - interval: 15s
@@ -763,7 +763,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n2, severity: warning}
             exp_annotations:
-              summary: "authcallout of n2 cannot know who may connect, and leaves that to the others"
+              summary: "authcallout of n2 has no current list of users, and leaves logins to the other nodes"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
   # Connects that nobody answers: some are no alert, and neither are those over a limit.
   - interval: 15s
@@ -795,11 +795,11 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "authcallout of n1 left 12 connects unanswered within ten minutes"
+              summary: "authcallout of n1 left 12 logins unanswered within ten minutes"
               runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
           - exp_labels: {cluster: c1, node: n3, severity: warning}
             exp_annotations:
-              summary: "authcallout of n3 left 40 connects unanswered within ten minutes"
+              summary: "authcallout of n3 left 40 logins unanswered within ten minutes"
               runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
   # A program that its grant keeps out, at one node after the other. A burst at a full account and a lost quorum are not this alert.
   - interval: 15s
@@ -842,7 +842,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: warning}
             exp_annotations:
-              summary: "authcallout of n1 gets no list of connections from 1 servers: a change of access cannot be proven there"
+              summary: "authcallout of n1 gets no list of connections from 1 servers: a change of access cannot be confirmed there"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 30s, alertname: UnibusClosingUnproven, exp_alerts: []}
       - eval_time: 1m
@@ -850,7 +850,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "2 connections that must be closed may be alive, says authcallout of n1"
+              summary: "2 connections that have lost their access may still be open, says authcallout of n1"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 15s, alertname: UnibusChangeUnproven, exp_alerts: []}
       - eval_time: 1m
@@ -858,7 +858,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n2, job: unibus-membership, why: server, severity: warning}
             exp_annotations:
-              summary: "changes of access through n2 were committed and not proven (server)"
+              summary: "changes of access through n2 were saved, but not confirmed on every node (server)"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 24m, alertname: UnibusChangeUnproven, exp_alerts: []}
   # A user, or a thief, replaces a key.
@@ -875,7 +875,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "users of c1 have replaced their own keys, and so does a thief: ask them"
+              summary: "users of c1 have replaced their own keys; a thief would do the same, so ask them"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 70m, alertname: UnibusKeysReplaced, exp_alerts: []}
   # A machine's login token is in its last week, and is then replaced.
@@ -941,7 +941,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "clients of one user push each other out: unibusctl audit list --action connect.crowded says whose"
+              summary: "clients of one user exceed its connection limit, and disconnect each other: unibusctl audit list --action connect.crowded says whose"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
   # A sweep that finds something: as a rise, in a process that begins with it, and never again for what is old.
   - interval: 15s
@@ -988,15 +988,15 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-authcallout of n1 are missing in the audit"
+              summary: "entries of unibus-authcallout of n1 are missing in the audit log"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n1, job: unibus-membership, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-membership of n1 are missing in the audit"
+              summary: "entries of unibus-membership of n1 are missing in the audit log"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n2, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-authcallout of n2 are missing in the audit"
+              summary: "entries of unibus-authcallout of n2 are missing in the audit log"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 80m, alertname: UnibusAuditIncomplete, exp_alerts: []}
   # An audit that was filled too fast.
@@ -1015,7 +1015,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, stream: UNIBUS_ACCESS, severity: critical}
             exp_annotations:
-              summary: "UNIBUS_ACCESS does not go as far back as it must"
+              summary: "UNIBUS_ACCESS has dropped entries before the end of their retention"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A record that cannot be read.
   - interval: 15s
@@ -1031,7 +1031,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: warning}
             exp_annotations:
-              summary: "1 records cannot be read, says unibus-authcallout of n1; each denies its own key"
+              summary: "1 records cannot be read, says unibus-authcallout of n1; each denies the access that it would give"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Requests that come twice, over all nodes; five are no alert.
   - interval: 15s
@@ -1049,7 +1049,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "signed requests to c1 come more than once: a faulty proxy repeats them, or somebody does"
+              summary: "signed requests to c1 arrive more than once: a faulty proxy or an attacker replays them"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 20m, alertname: UnibusReplayedRequests, exp_alerts: []}
   # A room that is not stored; one message that fails among many is no alert.
@@ -1108,7 +1108,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, peer: n3, severity: critical}
             exp_annotations:
-              summary: "a disk, a clock or the store of n3 does harm: unibusctl cluster status says what it is and what to do"
+              summary: "the disk, the clock or the JetStream store of n3 is faulty: unibusctl status says which, and what to do"
               runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
       - {eval_time: 20m, alertname: UnibusNodeFaulty, exp_alerts: []}
       - {eval_time: 5m, alertname: UnibusNodeAtRisk, exp_alerts: []}
@@ -1195,7 +1195,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "no machine works on 2 forwards of c1: unibusctl room forwarders"
+              summary: "no worker is active for 2 forwarders of c1: unibusctl room forwarders"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
       - {eval_time: 3m, alertname: UnibusForwardStuck, exp_alerts: []}
       - eval_time: 5m
@@ -1203,7 +1203,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "the target of 1 forwards of c1 refuses: unibusctl room forwarders"
+              summary: "the target of 1 forwarders of c1 refuses messages: unibusctl room forwarders"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
   # A job waits for 20 minutes, while n2 is down. Then retention removes it.
   - interval: 1m

@@ -25,7 +25,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no node of {{ $labels.cluster }} holds a lease: nobody new is admitted, nothing can be changed"
+          summary: "no node of {{ $labels.cluster }} has a quorum: new logins and all changes are refused"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
       - alert: UnibusNoNodeReady
@@ -34,7 +34,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no node of {{ $labels.cluster }} may serve the API"
+          summary: "no node of {{ $labels.cluster }} is ready to serve the API"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
   - name: unibus-nodes
@@ -76,7 +76,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }} has fewer {{ $labels.job }} that are scraped than within the last six hours"
+          summary: "{{ $labels.cluster }} has fewer {{ $labels.job }} targets than it had within the last six hours"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusNotReady
@@ -85,7 +85,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.node }} may not serve: load balancers have turned away"
+          summary: "{{ $labels.node }} is not ready, so load balancers send it no requests"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       # By the word of any node that hears it: a faulty one may not be scraped.
@@ -95,7 +95,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "a disk, a clock or the store of {{ $labels.peer }} does harm: unibusctl cluster status says what it is and what to do"
+          summary: "the disk, the clock or the JetStream store of {{ $labels.peer }} is faulty: unibusctl status says which, and what to do"
           runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
 
       # No delay: the node has confirmed the finding, and keeps it until an operator has repaired it.
@@ -435,7 +435,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} cannot know who may connect, and leaves that to the others"
+          summary: "authcallout of {{ $labels.node }} has no current list of users, and leaves logins to the other nodes"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
       # A service without a lease takes no request, and counts only the logins that it closes.
@@ -450,7 +450,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} left {{ $value | humanize }} connects unanswered within ten minutes"
+          summary: "authcallout of {{ $labels.node }} left {{ $value | humanize }} logins unanswered within ten minutes"
           runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
       # A program that is kept out tries again every few seconds. A burst, as after a crash, ends by itself.
@@ -481,7 +481,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} gets no list of connections from {{ $value }} servers: a change of access cannot be proven there"
+          summary: "authcallout of {{ $labels.node }} gets no list of connections from {{ $value }} servers: a change of access cannot be confirmed there"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusClosingUnproven
@@ -490,7 +490,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} connections that must be closed may be alive, says authcallout of {{ $labels.node }}"
+          summary: "{{ $value }} connections that have lost their access may still be open, says authcallout of {{ $labels.node }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusChangeUnproven
@@ -500,7 +500,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "changes of access through {{ $labels.node }} were committed and not proven ({{ $labels.why }})"
+          summary: "changes of access through {{ $labels.node }} were saved, but not confirmed on every node ({{ $labels.why }})"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusSweepFindings
@@ -522,7 +522,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "entries of {{ $labels.job }} of {{ $labels.node }} are missing in the audit"
+          summary: "entries of {{ $labels.job }} of {{ $labels.node }} are missing in the audit log"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Somebody has filled it in less time than its entries are kept.
@@ -532,7 +532,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.stream }} does not go as far back as it must"
+          summary: "{{ $labels.stream }} has dropped entries before the end of their retention"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusBrokenRecords
@@ -541,7 +541,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} records cannot be read, says {{ $labels.job }} of {{ $labels.node }}; each denies its own key"
+          summary: "{{ $value }} records cannot be read, says {{ $labels.job }} of {{ $labels.node }}; each denies the access that it would give"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # A client that connects again after it was pushed out pushes out the next one.
@@ -552,7 +552,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "clients of one user push each other out: unibusctl audit list --action connect.crowded says whose"
+          summary: "clients of one user exceed its connection limit, and disconnect each other: unibusctl audit list --action connect.crowded says whose"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusKeysReplaced
@@ -562,7 +562,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "users of {{ $labels.cluster }} have replaced their own keys, and so does a thief: ask them"
+          summary: "users of {{ $labels.cluster }} have replaced their own keys; a thief would do the same, so ask them"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusLoginTokenExpiring
@@ -594,7 +594,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The provider of company accounts has vouched for nobody for {{ $value | humanizeDuration }}: soon everybody who signs in with it is out"
+          summary: "The single sign-on provider has confirmed no user for {{ $value | humanizeDuration }}: soon everybody who signs in with it loses access"
           runbook_url: docs/operate/single-sign-on.md#when-people-are-out
 
       - alert: UnibusReplayedRequests
@@ -604,7 +604,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "signed requests to {{ $labels.cluster }} come more than once: a faulty proxy repeats them, or somebody does"
+          summary: "signed requests to {{ $labels.cluster }} arrive more than once: a faulty proxy or an attacker replays them"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
   - name: unibus-rooms
@@ -642,7 +642,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no machine works on {{ $value }} forwards of {{ $labels.cluster }}: unibusctl room forwarders"
+          summary: "no worker is active for {{ $value }} forwarders of {{ $labels.cluster }}: unibusctl room forwarders"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
       - alert: UnibusForwardStuck
@@ -651,7 +651,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the target of {{ $value }} forwards of {{ $labels.cluster }} refuses: unibusctl room forwarders"
+          summary: "the target of {{ $value }} forwarders of {{ $labels.cluster }} refuses messages: unibusctl room forwarders"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
   - name: unibus-queues
