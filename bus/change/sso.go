@@ -153,6 +153,9 @@ func withAccount(state access.State, k bus.UserKey, pending *bus.Account) bus.Us
 	return u
 }
 
+// reconcileRoom makes the one change that user k's SSO groups call for in room id; pending and reduce are as for reconcileRooms. Each
+// attempt works the change out again from the current state, so that it never writes what a newer token or provider has withdrawn. A
+// new membership beyond the user's limits is logged and skipped. With reduce, it also closes the connections that have the old rights.
 func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
 	_, err := w.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		_, cond := a.beginMembershipWrite(ctx, id, k)

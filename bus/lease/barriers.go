@@ -69,7 +69,7 @@ func (c leaseClaim) MarshalText() ([]byte, error) {
 func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
 	f := strings.Fields(string(line))
 	if len(f) < 3 || len(f) > 4 {
-		return fmt.Errorf("claim %.100q", line)
+		return fmt.Errorf("invalid lease claim %.100q: want 3 or 4 fields", line)
 	}
 	*c = leaseClaim{Instance: f[0], Boot: f[1]}
 	if c.Lease, err = time.ParseDuration(f[2]); err != nil || len(f) == 3 {

@@ -390,7 +390,7 @@ func exportUsers(f *File, s State) {
 			Key: u.SignPub.NKey(), Role: omitDefault(u.Role, bus.Member),
 			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt), DefaultAccount: u.DefaultAccount,
 		}
-		if u.Budget > 1 {
+		if !hasDefaultQuota(u) {
 			entry.Budget = &u.Budget
 		}
 		if u.Machine {

@@ -29,13 +29,16 @@ func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bo
 	})
 }
 
+// hasDefaultQuota reports whether a user's quota is not multiplied. A Budget of 0 counts as 1.
+func hasDefaultQuota(u bus.UserInfo) bool { return u.Budget <= 1 }
+
 // hostsToOmit returns the hosts that export leaves out: those that have nothing beyond their invite.
 func (s State) hostsToOmit() map[bus.UserKey]bool {
 	invites := s.hostInvites()
 	hosts := map[bus.UserKey]bus.UserInfo{}
 	omit := map[bus.UserKey]bool{}
 	for _, u := range s.Users {
-		if u.Kind().IsHost() && u.Budget <= 1 {
+		if u.Kind().IsHost() && hasDefaultQuota(u) {
 			hosts[u.SignPub] = u
 			omit[u.SignPub] = true
 		}

@@ -33,7 +33,7 @@ type pipeLine struct {
 // parsePipeLine parses one JSON line of a pipe's input, and stores the message that it describes in o.
 func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err error) {
 	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
-		return in, err
+		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine) // released words: a pipe prints them
 	}
 	problem := ""
 	isRequest := in.Responses != nil

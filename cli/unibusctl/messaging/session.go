@@ -264,6 +264,8 @@ type linePublisher struct {
 	room     *client.Room
 	inFlight []*client.PublishFuture
 	sent     int
+
+	lineNumber int // of the line of stdin that was read last
 }
 
 func (p *linePublisher) run(ctx context.Context) error {
@@ -309,6 +311,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 
 // send publishes one line of stdin as a message. It skips blank lines.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
+	p.lineNumber++
 	o := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
 	err := line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
@@ -348,7 +351,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 // whichever room it names.
 func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 	o := client.OutgoingMessage{Topic: p.Topic}
-	room, err := parseOutgoing(line, &o)
+	room, err := parseOutgoing(line, p.lineNumber, &o)
 	switch {
 	case err != nil && isExported(line):
 		o, err = parseExported(line)

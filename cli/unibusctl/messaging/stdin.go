@@ -125,12 +125,14 @@ func (n *nonNull[T]) UnmarshalJSON(b []byte) error {
 var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
 	WithHint(`{"room":"ops","text":"disk full"}, or "text":"" for an empty message`)
 
+const exampleLine = `{"room":"ops","topic":"log.n1","text":"disk full"}`
+
 // parseOutgoing parses one JSON input line into o, and returns the room that the line names, if any. o.Data is nil if the line
 // has neither text nor data. Such a line must at least name a topic; programs use `room pipe` to send signals without content.
-func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
+func parseOutgoing(line string, number int, o *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
 	if err := decodeOutgoing(line, &in, &in); err != nil {
-		return in.Room, err
+		return in.Room, bus.E(bus.Invalid, "stdin line %d is not a valid JSON message: %w", number, err).WithHint(exampleLine)
 	}
 	return in.Room, in.copyTo(o)
 }
@@ -152,10 +154,7 @@ func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	case in.Text.present && in.Data.present && in.Text.value != string(in.Data.value):
 		err = errors.New("text and data differ")
 	}
-	if err != nil {
-		return bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
-	}
-	return nil
+	return err
 }
 
 // copyTo copies the fields that are present in the input line to o.

@@ -97,7 +97,7 @@ func TestParseOutgoing(t *testing.T) {
 		``:                                                   "",
 	} {
 		var o client.OutgoingMessage
-		room, err := parseOutgoing(line, &o)
+		room, err := parseOutgoing(line, 1, &o)
 		if got := fmt.Sprintf("%s %s %s", room, o.Topic, o.Data); (err == nil && got != want) || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", line, got, err)
 		}
@@ -109,12 +109,15 @@ func TestParseOutgoing(t *testing.T) {
 
 // The example in the hint is itself a line that room pipe accepts.
 func TestParseOutgoingHintIsValidInput(t *testing.T) {
-	_, err := parseOutgoing("hi", new(client.OutgoingMessage))
+	_, err := parseOutgoing("hi", 12, new(client.OutgoingMessage))
+	if err == nil || !strings.HasPrefix(err.Error(), "stdin line 12 is not a valid JSON message: ") {
+		t.Error(err)
+	}
 	var e *bus.Error
 	if e, _ = err.(*bus.Error); e == nil || !json.Valid([]byte(e.Hint)) { //nolint:errorlint // as outgoing makes it
 		t.Fatal(err)
 	}
-	if room, err := parseOutgoing(e.Hint, new(client.OutgoingMessage)); err != nil || room == "" {
+	if room, err := parseOutgoing(e.Hint, 1, new(client.OutgoingMessage)); err != nil || room == "" {
 		t.Errorf("%s: room %q, %v", e.Hint, room, err)
 	}
 }

@@ -47,7 +47,7 @@ func (c *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error
 		return bus.E(bus.Unauthenticated, "the nonce was used before")
 	}
 	if len(c.current) >= c.capacity {
-		return bus.E(bus.Conflict, "this node remembers too many nonces")
+		return bus.E(bus.Conflict, "this node's replay cache is full")
 	}
 	c.current[id] = struct{}{}
 	return nil

@@ -206,7 +206,7 @@ func (r *reader) isOn(v value) bool {
 	return word == "enable"
 }
 
-// note records a setting that has no field, unless it is switched off.
+// note records a setting that Installation does not model, so that the plan can report it. It skips one that is switched off.
 func (r *reader) note(v value, name, account string) {
 	if v.raw != false {
 		r.Settings = append(r.Settings, Setting{Name: name, At: v.at(), Account: account})

@@ -38,12 +38,12 @@ func (v *verdict) Error() string { return v.why }
 
 type job struct {
 	pair
-	run            *run
-	step           step
-	result         Result
-	isOnlyName     bool              // unibus lists the stream, but no server has it
-	hasEarlyReader bool              // a mirror or source of it is copied at the same time
-	originEnds     map[string]uint64 // the last sequences of its origins in the old account
+	run                    *run
+	step                   step
+	result                 Result
+	isListedWithoutReplica bool              // unibus lists the stream, but no server has it
+	hasEarlyReader         bool              // a mirror or source of it is copied at the same time
+	originEnds             map[string]uint64 // the last sequences of its origins in the old account
 
 	// These fields are set anew by each attempt.
 	writer           *streamio.Writer
@@ -235,7 +235,7 @@ func (j *job) transfer(ctx context.Context) error {
 	if err := j.placeShared(ctx); err != nil && !errors.Is(err, errOriginMissing) { // placeRemaining reports that
 		return err
 	}
-	j.isOnlyName = true // from now on unibus may list the stream, even if the upload fails
+	j.isListedWithoutReplica = true // from now on unibus may list the stream, even if the upload fails
 	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, r, add) }); err != nil {
 		return err
 	}
@@ -340,7 +340,7 @@ func (j *job) recordCopy(ctx context.Context) error {
 		return err
 	}
 	j.here = here
-	j.isOnlyName = false
+	j.isListedWithoutReplica = false
 	if j.run.Final {
 		if err := j.checkOldUnused(ctx); err != nil {
 			return err
@@ -376,7 +376,7 @@ func (j *job) compareRest(messages, sent uint64) error {
 // removeEarlier deletes what unibus has under the stream's name. It checks the stream once more, because much time may
 // have passed since the plan.
 func (j *job) removeEarlier(ctx context.Context) error {
-	if j.here == nil && !j.isOnlyName {
+	if j.here == nil && !j.isListedWithoutReplica {
 		return nil
 	}
 	names, err := j.run.New.StreamNames(ctx)
@@ -395,7 +395,7 @@ func (j *job) removeEarlier(ctx context.Context) error {
 		}
 	}
 	j.pair = pair{old: j.old}
-	j.isOnlyName = false
+	j.isListedWithoutReplica = false
 	return j.run.Ledger.remove(j.name())
 }
 

@@ -125,7 +125,7 @@ func (r *run) plan(ctx context.Context) error {
 		}
 		if k, exists := slices.BinarySearch(hereNames, name); exists {
 			j.here = here[k]
-			j.isOnlyName = here[k] == nil
+			j.isListedWithoutReplica = here[k] == nil
 			if hereErrs[k] != nil {
 				j.fail(fmt.Errorf("it exists in unibus, and does not answer: %w", hereErrs[k]))
 				return

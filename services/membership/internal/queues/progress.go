@@ -116,7 +116,7 @@ func (q *queueProgress) apply(r jobReport, now time.Time) {
 
 func (q *queueProgress) isFinished(seq uint64) bool { return q.claimed.has(seq) || q.finished.has(seq) }
 
-// claims returns the jobs that are reported as finished so far. Pass them to observe, with an info that was requested afterwards.
+// claims returns the jobs that are reported as finished so far. Call claims before fetching ConsumerInfo, and pass both to observe.
 func (p *progress) claims(id queueID) seqSet {
 	p.mu.Lock()
 	defer p.mu.Unlock()
