@@ -239,7 +239,7 @@ func (l *Live) recordAttempt(ctx context.Context, e bus.AuditEntry) error {
 		return nil
 	}
 	refusal := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
-		WithHint("unibusctl cluster status; if all nodes serve: unibusctl --direct cluster check")
+		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
 	refusal.Err = errors.Join(ErrUnrecorded, err)
 	return refusal
 }

@@ -332,7 +332,7 @@ func (r *Restore) verifyDigest(ctx context.Context) error {
 	if extent.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
 		return bus.E(bus.Internal, "room %s was restored, but differs from the backup: %d messages up to %d, not %d up to %d",
 			r.room, extent.Messages, extent.LastSeq, r.extent.Messages,
-			r.extent.LastSeq).WithHint("keep the backup; unibusctl cluster check")
+			r.extent.LastSeq).WithHint("keep the backup; unibusctl status")
 	}
 	return nil
 }

@@ -99,7 +99,7 @@ func warnAboutAccount(a *app, i bus.AppAccountInfo) {
 		a.Infof("WARNING: no server has the account %s. Its grants count again if it is declared; to list them: %s",
 			i.Name, bus.Command("unibusctl account show %s", i.Name))
 	case len(i.MissingOn) > 0:
-		a.Infof("WARNING: account %s is missing on %s: unibusctl cluster rollout reload --yes", i.Name, strings.Join(i.MissingOn, " and "))
+		a.Infof("WARNING: account %s is missing on %s: %s", i.Name, strings.Join(i.MissingOn, " and "), applyHint(a))
 	}
 	if i.Reservations != nil {
 		warnAboutHeadroom(a, i.Name, "disk", i.Reservations.Disk, i.Limits.Disk)

@@ -31,8 +31,8 @@ func warnAboutShares(a *app, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 	isShown := map[string]bool{} // two shares can have the same warning
 	for _, s := range shares {
 		if len(s.MissingOn) > 0 {
-			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes: unibusctl cluster rollout reload --yes",
-				s.AppShare, strings.Join(s.MissingOn, " and "))
+			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes: %s",
+				s.AppShare, strings.Join(s.MissingOn, " and "), applyHint(a))
 		}
 		for _, warning := range s.Warnings {
 			if !isShown[warning] {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 
@@ -78,6 +79,9 @@ func applyCommand(a *app) *cli.Command {
 				return func(token string) string { return formatJoinCommand(a, token, pin) }, err
 			}
 			f, err := readAccessFiles(a, files)
+			if err != nil && slices.ContainsFunc(files, isClusterFile) {
+				return suggestInstead(err, "apply is for users and rooms, and cluster apply for nodes.env and nats.conf", applyHint(a))
+			}
 			if err != nil {
 				return err
 			}
@@ -104,6 +108,10 @@ func applyCommand(a *app) *cli.Command {
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
 	}
+}
+
+func isClusterFile(name string) bool {
+	return filepath.Ext(name) == ".env" || filepath.Ext(name) == ".conf"
 }
 
 // isStrayNumber reports whether an argument is a number, and no file has that name.

@@ -46,7 +46,7 @@ func auditBackup(ctx context.Context, a *app, live *admin.Live, summary backup.S
 	if !isMembershipKey {
 		live.Config.Audit.RecordAsync(entry)
 	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
-		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, render and deploy the configuration: %v", err)
+		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, run unibusctl cluster apply: %v", err)
 	}
 }
 

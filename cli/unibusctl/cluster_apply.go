@@ -183,7 +183,7 @@ func carryOutPlan(ctx context.Context, a *app, o applyOptions, run *rollout.Appl
 		return &term.OutcomeError{Err: err}
 	}
 	if behind := run.Plan.Behind(); len(behind) > 0 {
-		a.WarnAlways("%s is behind. When it is back: unibusctl cluster apply", strings.Join(behind, " and "))
+		a.WarnAlways("%s is behind, and lacks this change. When it is back: unibusctl cluster apply", strings.Join(behind, " and "))
 	}
 	if run.AwaitsFinish() {
 		a.Infof("The upgrade is not finished, so you can still go back. To finish it: unibusctl cluster rollout finish")

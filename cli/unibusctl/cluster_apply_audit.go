@@ -68,7 +68,7 @@ func (l *changeLog) recordAttempts(ctx context.Context, changes []string) error 
 // recordOutcomes only warns if it fails, because the changes are made. result is one of bus.AuditResults.
 func (l *changeLog) recordOutcomes(ctx context.Context, changes []string, result string) {
 	if err := l.write(context.WithoutCancel(ctx), bus.AuditEntry{Kind: bus.AuditOutcome, Result: result}, changes); err != nil {
-		l.WarnAlways("the audit log lacks the outcome of this change: %v", err)
+		l.WarnAlways("the outcome of this change could not be written to the audit log: %v", err)
 	}
 }
 
@@ -107,7 +107,7 @@ func (l *changeLog) write(ctx context.Context, entry bus.AuditEntry, changes []s
 func auditChanges(ctx context.Context, a *app, f clusterFiles, action string, changes ...string) {
 	inv, _, err := f.ReadFiles()
 	if err != nil {
-		a.WarnAlways("the audit log lacks this change: %v", err)
+		a.WarnAlways("this change could not be written to the audit log: %v", err)
 		return
 	}
 	log := changeLog{app: a, reach: f.reach(a, inv), action: action}

@@ -52,7 +52,7 @@ func runClusterConvert(ctx context.Context, a *app, busSeed string) error {
 	if busSeed, err = findBusSeed(busSeed, a.settings.opsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
-	if err := a.Confirm("convert the data? Only a copy of them, made before, leads back"); err != nil {
+	if err := a.Confirm("convert the data? The only way back is a copy made beforehand"); err != nil {
 		return err
 	}
 	rooms, err := dialMembership(a, busSeed)(ctx)

@@ -58,7 +58,7 @@ func runClusterFetch(ctx context.Context, a *app, o clusterFetchOptions) error {
 	}
 	if record == nil {
 		return bus.E(bus.NotFound, "the nodes have no record yet of what was applied").
-			WithHint("whoever has the newest files makes the first one: unibusctl cluster apply")
+			WithHint("the operator with the newest files creates it with: unibusctl cluster apply")
 	}
 	recorded, err := nodes.ParseInventory("the recorded inventory", []byte(record.Inventory))
 	if err != nil {

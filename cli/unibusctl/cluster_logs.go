@@ -114,7 +114,7 @@ func readHandles(ctx context.Context, a *app, wanted string) (map[string]bus.Han
 	case err != nil && notHandle == nil:
 		return nil, err
 	case err != nil:
-		a.Infof("WARNING: keys stand in place of handles: %v", err)
+		a.Infof("WARNING: cannot look up the handles, so users are shown by their keys: %v", err)
 	case notHandle == nil && !isKnown:
 		return nil, bus.E(bus.NotFound, "no user %s", wanted).WithHint("unibusctl user list")
 	}
@@ -188,7 +188,7 @@ func describeLogEntry(e serverlog.Entry) string {
 	case e.Kind == serverlog.SubscriptionLimit:
 		return "has reached the limit of subscriptions of a connection"
 	case e.Kind == serverlog.TLSFailure:
-		return term.OneLine("TLS failed from " + e.Address + ": has it the right CA?")
+		return term.OneLine("TLS failed from " + e.Address + ": does the client have the right CA?")
 	case e.Kind == serverlog.Publish:
 		return term.OneLine("may not publish to " + e.Subject)
 	case e.Kind == serverlog.Reply:

@@ -14,7 +14,7 @@ func TestStatusRemindsOfAnUnfinishedUpgrade(t *testing.T) {
 		want   string
 	}{
 		"unfinished":       {&bus.Cluster{Level: 8, NewestLevel: 9}, "unibusctl cluster rollout finish"},
-		"under way":        {&bus.Cluster{Level: 8, NewestLevel: 9, Older: []string{"membership-n2"}}, "unibusctl cluster rollout upgrade"},
+		"under way":        {&bus.Cluster{Level: 8, NewestLevel: 9, Older: []string{"membership-n2"}}, "unibusctl cluster apply --programs"},
 		"finished":         {&bus.Cluster{Level: 9, NewestLevel: 9}, ""},
 		"an older release": {&bus.Cluster{}, ""},
 		"no report":        {nil, ""},

@@ -25,7 +25,8 @@ func configCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "config", Usage: "make and check the configuration of the nodes",
 		Description: "Keys are made once, on the machine that administers the cluster; each node's configuration is\n" +
-			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n\n" +
+			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n" +
+			"cluster init and cluster apply do that for you. To change a setting, edit nodes.env or nats.conf, and apply it.\n\n" +
 			"   unibusctl config init --dir secrets\n" +
 			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
 		Subcommands: []*cli.Command{
@@ -241,7 +242,7 @@ func configCheckCommand(a *app) *cli.Command {
 			s := findings.Worst()
 			if !a.JSON {
 				for _, f := range findings {
-					a.Printf("%s", f.String())
+					a.Reportf("%s", f.String())
 				}
 			}
 			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
@@ -379,9 +380,17 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	}
 	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
 	if a.Yes {
-		a.Infof("Next: unibusctl cluster apply; or %s. Then go on with the next stage, if one is left", next)
+		a.Infof("Next: unibusctl cluster apply. Then go on with the next stage, if one is left")
 	} else {
 		a.Infof("Nothing was changed. Next: the same with --yes")
+	}
+	if a.IsPretty() {
+		return showList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
+			if a.Yes || s.AlreadyAtStage {
+				return table.Row{s.Secret, stage, "done in this directory"}
+			}
+			return table.Row{s.Secret, stage, "planned"}
+		})
 	}
 	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
 		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {

@@ -264,12 +264,12 @@ func TestRenderRejectsInvalidInput(t *testing.T) {
 		want   []string
 	}{
 		"unknown node":    {node: "n9", want: []string{`"n9"`, "n1, n2, n3"}},
-		"no secrets":      {breaks: func(l *configFixture) { l.remove("secrets") }, want: []string{"is missing", "config init"}},
+		"no secrets":      {breaks: func(l *configFixture) { l.remove("secrets") }, want: []string{"is missing", "cluster init", "recovery use"}},
 		"a lost seed":     {breaks: func(l *configFixture) { l.remove("secrets/xkey.nk") }, want: []string{"xkey.nk is missing"}},
 		"swapped seeds":   {breaks: func(l *configFixture) { l.write("secrets/issuer.nk", l.read("secrets/ops.nk")) }, want: []string{"issuer.nk", "SA..."}},
 		"a weak password": {breaks: func(l *configFixture) { l.write("secrets/route.pass", "geheim\n") }, want: []string{"route.pass", "32"}},
 		"an open seed":    {breaks: func(l *configFixture) { l.chmod("secrets/issuer.nk", 0o644) }, want: []string{"issuer.nk", "0644"}},
-		"no authority":    {breaks: func(l *configFixture) { l.remove("pki/client-ca.crt") }, want: []string{"client-ca.crt is missing", "pki init"}},
+		"no authority":    {breaks: func(l *configFixture) { l.remove("pki/client-ca.crt") }, want: []string{"client-ca.crt is missing", "cluster init", "recovery use"}},
 		"no certificate":  {breaks: func(l *configFixture) { l.remove("pki/n1/route.crt") }, want: []string{"route.crt", "pki issue"}},
 		"two nodes": {breaks: func(l *configFixture) {
 			l.write("nodes.env", threeNodeInventory[:strings.Index(threeNodeInventory, "NODE_3")])

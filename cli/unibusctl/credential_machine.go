@@ -219,7 +219,7 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b backend) error {
 			return bus.E(bus.NotFound, "no server has the account %s", name).WithHint("unibusctl account list")
 		case len(list.Accounts[i].MissingOn) > 0 && !m.hasGrant(ctx, b, name):
 			return bus.E(bus.Conflict, "account %s has not reached %s yet", name, strings.Join(list.Accounts[i].MissingOn, " and ")).
-				WithHint("unibusctl cluster rollout reload --yes")
+				WithHint("unibusctl cluster apply")
 		}
 	}
 	return nil

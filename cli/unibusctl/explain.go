@@ -82,6 +82,8 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 		return with("it deletes one message at a time, and queue discard gives up several dead letters", "unibusctl queue discard --help")
 	case command == "apply" && lacks("FILE"):
 		return with("apply is for users and rooms, and cluster apply for nodes.env", "unibusctl cluster apply --help, or unibusctl apply --help")
+	case command == "account revoke" && lacks("USER") && len(a.Args) == 1:
+		return with("account revoke ends a user's access, and account remove the account", bus.Command("unibusctl account remove %s", a.Args[0]))
 	case command == "room add" && lacks("USER"):
 		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
 	case command == "room get" && lacks("NAME"):
@@ -96,6 +98,14 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 		return with("user add registers an existing key; with an invite, the user makes their own", "unibusctl invite create --help")
 	}
 	return err
+}
+
+// suggestInstead adds to err that another command is for the file which the user has named. The exit code stays the same.
+func suggestInstead(err error, why, command string) error {
+	if usage := new(term.UsageError); errors.As(err, &usage) {
+		return &term.UsageError{Problem: usage.Problem + "; " + why, Next: command}
+	}
+	return bus.E(bus.CodeOf(err), "%w; %s", err, why).WithHint("%s", bus.ShellLiteral(command))
 }
 
 func isTopic(s string) bool {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -168,6 +169,27 @@ func TestGuessedCommandsRun(t *testing.T) {
 	}
 }
 
+// apply and import name the command for a file that is not theirs, whether or not it exists.
+func TestFilesOfOtherCommandsGetAHint(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for name, text := range map[string]string{"nodes.env": "UNIBUS_CLUSTER=unibus\n", "nats-server.conf": "port: 4222\n"} {
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for line, want := range map[string]string{
+		"apply nodes.env":         "Try: unibusctl cluster apply\n",
+		"apply nats.conf --yes":   "Try: unibusctl cluster apply\n",
+		"import nats-server.conf": "Try: unibusctl migrate plan nats-server.conf\n",
+		"import missing.conf":     "Try: unibusctl migrate plan missing.conf\n",
+	} {
+		a, _, errw := testApp()
+		if code := a.run(t.Context(), strings.Fields(line)); code != term.ExitFailed || !strings.HasSuffix(errw.String(), want) {
+			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
+		}
+	}
+}
+
 // A guess that would do something else than the user means runs nothing, and gets a hint.
 func TestWrongGuessesGetAHint(t *testing.T) {
 	for line, want := range map[string]string{
@@ -176,6 +198,17 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"node drain n1":            "Try: unibusctl help maintenance",
 		"config show":              "Try: unibusctl cluster fetch",
 		"apply":                    "Try: unibusctl cluster apply",
+		"apply --config k0s.yaml":  "Try: unibusctl cluster apply",
+		"import a.conf --yes":      "Try: unibusctl migrate plan a.conf",
+		"node remove n3":           "Try: unibusctl cluster replace",
+		"cluster upgrade":          "cluster apply --programs",
+		"reload":                   "Try: unibusctl cluster apply",
+		"server report jetstream":  "Try: unibusctl status",
+		"server raft step-down":    "Try: unibusctl cluster balance",
+		"describe node n1":         "Try: unibusctl status",
+		"add_vhost shop":           "Try: unibusctl account",
+		"account rm shop":          "Try: unibusctl account remove shop",
+		"reset":                    "Try: unibusctl help uninstall",
 		"oncall":                   "Try: unibusctl help pager",
 		"stream add ORDERS":        "Try: unibusctl account context --help",
 		"user create --pub x":      "Try: unibusctl account grant --help",

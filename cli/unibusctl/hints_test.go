@@ -127,3 +127,88 @@ func TestMessagesNameRealFlags(t *testing.T) {
 		}
 	})
 }
+
+// supersededPattern matches the building blocks, and the commands whose job a newer one does. cluster rollout restart and finish, and
+// cluster check --deep, have no successor.
+var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status)|rollout (?:upgrade|reload)|` +
+	`cluster (?:reload|gate|wait|convert|check(?: --deep)?)|config init|pki (?:init|issue)|local (?:account|share)|kv-replicas)\b`)
+
+// supersededExceptions lists the files whose messages may name such commands, and why.
+var supersededExceptions = []struct{ commands, files, why string }{
+	{
+		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload, cluster convert",
+		"config.go pki.go deploy/plan.go rollout/rollout.go rollout/reload.go cluster_convert.go",
+		"a building block names its own input or next step",
+	},
+	{"deploy stage", "cluster_apply.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
+	{"deploy stage, deploy start", "cluster_init.go", "it continues an installation that was begun by hand"},
+	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},
+	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
+	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
+	{"pki init", "pki/rotate.go", "it names the cause, not the remedy"},
+	{"cluster convert", "bus/stream/level.go", "nothing else opens such data"},
+	{"cluster check", "bus/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
+	{
+		"cluster wait",
+		"bus/rescue/repair.go bus/stream/find.go backup/restore.go cluster_convert.go cluster_repair.go config.go deploy/units.go local.go " +
+			"nodes/health.go rollout/gate_empty_start.go rollout/refill_interest.go view_cluster.go",
+		"the remedy is to wait, and status --watch never ends",
+	},
+	{"local account", "backup/account_limits.go", "a restored local cluster is often not that of the profile"},
+	{
+		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
+		"cluster.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
+		"released output into a pipe or JSON has these words",
+	},
+	{"deploy plan", "local/hint.go", "it replaces that hint"},
+	{"kv-replicas", "settings.go", "it defines the flag"},
+}
+
+// A message names the newest command that does the job.
+func TestHintsNameTheNewestCommand(t *testing.T) {
+	isUsed := make([]bool, len(supersededExceptions))
+	forEachMessage(t, func(where, text string) {
+		file, _, _ := strings.Cut(strings.TrimPrefix(filepath.ToSlash(where), "../../"), ":")
+		for _, command := range supersededPattern.FindAllString(text, -1) {
+			isExcepted := command == "cluster check --deep"
+			for i, e := range supersededExceptions {
+				if slices.Contains(strings.Split(e.commands, ", "), command) && slices.Contains(strings.Fields(e.files), file) {
+					isUsed[i] = true
+					isExcepted = true
+				}
+			}
+			if !isExcepted {
+				t.Errorf("%s names %s: name the newest command, or add an exception: %s", where, command, text)
+			}
+		}
+	})
+	if i := slices.Index(isUsed, false); i >= 0 {
+		t.Errorf("this exception is no longer needed: %v", supersededExceptions[i])
+	}
+}
+
+// Only the help of a building block names superseded commands.
+func TestEverydayHelpNamesTheNewestCommand(t *testing.T) {
+	isBuildingBlock := func(command string) bool {
+		for parent, groups := range commandGroups() {
+			for _, g := range groups {
+				isBelow := func(name string) bool { return strings.HasPrefix(command+" ", strings.TrimSpace(parent+" "+name)+" ") }
+				if g.Title == "Building blocks" && slices.ContainsFunc(g.Commands, isBelow) {
+					return true
+				}
+			}
+		}
+		return false
+	}
+	for name, screen := range helpScreens(t) {
+		if name == "help --all" || isBuildingBlock(name) {
+			continue
+		}
+		for _, command := range supersededPattern.FindAllString(strings.Join(strings.Fields(screen), " "), -1) {
+			if command != name && command != "cluster check --deep" {
+				t.Errorf("%s --help names %s", name, command)
+			}
+		}
+	}
+}

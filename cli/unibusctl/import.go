@@ -52,8 +52,8 @@ func importCommand(a *app) *cli.Command {
 			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil && filepath.Ext(o.File) == ".conf" {
-				return bus.E(bus.CodeOf(err), "%w; import reads users and rooms, and migrate a configuration of nats-server", err).
-					WithHint("unibusctl migrate plan %s", o.File)
+				return suggestInstead(err, "import is for users and rooms, and migrate for a configuration of nats-server",
+					bus.Command("unibusctl migrate plan %s", o.File))
 			}
 			if err != nil {
 				return err

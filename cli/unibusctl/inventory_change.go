@@ -32,9 +32,19 @@ func withInventory(a *app, command cli.Command, run func(*cli.Context, declare.C
 		if err != nil {
 			return err
 		}
+		if inUse := findLocalCluster(a); inUse != nil && isSameFile(inUse.InventoryFile(), files.Inventory) {
+			cluster = profileCluster{cluster}
+		}
 		return run(c, cluster)
 	}
 	return &command
+}
+
+// profileCluster is a local cluster that the profile names, so that the commands of its hints need no directory.
+type profileCluster struct{ declare.Cluster }
+
+func (profileCluster) Command(words string) bus.ShellLiteral {
+	return bus.ShellLiteral(term.Program + " " + words)
 }
 
 // findInventory completes files, and returns the cluster to which they belong.

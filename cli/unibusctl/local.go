@@ -153,7 +153,7 @@ func printLocalStart(a *app, s local.Started) error {
 		a.Infof("You still use the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
 	}
 	if s.IsNew {
-		a.Infof("Next, for your NATS programs: unibusctl local account add shop")
+		a.Infof("Next, for your NATS programs: unibusctl account add shop")
 		a.Infof("Or create a room: unibusctl room create ops --durable")
 		a.Infof("The tutorial shows both: unibusctl help tutorial")
 	}
@@ -234,8 +234,8 @@ func localGrowCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "`FILE` with the three machines", Destination: &o.Inventory},
 			&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
-			&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes, as for deploy stage", Destination: &o.Bin},
-			&cli.StringFlag{Name: "units", Usage: "`DIR` of the units, as for deploy stage", Destination: &o.Units},
+			&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes, as for cluster init", Destination: &o.Bin},
+			&cli.StringFlag{Name: "units", Usage: "`DIR` of the units, as for cluster init", Destination: &o.Units},
 			&cli.StringFlag{Name: "dead", Usage: "a moved `NODE` whose earlier machine is permanently switched off", Destination: &o.Dead},
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {

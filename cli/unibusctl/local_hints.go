@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"os"
 	"slices"
 	"strings"
@@ -33,6 +34,9 @@ func localStartCommand(a *app) string {
 	}
 	return ""
 }
+
+// applyHint returns the command that makes the nodes of the cluster in use match its files.
+func applyHint(a *app) string { return cmp.Or(localStartCommand(a), "unibusctl cluster apply") }
 
 // useLocalCluster takes the inventory and the directory of the nodes from a local cluster, unless the caller has named others.
 func (o *rolloutOptions) useLocalCluster(a *app, c *cli.Context) {
@@ -94,10 +98,13 @@ func (rewrite hintRewriter) applyToReport(report *bus.Cluster) {
 func isAboutClusterInUse(command string) bool {
 	noun, verb, _ := strings.Cut(strings.TrimPrefix(command, "unibusctl "), " ")
 	switch noun {
-	case "deploy", "pki", "config", "local":
+	case "deploy", "pki", "config", "local", "recovery", "monitoring":
 		return false
 	case "cluster":
-		return !strings.HasPrefix(verb, "rollout ") || verb == "rollout finish"
+		isRollout := strings.HasPrefix(verb, "rollout ") && verb != "rollout finish"
+		return !isRollout && !slices.Contains([]string{"init", "apply", "fetch", "replace"}, verb)
+	case "account", "share", "backup":
+		return !slices.Contains([]string{"add", "set", "import", "remove", "declare", "now"}, verb)
 	}
 	return true
 }

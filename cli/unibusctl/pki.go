@@ -19,10 +19,10 @@ import (
 
 func pkiCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "pki", Usage: "make and check the certificates of the cluster",
+		Name: "pki", Usage: "check and renew the certificates of the cluster",
 		Description: "There are two CAs: the client CA signs the certificates that clients see (NATS, API), the cluster CA\n" +
 			"those that nodes show each other on routes. Keep DIR off the nodes.\n\n" +
-			"Example:\n  unibusctl pki init --dir pki\n  unibusctl pki issue --dir pki --inventory nodes.env",
+			"Example:\n  unibusctl pki status --live\n  unibusctl pki renew --dir pki --inventory nodes.env",
 		Subcommands: []*cli.Command{
 			pkiInitCommand(a), pkiIssueCommand(a), pkiVerifyCommand(a), pkiStatusCommand(a), pkiRenewCommand(a), pkiRotateCommand(a),
 		},
@@ -210,7 +210,7 @@ func pkiVerifyCommand(a *app) *cli.Command {
 			}
 			if !a.JSON {
 				for _, f := range report.Findings {
-					a.Printf("%s", formatPKIFinding(f))
+					a.Reportf("%s", formatPKIFinding(f))
 				}
 			}
 			return a.ReportCheck(map[string]any{
@@ -315,7 +315,7 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) 
 	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.CertStatus) table.Row {
 		state := r.Severity.String()
 		if r.Note != "" {
-			state += ": " + r.Note
+			state += ": " + c.RewordStdout(r.Note)
 		}
 		expires, left := "", ""
 		if len(r.TrustedCAs) > 0 {

@@ -110,7 +110,7 @@ func watchFigures(ctx context.Context, a *app, show func(context.Context, *clien
 func explainOlderNode(err error) error {
 	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
 		return bus.E(bus.Unavailable, "the node runs an earlier release, which has no figures of streams and consumers").
-			WithHint("unibusctl cluster rollout upgrade")
+			WithHint("unibusctl cluster apply --programs")
 	}
 	return err
 }

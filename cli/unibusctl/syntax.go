@@ -97,11 +97,27 @@ func commandGroups() map[string][]term.Group {
 			group("Keys", "rotate", "verify", "context"),
 		},
 		"cluster": {
-			group("Install and change", "init", "apply", "fetch", "replace"),
-			group("Health", "status", "check", "logs"),
-			group("Maintenance", "rollout", "balance"),
+			group("Install and change", "init", "apply", "fetch", "replace", "balance"),
+			group("Health", "status", "logs", "check"),
 			group("Repairs that status advises", "refill", "recover", "repair", "accept"),
-			group("Building blocks", "wait", "gate", "reload", "forget", "replicas", "convert"),
+			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),
+		},
+		"backup": {
+			group("Nightly backups", "declare", "now"),
+			group("Check and read a backup", "verify", "drill", "extract"),
+			group("Building blocks", "create", "state", "key"),
+		},
+		"pki": {
+			group("Check and renew", "status", "verify", "renew", "rotate-ca"),
+			group("Building blocks", "init", "issue"),
+		},
+		"config": {
+			group("Replace or recover keys", "rotate", "recover"),
+			group("Building blocks", "init", "render", "check"),
+		},
+		"local": {
+			group("Run the cluster", "up", "down", "status", "restart", "grow"),
+			group("Building blocks", "account", "share"),
 		},
 	}
 }
@@ -120,10 +136,51 @@ func guessHints() map[string]term.UsageError {
 		"unibusctl profile list", "profile rm", "profile delete", "profile remove")
 	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current")
 	add("a cluster's configuration is in nodes.env and nats.conf, which cluster fetch gets from the nodes; env shows your own settings",
-		"unibusctl cluster fetch --help", "config view", "config show")
+		"unibusctl cluster fetch --help", "config view", "config show", "config get")
 	add("a new row in nodes.env adds a node, and cluster replace replaces a lost one", "unibusctl cluster apply --help",
-		"cluster add", "cluster join", "cluster scale")
-	add("a node hands over its clients when it is stopped", "unibusctl help maintenance", "cluster drain", "cluster cordon", "drain")
+		"cluster add", "cluster join", "cluster scale", "scale", "join_cluster")
+	add("a node hands over its clients when it is stopped", "unibusctl help maintenance", "cluster drain", "cluster cordon", "drain",
+		"cordon", "uncordon", "cluster uncordon", "cluster stop", "cluster start", "stop_app", "start_app")
+	add("a cluster needs three nodes, so a lost one is replaced; cluster forget removes a dead one", "unibusctl cluster replace --help",
+		"cluster remove", "cluster rm", "cluster delete", "cluster peer-remove", "forget_cluster_node")
+	add("edit nodes.env or nats.conf, and cluster apply reloads or restarts what needs it", "unibusctl cluster apply --help",
+		"reload", "config set", "config edit", "config apply", "config reload", "cluster edit", "cluster update", "cluster config")
+	add("cluster apply shows the changes, and asks before it makes them", "unibusctl cluster apply --dry-run",
+		"cluster diff", "cluster plan", "config diff", "config validate")
+	add("cluster apply --programs upgrades one node at a time", "unibusctl help upgrade", "upgrade", "cluster upgrade")
+	add("cluster apply restarts what a change needs, and cluster rollout restart every node in turn", "unibusctl cluster apply --help",
+		"restart", "rollout")
+	add("a guide has the steps that remove a cluster", "unibusctl help uninstall", "reset", "uninstall", "cluster reset", "cluster destroy")
+	add("cluster balance moves the leaders of streams", "unibusctl cluster balance --help",
+		"cluster step-down", "cluster raft", "cluster cluster", "stream cluster")
+	add("status reports on the nodes, and account, stream and conn have a list", "unibusctl status --verbose",
+		"report", "cluster report", "account report", "cluster-info", "cluster_status")
+	add("name what to describe, such as user bob or account shop; status shows the nodes", "unibusctl status --verbose", "describe")
+	add("doctor looks for the cause of a fault", "unibusctl doctor", "diagnose", "diagnostics", "debug")
+	add("monitoring config sets up Prometheus and Grafana, and ui opens the web UI", "unibusctl monitoring config --help",
+		"metrics", "monitor", "dashboard", "monitoring setup", "monitoring enable")
+	add("a backup has all accounts and their streams", "unibusctl backup --help", "snapshot", "cluster backup", "account backup", "stream backup")
+	add("backup declare sets up nightly backups", "unibusctl backup declare --help", "backup schedule", "backup enable")
+	add("status warns if a backup is overdue or has failed", "unibusctl status", "backup status")
+	add("recovery restore brings back a lost cluster, and restore a part of a backup", "unibusctl help recover",
+		"recover", "cluster restore", "account restore", "stream restore")
+	add("a virtual host or a namespace is an application account here", "unibusctl account --help",
+		"vhost", "vhosts", "add_vhost", "list_vhosts", "delete_vhost", "namespace", "namespaces")
+	add("account remove removes an account, and account revoke a user's access to it", "unibusctl account remove --help", "account delete")
+	add("share remove ends a share", "unibusctl share remove --help", "share rm", "share delete")
+	add("account grant sets a user's permissions, and acl explain shows them", "unibusctl account grant --help",
+		"permissions", "set_permissions", "list_permissions", "clear_permissions")
+	add("people are invited, programs get a token, and user manages both", "unibusctl user --help", "add_user", "delete_user", "list_users")
+	add("there are no passwords: a person has a key, and a program a login token", "unibusctl token create --help",
+		"passwd", "user passwd", "user password", "cluster passwd", "change_password")
+	add("create a second token, give it to the program, and then revoke the first", "unibusctl token create --help", "token rotate", "token renew")
+	add("consumer list shows the backlogs in accounts, and queue list those in rooms", "unibusctl consumer list", "list_queues", "list_consumers")
+	add("conn lists and closes connections", "unibusctl conn list", "list_connections", "close_connection")
+	add("access export writes users and rooms to a file, and apply reads it", "unibusctl access export --help",
+		"export_definitions", "import_definitions")
+	add("a profile has your addresses and key, and account context writes them for the nats CLI", "unibusctl profile --help", "kubeconfig")
+	add("the nats CLI does that, with the context of an application account", "unibusctl account context --help",
+		"bench", "latency", "trace", "micro", "service", "object", "obj")
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
 	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "channel", "channels")
@@ -138,14 +195,14 @@ func guessHints() map[string]term.UsageError {
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
-	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
-	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup")
+	add("backups are files on the nodes, or in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
+	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup",
+		"cluster create", "cluster install", "cluster run")
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
-	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
+	add("status asks every node", "unibusctl status", "ping", "rtt", "info", "cluster ping")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
 	add("pki manages certificates", "unibusctl pki --help", "cert", "certs", "tls")
-	add("a rollout goes through the nodes one at a time", "unibusctl cluster rollout --help", "upgrade", "restart")
 	add("name what to show: users, rooms, hooks, invites, nodes", "unibusctl get rooms", "get", "list")
 	add("an owner adds you, or you request access", "unibusctl room request --help", "room join")
 	add("a room keeps its name, but its members can move to a new room", "unibusctl room move --help", "room rename")
@@ -185,7 +242,10 @@ func guessHints() map[string]term.UsageError {
 		"request --for", "request --why")
 	add("--count N waits for N responses, and --count 0 for all", "", "request --replies")
 	add("--exec runs a command for each request", "", "reply --command", "reply --echo")
-	add("the file is the argument", "unibusctl apply --help", "apply -f", "apply --file")
+	add("the file is the argument; for nodes.env, use cluster apply", "unibusctl apply --help", "apply -f", "apply --file")
+	add("apply is for users and rooms, and cluster apply for nodes.env", "unibusctl cluster apply --help",
+		"apply --config", "apply --inventory", "apply --programs")
+	add("without --yes, apply only shows the changes to users and rooms; cluster apply is for nodes.env", "unibusctl apply --help", "apply --dry-run")
 	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
 	add("a durable room always has three replicas", "", "room create --replicas")
 	add("the list is complete without it", "", "user list --all", "user list -A", "room list --all", "room list -A")

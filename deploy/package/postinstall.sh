@@ -42,7 +42,7 @@ if sha256sum --status -c /run/unibus-units 2>/dev/null; then
 	rm /run/unibus-units
 fi
 if systemctl --quiet is-active unibus-nats.service; then
-	echo "unibus: the node still runs the old programs: unibusctl cluster rollout $verb"
+	echo "unibus: the node still runs the old programs: unibusctl cluster apply --programs; or, after a deploy stage: unibusctl cluster rollout $verb"
 else
 	rm -f /run/unibus-units
 fi

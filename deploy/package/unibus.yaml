@@ -5,7 +5,7 @@ description: |-
   secure message bus of three nodes on stock nats-server
   unibusctl, unibus-membership, unibus-authcallout, a nats-server of the version
   that they were tested with, and their units. Installing it starts nothing and
-  restarts no node: unibusctl cluster rollout goes through the nodes one by one.
+  restarts no node: unibusctl cluster apply --programs restarts them one by one.
 depends:
   - systemd
 # Both packages contain unibusctl, so that each is a single file to install.

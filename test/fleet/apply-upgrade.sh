@@ -69,7 +69,7 @@ older_programs() {
 	sed '/^SHARE_1/d' "$work/nodes.env" >"$work/other.env"
 	release deploy stage --inventory other.env --secrets secrets --pki pki --bin mixed "${units[@]}" --node n1 --yes
 	ends 1 ann cluster apply --check
-	said 'n1 was changed without a record' 'add the share from account shop to account stats: subjects=orders.> (on n1)'
+	said 'n1 was changed outside cluster apply' 'add the share from account shop to account stats: subjects=orders.> (on n1)'
 	ends 1 ann cluster apply --yes
 	said 'would undo a change on n1 that has no record'
 	ends 1 ann cluster apply --yes --overwrite

@@ -209,7 +209,7 @@ func TestPlanReusableInvites(t *testing.T) {
 		"undeclared":    {old: "uses: 9", new: "uses: 9, accounts: {shpo: full}", want: refused + "the cluster has no account shpo, did you mean shop?"},
 		"half declared": {
 			old: webEntry, new: webEntry + "accounts: {fresh: {users: {bob: full}}}",
-			want: "nothing was changed: a.yaml:12: account fresh has not reached n3 yet: unibusctl cluster rollout reload --yes",
+			want: "nothing was changed: a.yaml:12: account fresh has not reached n3 yet: unibusctl cluster apply",
 		},
 		"level 8": {
 			old: "uses: 9", new: "uses: 9, accounts: {shop: full}", state: func(s *State) { s.Level = stream.Level8 },

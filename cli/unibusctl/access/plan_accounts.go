@@ -85,7 +85,7 @@ func (p *planner) checkAccountUsable(name bus.AppAccount) {
 		p.addProblem("the cluster has no account %s%s", name,
 			cmp.Or(suggestName(name, p.DeclaredAccounts), ": an operator declares it first (unibusctl help declare-accounts)"))
 	case len(account.MissingOn) > 0:
-		p.addProblem("account %s has not reached %s yet: unibusctl cluster rollout reload --yes", name, formatNameList(account.MissingOn))
+		p.addProblem("account %s has not reached %s yet: unibusctl cluster apply", name, formatNameList(account.MissingOn))
 	}
 }
 

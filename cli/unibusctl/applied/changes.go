@@ -103,7 +103,7 @@ func describeSetting(key, before, after string) (Effect, string) {
 	if key == nodes.MetricsHashesKey {
 		isGone := func(hash string) bool { return !strings.Contains(after, hash) }
 		if slices.ContainsFunc(strings.FieldsFunc(before, func(r rune) bool { return r == ',' || r == ' ' }), isGone) {
-			return Ends, "end a secret with which Prometheus scrapes the nodes"
+			return Ends, "remove a secret with which Prometheus scrapes the nodes"
 		}
 		return Adds, "let Prometheus scrape the nodes with a new secret"
 	}

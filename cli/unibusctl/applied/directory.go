@@ -52,7 +52,7 @@ func ReadSeen(inventory string) (Seen, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read what this directory has seen: %w", err)
+		return nil, fmt.Errorf("read which changes this directory has seen: %w", err)
 	}
 	return parseSeen(SeenPath(inventory), string(text))
 }
@@ -67,7 +67,7 @@ func parseSeen(path, text string) (Seen, error) {
 		m := seenLinePattern.FindStringSubmatch(line)
 		if m == nil || seen[Item(m[2])] != "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: this line is damaged or repeated; a merge may have left it", path, i+1).
-				WithHint("take the file of whoever has applied last, or: unibusctl cluster fetch")
+				WithHint("take this file from the operator who ran cluster apply last, or: unibusctl cluster fetch")
 		}
 		seen[Item(m[2])] = m[1]
 	}

@@ -19,7 +19,7 @@ import (
 const maxDiskOverrun = 32 << 20
 
 // declareHint tells how to give an account a row or other limits.
-const declareHint = "in nodes.env, and apply that with cluster apply (on one machine: local account add); or add --skip-account %s"
+const declareHint = "with unibusctl account add (or local account add, which takes --dir); or add --skip-account %s"
 
 func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, streams []*StreamReport) error {
 	for _, node := range slices.Sorted(maps.Keys(declared)) {

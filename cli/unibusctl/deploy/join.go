@@ -107,7 +107,7 @@ func agreedPrograms(lists map[string][]nodes.ListedFile) ([]nodes.ListedFile, er
 	const hint = "to give all nodes the programs of this release, repeat the command with --programs"
 	names := slices.Sorted(maps.Keys(lists))
 	if len(names) < 2 {
-		return nil, bus.E(bus.Unavailable, "fewer than two nodes say which programs the cluster runs").WithHint("unibusctl deploy status")
+		return nil, bus.E(bus.Unavailable, "fewer than two nodes say which programs the cluster runs").WithHint("check your ssh login to the others")
 	}
 	agreed := slices.Clone(lists[names[0]])
 	for _, name := range names[1:] {

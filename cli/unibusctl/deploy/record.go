@@ -79,7 +79,7 @@ func (d *deployment) readNodes(ctx context.Context) error {
 		}
 	}
 	if damaged != "" && d.record == nil && !d.options.Overwrite {
-		return bus.E(bus.Conflict, "no node has a readable record, so it is unknown whether this would undo a change").
+		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, so it is unknown whether this would undo a change").
 			WithHint("if your files are the newest: unibusctl cluster apply --overwrite")
 	}
 	return ctx.Err()
@@ -134,7 +134,7 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 		return
 	}
 	if err := seen.Write(d.inventory.Path); err != nil {
-		d.WarnAlways("this directory will not know that it has seen this change: %v", err)
+		d.WarnAlways("cannot note this change in the cluster directory, so a later run may take your files for outdated: %v", err)
 	}
 	d.seen = seen
 }

@@ -108,7 +108,7 @@ func (d *deployment) checkRestoredPrograms(ctx context.Context, h *host) error {
 		return err
 	}
 	return checkLevel(d.level, restored, fmt.Sprintf("in backup %s of %s", h.backupID, h.Name),
-		"the upgrade is finished, so only a backup of the data from before it leads back: unibusctl help upgrade")
+		"the upgrade is finished, so the only way back is to restore a backup from before it: unibusctl help upgrade")
 }
 
 // recordRollback adds a rollback to the record, so that no other directory undoes it unawares. The record forgets which programs

@@ -39,7 +39,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 	if isReady {
 		c.Infof("All %d nodes are ready.", len(d.hosts))
 	} else {
-		c.Infof("The nodes serve once they have found each other. Next: unibusctl cluster wait")
+		c.Infof("The nodes become ready once they have connected to each other. Next: unibusctl cluster wait")
 	}
 	return nil
 }

@@ -47,6 +47,7 @@ var (
 		`(?:runuser -u unibus-nats -- )?\S*unibus-membership store [a-z-]+(?: --dir)?`,
 		`unibusctl\spki renew(?: --node \w+)? --dir pki --inventory nodes\.env(?: --yes)?`,
 		`unibusctl (?:--direct )?cluster rollout (?:upgrade|restart|reload)(?: --yes)?`,
+		`unibusctl\scluster apply(?: --programs)?`,
 		`unibusctl\sdeploy stage \.\.\. --yes, and on each node: systemctl reload unibus-nats`,
 		`; unibusctl\sdeploy plan$`,
 		`nats --context unibus-(?:ops|sys)`,

@@ -28,6 +28,8 @@ func TestRewriteHint(t *testing.T) {
 		{"n1", "unibusctl pki renew --node n1 --dir pki --inventory nodes.env", "unibusctl local up --dir DIR"},
 		{"n1", "unibusctl pki status --dir pki --inventory nodes.env --nodes", "unibusctl pki status --dir DIR/pki --inventory DIR/nodes.env"},
 		{"", "Next: unibusctl cluster rollout upgrade", "Next: unibusctl local up --dir DIR"},
+		{"", "Next: unibusctl cluster apply --programs", "Next: unibusctl local up --dir DIR"},
+		{"", "unibusctl cluster apply", "unibusctl local up --dir DIR"},
 		{"", "unibusctl cluster rollout finish", "unibusctl cluster rollout finish"},
 		{
 			"cluster", "nats --context unibus-ops stream info UNIBUS_AUDIT",

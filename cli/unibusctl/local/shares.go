@@ -120,7 +120,7 @@ func checkSharesMove(current, target *nodes.Inventory) error {
 	}
 	if added := nodes.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
 		return bus.E(bus.Invalid, "%s has the share %q, which the local cluster lacks", target.Path, added[0]).
-			WithHint("add it before the move with unibusctl local share add, or after it")
+			WithHint("add it before the move with unibusctl share add, or after it")
 	}
 	return nil
 }

@@ -236,7 +236,8 @@ func readRequiredSecret(path, dir string) ([]byte, error) {
 	data, err := bus.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.NotFound, "%s is missing",
-			path).WithHint("for a new cluster: unibusctl config init --dir %s; for one that runs: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir, dir)
+			path).WithHint("for a new cluster: unibusctl cluster init; for one that runs: unibusctl recovery use FILE; "+
+			"without a recovery file: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir)
 	}
 	return data, err
 }

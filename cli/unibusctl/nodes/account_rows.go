@@ -88,5 +88,5 @@ func (r *AccountRows) add(a assignment) error {
 	case a.key == AccountsDiskKey || a.key == AccountsMemoryKey:
 		return nil
 	}
-	return fmt.Errorf("%s is no row of an account or a share", a.key)
+	return fmt.Errorf("%s is not an ACCOUNT or SHARE row", a.key)
 }

@@ -29,7 +29,7 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *Inventory) error {
 	output, err := h.Run(ctx, "backup_units")
 	if err == nil && output.Get("release") == "old" {
 		return bus.E(bus.Conflict, "%s declares backups, and the release on %s is too old to make them", inv.Path, h.Name).
-			WithHint("upgrade the nodes: unibusctl help upgrade")
+			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
 	}
 	return err
 }
@@ -63,7 +63,7 @@ func (h *Host) NewestBackup(ctx context.Context) (StoredBackup, error) {
 	size, sizeErr := strconv.ParseInt(output.Get("size"), 10, 64)
 	head, headErr := base64.StdEncoding.DecodeString(output.Get("head"))
 	if cmp.Or(sizeErr, headErr) != nil {
-		return StoredBackup{}, bus.E(bus.Internal, "%s: cannot decode the backup as the node has sent it", h.Name)
+		return StoredBackup{}, bus.E(bus.Internal, "%s: cannot decode the backup that the node has sent", h.Name)
 	}
 	return StoredBackup{Path: output.Get("path"), Size: size, Head: head}, nil
 }

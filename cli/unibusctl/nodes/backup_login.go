@@ -43,7 +43,7 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	case refused.Load():
 		return nil, bus.E(bus.Forbidden, "account %s refuses the backup login %s: it has no connection left, "+
 			"or the auth services do not know that key", account, public).
-			WithHint("raise its connections= in nodes.env; or give the nodes their settings with deploy stage and cluster rollout upgrade")
+			WithHint("raise its connections= in nodes.env; or give the nodes their settings with unibusctl cluster apply")
 	}
 	return nil, err
 }

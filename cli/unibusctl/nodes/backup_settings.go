@@ -178,7 +178,7 @@ func (p *inventoryParser) finishBackup() error {
 	}
 	for _, name := range b.Nodes {
 		if _, err := p.inv.Node(name); err != nil {
-			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES names %q, which is no node of this file", name)
+			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES names %q, which is not a node in this file", name)
 		}
 	}
 	if len(b.Secrets) > 0 && b.Command == "" {

@@ -48,7 +48,7 @@ func TestBackupSettings(t *testing.T) {
 		{declared + "BACKUP_EVERY=0d", "must divide a day"},
 		{declared + "BACKUP_AT=24:00", "time of day"},
 		{declared + "BACKUP_KEEP=0", "from 1"},
-		{declared + "BACKUP_NODES=n4", "no node"},
+		{declared + "BACKUP_NODES=n4", "not a node in this file"},
 		{declared + "BACKUP_SECRETS=a", "needs BACKUP_COMMAND"},
 		{declared + withCommand + "BACKUP_SECRETS=../ops.nk", "cannot name a file"},
 		{declared + `BACKUP_COMMAND="put $UNIBUS_BACKUP_NAME"`, "single quotes"},

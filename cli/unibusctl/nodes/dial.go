@@ -118,7 +118,7 @@ func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
 	varz, err := r.Varz(ctx, n.NATSURL())
 	if err != nil {
 		return varz, bus.E(bus.Unavailable, "the server of %s does not report its configuration: %w", n.Name,
-			err).WithHint("unibusctl deploy status --node %s --inventory nodes.env", n.Name)
+			err).WithHint(StatusCommand)
 	}
 	return varz, nil
 }
@@ -155,7 +155,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	}
 	var failures []string
 	var isolated *nats.Conn
-	hasTimedOut := false
+	hasTimedOut, isRefused := false, false
 	for n := range r.NATS {
 		select {
 		case d := <-results:
@@ -181,6 +181,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 			}
 			failures = append(failures, d.err.Error())
 			hasTimedOut = hasTimedOut || IsTimeout(d.err)
+			isRefused = isRefused || errors.Is(d.err, nats.ErrAuthorization)
 		case <-ctx.Done():
 			failures = append(failures, "no answer in time")
 			hasTimedOut = true
@@ -196,6 +197,10 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	}
 	slices.Sort(failures)
 	causes := strings.Join(slices.Compact(failures), "; ")
+	if isRefused { // still unavailable, because a reload also refuses the logins that it interrupts
+		return nil, bus.E(bus.Unavailable, "the servers refuse the key: %s", causes).
+			WithHint("check that the seed is of this cluster: unibusctl env; if another operator has replaced it: unibusctl recovery use FILE")
+	}
 	if hasTimedOut { // that says nothing about a quorum
 		late := bus.E(bus.Unavailable, "cannot connect to any server: %s", causes)
 		late.Err = context.DeadlineExceeded

@@ -93,7 +93,7 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	}
 	if p.Name == "" {
 		return nil, bus.E(bus.Conflict, "%s was never deployed, but the inventory lists it as %s", h.SSH,
-			h.Name).WithHint("unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki")
+			h.Name).WithHint("for a new cluster: unibusctl cluster init; for an added node: unibusctl cluster apply")
 	}
 	return p.Changes, h.CheckDeployable(p)
 }
@@ -286,7 +286,7 @@ func (h *Host) CheckDeployable(p *Probe) error {
 	case len(p.MissingPrograms) > 0:
 		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
 	case p.Name != "" && p.Name != h.Name:
-		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster",
+		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: running its data under two names would split the cluster",
 			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
 	}
@@ -313,7 +313,7 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 	}
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
 		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
-			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.FreeBytes[dir]>>20, dir,
+			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and the new files need %d", h.Name, p.FreeBytes[dir]>>20, dir,
 				(want+minFreeBytes)>>20).
 				WithHint("free some disk space on %s", h.SSH)
 		}

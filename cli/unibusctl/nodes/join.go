@@ -83,7 +83,7 @@ func (h *Host) Download(ctx context.Context, listed []ListedFile) (files []File,
 	for _, want := range listed {
 		f := File{Name: want.Path, Data: []byte(rest[:min(want.Size, len(rest))])}
 		if f.checksum() != want.SHA256 {
-			return nil, bus.E(bus.Unavailable, "%s has sent another %s than it has listed", h.Name, want.Path).WithHint("repeat the command")
+			return nil, bus.E(bus.Unavailable, "%s has sent a copy of %s that does not match its checksum", h.Name, want.Path).WithHint("repeat the command")
 		}
 		rest = rest[len(f.Data):]
 		files = append(files, f)

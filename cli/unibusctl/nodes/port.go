@@ -91,7 +91,7 @@ func (p Port) Dial(ctx context.Context) (net.Conn, error) {
 			return conn, nil
 		}
 	}
-	return nil, fmt.Errorf("%s is reached neither directly nor through %s: %w", p.Address, p.through.SSH, err)
+	return nil, fmt.Errorf("%s cannot be reached, either directly or through %s: %w", p.Address, p.through.SSH, err)
 }
 
 // Access returns how the node is reached.

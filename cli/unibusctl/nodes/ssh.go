@@ -152,7 +152,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, h.SSH, detail).WithHint("ssh %s true", h.SSH)
 	}
 	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,
-		detail).WithHint("unibusctl deploy status --node %s --inventory nodes.env; repeat the command to continue", h.Name)
+		detail).WithHint("correct that on %s, and repeat the command to continue", h.Name)
 }
 
 func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
@@ -178,7 +178,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
 			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot decode %s as the node has sent it", h.Name, f[1])
+				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s that the node has sent", h.Name, f[1])
 			}
 			out[called[f[1]]] = data
 		}

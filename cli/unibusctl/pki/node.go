@@ -20,7 +20,8 @@ func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 	for _, ca := range CAs() {
 		data, err := bus.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, bus.E(bus.NotFound, "%s is missing", d.CACert(ca)).WithHint("unibusctl pki init --dir %s", d)
+			return nil, bus.E(bus.NotFound, "%s is missing", d.CACert(ca)).
+				WithHint("for a new cluster: unibusctl cluster init; for one that runs: unibusctl recovery use FILE")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read a certificate: %w", err)

@@ -69,11 +69,11 @@ func PromoteNext(file, doing string) error {
 func CheckStageOrder(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
-		return bus.E(bus.Conflict, "%s: the stage after issue is retire", used)
+		return bus.E(bus.Conflict, "%s: the stage after issue is retire", used).WithHint("the same command with --stage retire")
 	case want == StageIssue && done == "":
-		return bus.E(bus.Conflict, "%s: the stage before is trust", missing)
+		return bus.E(bus.Conflict, "%s: the stage before is trust", missing).WithHint("first the same command with --stage trust")
 	case want == StageRetire && done == StageTrust:
-		return bus.E(bus.Conflict, "%s: the stage before is issue", unused)
+		return bus.E(bus.Conflict, "%s: the stage before is issue", unused).WithHint("first the same command with --stage issue")
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			if leaf.authority() != role {
 				continue
 			}
-			for what, cert := range map[string]*x509.Certificate{"shows": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
+			for what, cert := range map[string]*x509.Certificate{"presents": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
 				if cert != nil && !isSignedByAny(cert, bundle) {
 					return bus.E(bus.Conflict, "%s %s a %s certificate of %s, which would not be trusted any more",
 						s.Node, what, leaf, cert.Issuer.CommonName).

@@ -194,7 +194,7 @@ func TestOverlap(t *testing.T) {
 			"issue before anything is known of it":  {both, next.Cert, state(old), "does not trust"},
 			"issue to who trusts one of that name":  {both, next.Cert, state(old, old.Cert, twin.Cert), "does not trust"},
 			"issue before the server has loaded it": {both, next.Cert, late, map[CA]string{ClusterCA: "does not accept it yet"}[role]},
-			"retire while it shows an old one":      {both[1:], next.Cert, halfway, "shows"},
+			"retire while it shows an old one":      {both[1:], next.Cert, halfway, "presents"},
 			"retire while it has an old one":        {both[1:], next.Cert, unloaded, "has on its disk"},
 		} {
 			for _, states := range [][]*State{{test.state}, {state(next, both...), test.state}} {
@@ -237,9 +237,9 @@ func TestServerBehind(t *testing.T) {
 		"route":         {func(s *State) { s.diskCerts[RouteLeaf] = leaf(APILeaf) }, "route certificate"},
 		"no file":       {func(s *State) { delete(s.diskCerts, RouteLeaf) }, "route certificate"},
 		"the API's own": {func(s *State) { s.servedCerts[APILeaf] = leaf(ServerLeaf) }, ""},
-		"a CA more":     {func(s *State) { s.trustedCAs[ClusterCA] = append(s.trustedCAs[ClusterCA], f.ca(ClientCA).Cert) }, "authorities"},
-		"a CA less":     {func(s *State) { s.acceptedCASubjects = append(s.acceptedCASubjects, f.ca(ClientCA).Cert.RawSubject) }, "authorities"},
-		"no answer":     {func(s *State) { s.acceptedCASubjects = nil }, "authorities"},
+		"a CA more":     {func(s *State) { s.trustedCAs[ClusterCA] = append(s.trustedCAs[ClusterCA], f.ca(ClientCA).Cert) }, "still trusts CAs"},
+		"a CA less":     {func(s *State) { s.acceptedCASubjects = append(s.acceptedCASubjects, f.ca(ClientCA).Cert.RawSubject) }, "still trusts CAs"},
+		"no answer":     {func(s *State) { s.acceptedCASubjects = nil }, "still trusts CAs"},
 	} {
 		s := state()
 		test.edit(s)

@@ -164,11 +164,11 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 func (s *State) StaleServerCerts() string {
 	for _, role := range []LeafRole{ServerLeaf, RouteLeaf} {
 		if d := s.diskCerts[role]; d == nil || !d.Equal(s.servedCerts[role]) {
-			return fmt.Sprintf("shows another %s certificate than %s", role, leafFile(role))
+			return fmt.Sprintf("still presents a %s certificate that differs from %s", role, leafFile(role))
 		}
 	}
 	if !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
-		return "trusts other authorities on its route port than " + caFile(ClusterCA)
+		return "still trusts CAs on its route port that differ from " + caFile(ClusterCA)
 	}
 	return ""
 }
@@ -186,7 +186,7 @@ func sameSubjects(raw [][]byte, certs []*x509.Certificate) bool {
 
 func (s *State) StaleAPICert() string {
 	if d := s.diskCerts[APILeaf]; d == nil || !d.Equal(s.servedCerts[APILeaf]) {
-		return "shows another api certificate than " + leafFile(APILeaf)
+		return "still presents an API certificate that differs from " + leafFile(APILeaf)
 	}
 	return ""
 }

@@ -29,7 +29,7 @@ func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer,
 	case cert.Equal(r.old):
 		return r, bus.E(bus.Conflict, "%s is the client CA already", name).WithHint("--client-ca FILE of its successor")
 	case stage != StageTrust || r.stage == StageIssue:
-		return r, bus.E(bus.Conflict, "%s is not the new CA of the stage trust", name).WithHint("leave --client-ca out, or begin with --stage trust")
+		return r, bus.E(bus.Conflict, "%s is not the CA that was given to --stage trust", name).WithHint("leave --client-ca out, or begin with --stage trust")
 	case samePublicKey(cert.PublicKey, cas[ClusterCA].Cert.PublicKey):
 		return r, bus.E(bus.Invalid, "%s has the key of the %s: clients and routes must never share one", name, ClusterCA)
 	case samePublicKey(cert.PublicKey, r.old.PublicKey) && !hasSameName:

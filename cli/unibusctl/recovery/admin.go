@@ -20,7 +20,7 @@ func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminA
 	case holder.Status != bus.Active || holder.Expired:
 		return "", bus.E(bus.Conflict, "the access of %s has ended, or is suspended", holder.Handle).WithHint("choose another --handle")
 	case holder.Role != bus.Admin:
-		return "", bus.E(bus.Conflict, "%s exists, and is no admin", holder.Handle).
+		return "", bus.E(bus.Conflict, "%s exists, but is not an admin", holder.Handle).
 			WithHint("choose another --handle, or first: unibusctl --direct user set %s --role admin", holder.Handle)
 	case holder.SignPub == key:
 		return AdminKept, nil

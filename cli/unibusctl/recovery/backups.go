@@ -180,5 +180,5 @@ func (t Trust) open(c Candidate) (*backup.Restorable, error) {
 
 func unusableError(err error) error {
 	return bus.E(bus.Invalid, "%w", err).
-		WithHint("get a whole copy, and the newest recovery file. Or move that backup away to use an older one, and name with --revoked who was revoked since")
+		WithHint("get a complete copy, and the newest recovery file. Or move that backup away to use an older one, and name with --revoked who was revoked since")
 }

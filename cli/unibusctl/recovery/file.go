@@ -54,7 +54,7 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 	}
 	if text.Len() > maxFileBytes {
 		return nil, bus.E(bus.Invalid, "the directories of the keys hold more than %s", term.FormatSize(maxFileBytes)).
-			WithHint("move what is no key out of them")
+			WithHint("move everything but keys and certificates out of them")
 	}
 	return text.Bytes(), nil
 }
@@ -116,7 +116,7 @@ func Read(path string, identities []age.Identity) (*File, error) {
 		f, err = parseArchive(decrypted)
 	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s is damaged, or is no recovery file: %w", path, err).WithHint("use another copy")
+		return nil, bus.E(bus.Invalid, "%s is damaged, or is not a recovery file: %w", path, err).WithHint("use another copy")
 	}
 	return f, nil
 }
@@ -136,7 +136,7 @@ func readEncrypted(path string) (io.Reader, error) {
 	}
 	text := bytes.TrimSpace(bus.NormalizeText(data))
 	if !bytes.HasPrefix(text, []byte(armor.Header)) { // the error of age would quote the first line, which may be a secret
-		return nil, bus.E(bus.Invalid, "%s is no recovery file: it is not encrypted with age", path)
+		return nil, bus.E(bus.Invalid, "%s is not a recovery file: it is not encrypted with age", path)
 	}
 	return armor.NewReader(bytes.NewReader(text)), nil
 }
@@ -155,7 +155,7 @@ func parseArchive(r io.Reader) (*File, error) {
 		}
 		room -= header.Size
 		if header.Typeflag != tar.TypeReg || room < 0 {
-			return nil, fmt.Errorf("%s is no small, regular file", term.Quote(header.Name))
+			return nil, fmt.Errorf("%s is too large, or not a regular file", term.Quote(header.Name))
 		}
 		data, err := io.ReadAll(archive)
 		if err != nil {
@@ -185,7 +185,7 @@ func (f *File) add(path string, data []byte) error {
 	case dir+"/" == pkiDir && isKeyName(name):
 		f.CAs[name] = data
 	default:
-		return fmt.Errorf("it holds %s, which is no file of a cluster directory", term.Quote(path))
+		return fmt.Errorf("it holds %s, which does not belong in a cluster directory", term.Quote(path))
 	}
 	return nil
 }

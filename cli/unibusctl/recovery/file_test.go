@@ -99,7 +99,7 @@ func TestFileRoundTrip(t *testing.T) {
 	_, err = readText(t, text[:len(text)-100], says("right"))
 	wantError(t, err, "is damaged")
 	_, err = readText(t, []byte(inventoryText), says("right"))
-	wantError(t, err, "is no recovery file")
+	wantError(t, err, "is not a recovery file")
 }
 
 func TestBackupKeyOf(t *testing.T) {

@@ -29,7 +29,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 				WithHint("unibusctl cluster status")
 		case accounts == nil:
 			return bus.E(bus.Conflict, "every node needs the configuration of this release first: the server of %s runs an older one", node).
-				WithHint("unibusctl deploy stage ... --yes, then unibusctl cluster rollout upgrade ... --yes")
+				WithHint("unibusctl cluster apply --programs")
 		}
 	}
 	return nil

@@ -206,7 +206,7 @@ func (f clusterFacts) unaskedPrograms(n nodeFacts) []string {
 
 func (f clusterFacts) driftOf(n nodeFacts) (drift []string) {
 	if len(n.Drifted) > 0 {
-		drift = append(drift, fmt.Sprintf("%s was changed without a record: %s", n.Host.Name, nodes.NameFirst(n.Drifted, len(n.Drifted))))
+		drift = append(drift, fmt.Sprintf("%s was changed outside cluster apply: %s", n.Host.Name, nodes.NameFirst(n.Drifted, len(n.Drifted))))
 	}
 	if units := f.unaskedPrograms(n); len(units) > 0 {
 		drift = append(drift, fmt.Sprintf("%s has other programs on its disk than it runs, which only --programs changes: %s",
@@ -229,7 +229,7 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 		return bus.E(bus.Conflict, "%s has an earlier release, which may not work with the configuration of this one", name).
 			WithHint("to upgrade: unibusctl cluster apply --programs")
 	case slices.ContainsFunc(f.unaskedPrograms(n), isRestarted):
-		return bus.E(bus.Conflict, "%s must restart, and would then run other programs, which something has put on its disk", name).
+		return bus.E(bus.Conflict, "%s must restart, and would then run other programs: those on its disk were replaced outside cluster apply", name).
 			WithHint("to run those of this release: unibusctl cluster apply --programs")
 	}
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
@@ -273,7 +273,8 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 				down[0], down[0])
 	}
 	if 2*len(p.Behind()) >= len(p.Steps) {
-		return bus.E(bus.Unavailable, "too few nodes answer: %s do not", strings.Join(p.Behind(), " and ")).WithHint("unibusctl deploy status")
+		return bus.E(bus.Unavailable, "too few nodes answer: %s cannot be reached", strings.Join(p.Behind(), " and ")).
+			WithHint("unibusctl status; if they run, check your ssh login to them")
 	}
 	if i := slices.IndexFunc(p.Steps, Step.restarts); i >= 0 {
 		return refuse(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))

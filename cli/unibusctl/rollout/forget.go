@@ -36,7 +36,7 @@ func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node st
 			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
 	}
 	if len(running) < 2 {
-		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this",
+		return bus.E(bus.Unavailable, "only %s answers, and removing a node needs a quorum of two",
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
 	if accounts, _ := (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}).Run(ctx); len(accounts.Accounts) > 0 {

@@ -28,7 +28,8 @@ type healthGate struct {
 	inventory *nodes.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
-	isRepair bool // if set, damage on other nodes does not fail the health check
+	isRepair    bool   // if set, damage on other nodes does not fail the health check
+	timeoutText string // if set, it begins the error of a wait that has timed out
 
 	emptyStartWarning string // of the last check
 }
@@ -47,8 +48,8 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 		case n.Ready && n.Node != name:
 			return fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node)), nil
 		case n.DamagedReplicas > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
-			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.DamagedReplicas,
-				name).WithHint("unibusctl cluster status")
+			return "", bus.E(bus.Unavailable, "cannot continue: damage was found in %s of %s, which must be repaired first",
+				term.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
 			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
@@ -97,7 +98,7 @@ func describeIncompleteStore(inv *nodes.Inventory, stores map[string][]sys.Store
 		case !answered:
 			return fmt.Sprintf("the server of %s does not answer", n.Name)
 		case len(faults) > 0:
-			return fmt.Sprintf("the store of %s is not complete: %s", n.Name, faults[0].Detail)
+			return fmt.Sprintf("the JetStream store of %s is not complete: %s", n.Name, faults[0].Detail)
 		}
 	}
 	return ""
@@ -130,15 +131,14 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 		}
 		if why != reported && !nodes.HasEnded(ctx) {
 			reported = why
-			g.Infof("gate: %s", why)
+			g.Infof("waiting until the cluster is healthy: %s", why)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
+			outcome := cmp.Or(g.timeoutText, "the cluster has not become healthy in time")
 			if reported == "" {
-				return bus.E(bus.Unavailable, "the gate stays closed: the time limit ran out before the checks had ended").
-					WithHint("a longer --timeout")
+				return bus.E(bus.Unavailable, "%s: the time limit ran out before the checks had ended", outcome).WithHint("a longer --timeout")
 			}
-			return bus.E(bus.Unavailable, "the gate stays closed: %s",
-				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
+			return bus.E(bus.Unavailable, "%s: %s", outcome, reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}
 	}
 }

@@ -143,7 +143,7 @@ func (w *accountsWait) judge(late []lateReplica, now time.Time) (why, warning st
 	switch {
 	case w.isStrict && stalled >= stallTimeout:
 		account, _, _ := strings.Cut(first.stream, "/")
-		return "", "", bus.E(bus.Unavailable, "the gate stays closed: %s", noProgress).WithHint("unibusctl account show %s", account)
+		return "", "", bus.E(bus.Unavailable, "cannot continue: %s", noProgress).WithHint("unibusctl account show %s", account)
 	case w.isStrict:
 	case stalled >= accountsGracePeriod:
 		return "", noProgress + risk, nil

@@ -51,8 +51,8 @@ func TestGateWaitsForAccounts(t *testing.T) {
 		},
 		"strict, a copy ends":     {until(110, advancing), true, "110 s: open"},
 		"strict, an endless copy": {advancing, true, "closed"},
-		"strict, no leader":       {dead, true, "60 s: the gate stays closed: shop/A has no leader"},
-		"strict, a stuck copy":    {stuck, true, "70 s: the gate stays closed: on n2, the copy of shop/A does not advance"},
+		"strict, no leader":       {dead, true, "60 s: cannot continue: shop/A has no leader"},
+		"strict, a stuck copy":    {stuck, true, "70 s: cannot continue: on n2, the copy of shop/A does not advance"},
 	} {
 		start := time.Unix(1_000_000, 0)
 		wait := newAccountsWait(start, gateTimeout, c.isStrict)

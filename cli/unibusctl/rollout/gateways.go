@@ -21,7 +21,7 @@ func CheckGateways(ctx context.Context, nc *nats.Conn, names []string) error {
 	_, err := nodes.MapConcurrently(names, func(node string) (struct{}, error) { return struct{}{}, fence.Request(ctx, nc, node, "") })
 	if err != nil {
 		return bus.E(bus.Conflict, "every node needs the configuration of this release first: %w", err).
-			WithHint("unibusctl deploy stage ... --yes, then unibusctl cluster rollout restart ... --yes")
+			WithHint("unibusctl cluster apply --programs")
 	}
 	return nil
 }

@@ -188,7 +188,7 @@ func (a *Application) prepareJoin(ctx context.Context) error {
 	if j.lost == "" || !j.renames() { // a node that keeps its name keeps its place
 		return nil
 	}
-	a.Infof("%s: forget it", j.lost)
+	a.Infof("%s: remove it from the cluster", j.lost)
 	return forgetNode(ctx, a.endpoints, j.lost)
 }
 

@@ -102,7 +102,7 @@ func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 		c.Infof("- groups of single sign-on: %s. Take the account from them in the access file", nameFirst(left.Groups))
 	}
 	if len(left.EndedGrants) > 0 {
-		c.Infof("- ended grants: %s. A new grant that names no rights gets theirs, and a revoke still overrules groups",
+		c.Infof("- ended grants: %s. A new grant without rights of its own gets their rights, and a revoked user gets no access through a group",
 			nameFirst(left.EndedGrants))
 	}
 	if len(left.EndedInvites) > 0 {

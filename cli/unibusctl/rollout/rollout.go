@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -54,6 +55,7 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (nodes int, er
 	if err != nil {
 		return 0, err
 	}
+	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
 	if err = g.waitUntilHealthy(ctx, ""); err == nil {
 		running, _ := g.surveyAccounts(ctx) // only for a warning
 		g.warnOfDuplicates(ctx, running)
@@ -105,7 +107,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 				return withResumeHint(err, rolled[i].Node, verb, o)
 			}
 			rolled[i].ElapsedMS = c.Now().Sub(started).Milliseconds()
-			c.Infof("%s: done, the gate is open again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
+			c.Infof("%s: done, the cluster is healthy again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
 			return nil
 		})
 		if len(before.Accounts) > 0 {
@@ -117,7 +119,18 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	} else {
 		c.Infof("Nothing was changed. Next: the same with --yes")
 	}
+	return printRolled(c, verb, rolled)
+}
+
+func printRolled(c *term.Console, verb string, rolled []nodeRolloutResult) error {
 	return c.Print(map[string]any{"verb": verb, "nodes": rolled}, func(t table.Writer) {
+		if c.IsPretty() {
+			t.AppendHeader(table.Row{"node", verb, "state"})
+			for _, r := range rolled {
+				t.AppendRow(table.Row{r.Node, strings.Join(r.Units, " "), r.describeState()})
+			}
+			return
+		}
 		t.AppendHeader(table.Row{"node", verb, "done", "seconds"})
 		for _, r := range rolled {
 			units := strings.Join(r.Units, " ")
@@ -127,6 +140,16 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 			t.AppendRow(table.Row{r.Node, units, r.Done, r.ElapsedMS / 1000})
 		}
 	})
+}
+
+func (r nodeRolloutResult) describeState() string {
+	switch {
+	case len(r.Units) == 0:
+		return "nothing to do"
+	case r.Done:
+		return fmt.Sprintf("done in %d s", r.ElapsedMS/1000)
+	}
+	return "planned"
 }
 
 // checkPlan refuses a rollout that would remove an application account with streams, or add a share too early, before it

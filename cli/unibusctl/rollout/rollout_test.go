@@ -15,7 +15,7 @@ import (
 // If a rollout stops, its error keeps the exit code of the cause and gives the
 // command that continues.
 func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
-	reason := bus.E(bus.Unavailable, "the gate stays closed: n2 is not ready")
+	reason := bus.E(bus.Unavailable, "cannot continue: n2 is not ready")
 	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
 	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitUnavailable ||
@@ -38,7 +38,7 @@ func TestRolloutStopsAtTheFirst(t *testing.T) {
 	err := rollSequentially(rolled, func(i int) error {
 		touched = append(touched, rolled[i].Node)
 		if rolled[i].Node == "n3" {
-			return bus.E(bus.Unavailable, "the gate stays closed")
+			return bus.E(bus.Unavailable, "cannot continue")
 		}
 		return nil
 	})
@@ -74,6 +74,24 @@ func TestGateNeedsCompleteStores(t *testing.T) {
 	} {
 		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || (c.want == "" && got != "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// A terminal shows the state of each node in words, and a pipe the released columns.
+func TestRolloutTable(t *testing.T) {
+	rolled := []nodeRolloutResult{
+		{Node: "n1", Units: []string{natsUnit}, Done: true, ElapsedMS: 12500}, {Node: "n2", Units: []string{natsUnit}}, {Node: "n3"},
+	}
+	var out strings.Builder
+	for want, screen := range map[string]term.Screen{
+		"NODE RELOAD STATE n1 unibus-nats done in 12 s n2 unibus-nats planned n3 nothing to do":                    term.NewTerminalScreen(&out, 80),
+		"NODE RELOAD DONE SECONDS n1 unibus-nats true 12 n2 unibus-nats false 0 n3 nothing: it is current false 0": term.NewScreen(&out),
+	} {
+		out.Reset()
+		err := printRolled(&term.Console{Out: screen}, "reload", rolled)
+		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
+			t.Errorf("%q, want %q: %v", got, want, err)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, wan
 	if err != nil {
 		return err
 	}
-	const hint = "unibusctl deploy stage ... --yes, then the rollout"
+	const hint = "unibusctl cluster apply"
 	if len(changes) > 0 {
 		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
 			strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
@@ -66,8 +66,8 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, wan
 	}
 	for _, u := range output.Units() {
 		if !u.IsCurrent() {
-			return bus.E(bus.Conflict, "on %s, %s does not run with the files on its disk yet", h.Name,
-				u.Name).WithHint("unibusctl cluster rollout upgrade ... --yes")
+			return bus.E(bus.Conflict, "on %s, %s has not been restarted with its new files yet", h.Name,
+				u.Name).WithHint(hint)
 		}
 	}
 	return nil

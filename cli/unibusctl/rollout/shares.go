@@ -84,7 +84,7 @@ func (g *healthGate) checkShares(ctx context.Context, h *nodes.Host, verb string
 	// A server that restarts gets new routes, over which the others announce all their subscriptions again.
 	if err := checkShareOrder(added, running); err != nil && verb == "reload" {
 		return nil, bus.E(bus.Conflict, "%w", err).
-			WithHint("unibusctl cluster apply, which rolls out the account without its SHARE rows first; or use unibusctl cluster rollout upgrade")
+			WithHint("unibusctl cluster apply, which rolls out the account without its SHARE rows first")
 	}
 	return added, CheckLiveShareLevel(ctx, g.Live, g.endpoints)
 }

@@ -221,7 +221,7 @@ func (c *Console) ReportError(err error) int {
 	var check *CheckResult
 	if errors.As(err, &check) {
 		if !c.JSON && check.Line != "" {
-			_ = c.Printf("%s", bus.RedactSecrets(check.Line)) // the exit code carries the result even if this write fails
+			_ = c.Reportf("%s", bus.RedactSecrets(check.Line)) // the exit code carries the result even if this write fails
 		}
 		return code
 	}
@@ -253,7 +253,7 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 		}
 		return c.Print(map[string]any{"dry_run": true, "what": what, "details": details}, nil)
 	}
-	text := OneLine("would "+c.rewordStdout(what)) + "\n"
+	text := OneLine("would "+c.RewordStdout(what)) + "\n"
 	for _, d := range details {
 		text += "  " + OneLine(d) + "\n"
 	}

@@ -21,6 +21,34 @@ var olderPhrases = strings.NewReplacer(
 	"a sign-in with their company account", "a single sign-on login",
 	"a group of their company account", "a single sign-on group",
 	"is revoked, for good", "is permanently revoked",
+
+	// Health checks.
+	"nodes may serve", "nodes are ready",
+	"no node may serve", "no node is ready",
+	"takes no write:", "accepts no writes:",
+	"was not heard in time about", "did not report in time on",
+	"which proves no damage; ask again", "which need not mean damage; check again",
+	"empty no node, because", "do not empty any node, because",
+	"replace no replica of", "do not replace any replica of",
+
+	// Checks of certificates and configuration.
+	"is no PEM file, or damaged", "is damaged, or not a PEM file",
+	"is no certificate of unibus", "is not a certificate of unibus",
+	"is no server certificate", "is not a server certificate",
+	"is no route certificate", "is not a route certificate",
+	"is no api certificate", "is not an API certificate",
+	"may make further authorities", "may sign further CAs",
+	"is the key of an authority, and this is a node", "is the key of a CA, which must not be on a node",
+	"is itself an authority", "is itself a CA",
+	"another authority", "another CA",
+	"the node shows another one: reload it", "the node still presents another certificate: reload it",
+	"the running server trusts others: reload it", "the running server still trusts other CAs: reload it",
+	"no answer of the callout would be believed", "the server would reject every answer of the auth callout",
+	"is no user of account", "is not a user of account",
+	"is in no auth_users", "is not listed in auth_users",
+	"which is no user's public key", "which is not a user's public key",
+	"which is no node of", "which is not a node of",
+	"a reload is refused as a whole", "the server would refuse a reload",
 )
 
 // pluralAfterOne matches the number 1 followed by one of a fixed set of plural nouns, as in "1 files".
@@ -40,10 +68,11 @@ func Reword(message string) string {
 
 // Reportf is like Printf, but applies Reword if stdout is a terminal. The text must not contain anything written by users.
 func (c *Console) Reportf(format string, args ...any) error {
-	return c.Printf("%s", c.rewordStdout(fmt.Sprintf(format, args...)))
+	return c.Printf("%s", c.RewordStdout(fmt.Sprintf(format, args...)))
 }
 
-func (c *Console) rewordStdout(message string) string {
+// RewordStdout applies Reword if stdout is a terminal.
+func (c *Console) RewordStdout(message string) string {
 	if c.IsPretty() {
 		return Reword(message)
 	}

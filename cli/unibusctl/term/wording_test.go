@@ -57,3 +57,17 @@ func TestCountsAndLists(t *testing.T) {
 		}
 	}
 }
+
+// The line of a check keeps its released words in a pipe, which monitoring systems read.
+func TestCheckLineIsRewordedOnlyInATerminal(t *testing.T) {
+	var out strings.Builder
+	for want, screen := range map[string]Screen{
+		"OK: 3 of 3 nodes are ready\n": NewTerminalScreen(&out, 80), "OK: 3 of 3 nodes may serve\n": NewScreen(&out),
+	} {
+		out.Reset()
+		(&Console{Out: screen}).ReportError(&CheckResult{Line: "OK: 3 of 3 nodes may serve"})
+		if out.String() != want {
+			t.Errorf("%q, want %q", &out, want)
+		}
+	}
+}

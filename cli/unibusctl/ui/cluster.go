@@ -86,7 +86,7 @@ func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 		return "", ""
 	case len(cluster.Older) > 0:
 		return "An upgrade is under way: " + strings.Join(cluster.Older,
-			", ") + " run an older release.", "unibusctl cluster rollout upgrade"
+			", ") + " run an older release.", "unibusctl cluster apply --programs"
 	}
 	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
 }

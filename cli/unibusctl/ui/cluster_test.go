@@ -136,7 +136,7 @@ func TestBuildClusterView(t *testing.T) {
 func TestUnfinishedUpgrades(t *testing.T) {
 	for want, cluster := range map[string]*bus.Cluster{
 		"": {Level: 7, NewestLevel: 7}, "unibusctl cluster rollout finish": {Level: 6, NewestLevel: 7},
-		"unibusctl cluster rollout upgrade": {Level: 6, NewestLevel: 7, Older: []string{"membership-n2"}},
+		"unibusctl cluster apply --programs": {Level: 6, NewestLevel: 7, Older: []string{"membership-n2"}},
 	} {
 		if say, next := pendingUpgrade(cluster); next != want || (say == "") != (want == "") {
 			t.Errorf("%+v: %q, %q", cluster, say, next)
