@@ -32,19 +32,9 @@ func withInventory(a *app, command cli.Command, run func(*cli.Context, declare.C
 		if err != nil {
 			return err
 		}
-		if inUse := findLocalCluster(a); inUse != nil && isSameFile(inUse.InventoryFile(), files.Inventory) {
-			cluster = profileCluster{cluster}
-		}
 		return run(c, cluster)
 	}
 	return &command
-}
-
-// profileCluster is a local cluster that the profile names, so that the commands of its hints need no directory.
-type profileCluster struct{ declare.Cluster }
-
-func (profileCluster) Command(words string) bus.ShellLiteral {
-	return bus.ShellLiteral(term.Program + " " + words)
 }
 
 // findInventory completes files, and returns the cluster to which they belong.
@@ -63,7 +53,7 @@ func findInventory(a *app, files *clusterFiles) (declare.Cluster, error) {
 		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", inventoryName).
 			WithHint("run it in the cluster directory, or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
-		return local.Open(&a.Console, local.Options{Dir: filepath.Dir(files.Inventory), Rand: a.rand, Live: a.openLiveAt})
+		return local.Open(&a.Console, local.Options{Dir: filepath.Dir(files.Inventory), Rand: a.rand, Live: a.openLiveAt, IsInUse: !isNamed})
 	}
 	return deployedCluster{a, files}, nil
 }

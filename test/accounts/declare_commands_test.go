@@ -20,7 +20,7 @@ func TestAccountAndShareCommandsOnOneMachine(t *testing.T) {
 	}
 	before := inventory()
 	l.run(0, "share list --json", `"shares": []`)
-	l.run(1, "account set shop --disk 3GB", "there is no account shop")
+	l.run(1, "account set shop --disk 3GB", "there is no account shop", "unibusctl account add shop")
 	l.run(0, "account add shop", "added shop disk=1GB")
 	l.run(2, "account set shop", "name a limit")
 	l.run(0, "account set shop --disk 900000GB", "account shop disk=900000GB", "the accounts may store")

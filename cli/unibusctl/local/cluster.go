@@ -29,6 +29,8 @@ type Options struct {
 	Dir  string // empty: see defaultDir
 	Rand io.Reader
 	Live doctor.OpenLiveFunc
+
+	IsInUse bool // commands find this cluster without flags, as through the profile
 }
 
 // Cluster is the local cluster in one directory, which need not exist yet. It is not safe for concurrent use.

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/declare"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/rollout"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // Change implements declare.Cluster. It returns when every running server has the change.
@@ -51,6 +52,9 @@ func (c *Cluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err err
 
 // Command implements declare.Cluster.
 func (c *Cluster) Command(words string) bus.ShellLiteral {
+	if c.IsInUse {
+		return bus.ShellLiteral(term.Program + " " + words)
+	}
 	return c.withDir("unibusctl local " + words)
 }
 
