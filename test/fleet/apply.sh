@@ -45,6 +45,10 @@ older_directory() {
 	said 'of disk for accounts, but their limits need'
 	edit alice 's/900000GB/3GB/'
 	append alice 'ACCOUNT_3="chat disk=1GB"'
+	unsaid 'js_snapshot_sources'
+	echo 'feature_flags { js_ack_fc_v2: false }' >"$work/alice/cluster/nats.conf"
+	ends 0 alice cluster apply --dry-run
+	said 'add js_snapshot_sources: true'
 	echo 'max_payload: 4MB' >"$work/alice/cluster/nats.conf"
 	ends 0 alice cluster apply --yes
 	before=$(state_of 1 2 3)

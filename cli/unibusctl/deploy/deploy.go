@@ -197,6 +197,11 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}
+	if h == d.hosts[0] { // nats.conf is the same for all nodes
+		for _, f := range lint.CheckFeatures(out) {
+			d.WarnAlways("nats.conf: %s. To mend that, %s", f.Problem, f.Fix)
+		}
+	}
 	h.files = slices.Concat(common, files)
 	slices.SortFunc(h.files, func(x, y nodes.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
 	return nil
@@ -232,7 +237,7 @@ func (d *deployment) sendAll(ctx context.Context) error {
 		if len(h.probe.Changes) == 0 {
 			continue
 		}
-		d.Infof("%s: sending %d files", h.Name, len(h.probe.Changes))
+		d.Infof("%s: sending %s", h.Name, term.Pluralize(len(h.probe.Changes), "file"))
 		if err := h.Send(ctx, h.probe.Changes); err != nil {
 			return err
 		}
@@ -261,7 +266,8 @@ func (d *deployment) installAll(ctx context.Context) error {
 		if h.backupID, err = h.InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
-		d.Infof("%s: installed %d files; the replaced ones are in backup %s", h.Name, len(h.probe.Changes), h.backupID)
+		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",
+			h.Name, term.Pluralize(len(h.probe.Changes), "file"), h.backupID)
 	}
 	return nil
 }

@@ -307,7 +307,11 @@ func (d *certDeployer) print(run certRunResult) error {
 			case n.Reload:
 				server = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.ReconnectMS)
 			}
-			t.AppendRow(table.Row{n.Node, files, server, n.Done})
+			var done any = n.Done
+			if d.IsPretty() {
+				done = map[bool]string{true: "yes", false: "not yet"}[n.Done]
+			}
+			t.AppendRow(table.Row{n.Node, files, server, done})
 		}
 	})
 }
@@ -335,7 +339,7 @@ func (d *certDeployer) deployAndReport(ctx context.Context, run certRunResult) e
 		err = printErr
 	}
 	if err == nil && !d.JSON {
-		d.Infof("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
+		d.Infof("%d routes between the servers, %d of them dropped", run.Routes, run.RoutesDropped)
 	}
 	return err
 }
