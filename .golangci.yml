@@ -99,6 +99,7 @@ linters:
           list-mode: lax
           allow:
             - unibus.internal/bus/stream
+            - unibus.internal/bus/internal/probes
             - unibus.internal/bus/internal/transition
             - unibus.internal/bus/access/accesstest
             - unibus.internal/bus/access$

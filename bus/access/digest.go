@@ -5,10 +5,10 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/probes"
 )
 
 // Digest returns a hash of all records in s. The hash ignores automatic writes that take no access away, such as a single
@@ -47,14 +47,10 @@ func Digest(s State) string {
 	return hex.EncodeToString(hash.Sum(nil))
 }
 
-// doctorProbePattern matches the test users whose expiry each run of unibusctl doctor extends. Only the ops
-// seed can create such a handle.
-var doctorProbePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
-
 // withoutRoutineFields returns u without the fields that unibusctl doctor and single sign-on refreshes rewrite regularly. Both
 // only extend an expiry, so an older copy of the record never grants more.
 func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
-	if u.ExpiresAt != nil && doctorProbePattern.MatchString(string(u.Handle)) {
+	if probes.IsProbe(u) {
 		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
 	if u.Account == nil {

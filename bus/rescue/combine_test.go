@@ -109,6 +109,8 @@ func TestMergeReportsWiderAccess(t *testing.T) {
 		"removed":   {},
 		"pinned":    {},
 		"guest":     {},
+
+		"doctor-0123abcd-in": {func(u *bus.User) { u.ExpiresAt = &past }, func(u *bus.User) { u.ExpiresAt = &future }},
 	} {
 		keys[handle] = accesstest.Key(t)
 		backup.putUser(keys[handle], handle, edit[0])

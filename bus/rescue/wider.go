@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/probes"
 	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
@@ -86,7 +87,7 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add r
 		liveEnd = live.Account.Until
 	}
 	switch {
-	case !endsEarlier(savedEnd, liveEnd):
+	case !endsEarlier(savedEnd, liveEnd), probes.IsProbe(*live):
 	case savedEnd.After(now):
 		add(bus.Command("unibusctl user set %s --expires %s", name, formatTime(savedEnd)),
 			"%s expires at %s in the backup, and later or never here", name, formatTime(savedEnd))

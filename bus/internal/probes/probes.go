@@ -1,0 +1,16 @@
+// Package probes recognizes the test users of unibusctl doctor.
+package probes
+
+import (
+	"regexp"
+
+	"unibus.internal/bus"
+)
+
+// Only the ops seed can create such a handle.
+var handlePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
+
+// IsProbe reports whether u is a test user whose expiry each run of unibusctl doctor extends.
+func IsProbe(u bus.User) bool {
+	return u.ExpiresAt != nil && handlePattern.MatchString(string(u.Handle))
+}
