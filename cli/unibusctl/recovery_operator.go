@@ -139,6 +139,10 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 	defer direct.Close()
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
+	if own, err := direct.User(ctx, key.NKey()); err == nil && own.Status != bus.Revoked && own.Handle != o.handle {
+		return "", bus.E(bus.Conflict, "the key of this machine is already that of %s", own.Handle).
+			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", own.Handle, o.handle)
+	}
 	var holder *bus.UserInfo
 	if user, err := direct.User(ctx, string(o.handle)); err == nil {
 		holder = &user.UserInfo

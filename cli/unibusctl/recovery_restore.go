@@ -282,7 +282,10 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	default:
 		add("no login token works, unless --revive-tokens names it")
 	}
-	add("you become the admin %s; any other key of that admin is revoked", r.handle)
+	add("%s", recovery.DescribeTakeover(r.admins(), r.handle))
+	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
+		add("%s. If you are one of them, use that --handle", others)
+	}
 	for _, change := range nodes.BackupChanges(nodes.BackupSettings{}, inv.Backup) {
 		add("%s", change.Text)
 	}
@@ -291,4 +294,8 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	}
 	add("the lost machines must stay off: they have the same keys")
 	return fmt.Sprintf("restore the cluster %s on %d machines", inv.Cluster, len(inv.Nodes)), details
+}
+
+func (r *clusterRestore) admins() []bus.Handle {
+	return r.backup.Admins(r.options.Revoked, r.app.Now())
 }

@@ -109,10 +109,13 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 	if err := os.Remove(r.progressFile()); err != nil {
 		return err
 	}
-	err := r.printResult("The cluster %s is restored, and you are its admin %s.", r.cluster.Inventory.Cluster, r.handle)
+	err := r.printResult("The cluster %s is restored, and you are an admin with the handle %s.", r.cluster.Inventory.Cluster, r.handle)
 	printProfileStatus(a, a.settings.profile.Name)
 	if r.report == nil || hasWithheldTokens(r.report.Tokens) {
 		a.Infof("A login token may have been revoked since the backup. For each that was not: %s", r.reviveCommand())
+	}
+	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
+		a.WarnAlways("%s. Replace a lost key with unibusctl recovery use, or end it with unibusctl user revoke", others)
 	}
 	a.Infof("What is left to do: unibusctl help recover")
 	return err

@@ -115,17 +115,20 @@ bring_back() {
 	local revive
 	refuses "differ from those that the cluster last had" with_file stale "${restore[@]}"
 	prints "rcat" with_file alice "${restore[@]}" --dry-run
+	prints "lost: alice, bob" with_file alice "${restore[@]/#alice/admin}" --dry-run
 	[[ -z $(ls -A "$work/alice/cluster") ]] || fail "a dry run has written files"
 	kill_at_step 4
 	kill_at_step 6
 	with_file alice "${restore[@]}" 2>&1 | tee "$work/restore.log"
+	grep -q 'their machines are lost: bob' "$work/restore.log" || fail "the restore does not name the other admin"
 	prints "before the loss" as_user carol history ops
 	! as_user mallory history ops 2>/dev/null || fail "the revoked user is back"
 	prints revoked alice user show mallory
 	prints late alice account list
 	refuses "Authorization Violation" program stream info ORDERS
 	read -ra revive < <(sed -n 's/.*For each that was not: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
-	alice "${revive[@]}" all --yes
+	alice "${revive[@]}" all --yes 2>&1 | tee "$work/revive.log"
+	! grep -q 'doctor-.* is active here' "$work/revive.log" || fail "it warns of the test users"
 	prints "order 20" program stream get ORDERS 20
 	! as_user mallory history ops 2>/dev/null || fail "the revoked user is back with the tokens"
 	step "restored: the messages are there, the revoked user stays out, and the token works only on request"
@@ -136,6 +139,7 @@ go_on() {
 	alice backup now
 	alice cluster apply --check
 	alice status
+	refuses "already that of alice" with_file alice use "$safe/first.age" --handle bob --replace-key
 	with_file bob use "$safe/first.age" --handle bob --replace-key --from root@10.77.0.4
 	bob cluster apply --check
 	with_file next restore "$safe/first.age" --backups "$work/offsite" --handle alice --files-only

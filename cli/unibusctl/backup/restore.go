@@ -64,6 +64,18 @@ func (r *Restorable) CheckUsersExist(users []string) error {
 	return err
 }
 
+// Admins returns the admins who get in at that time after a restore with Options.Revoked, sorted by handle.
+func (r *Restorable) Admins(revoked []string, now time.Time) (admins []bus.Handle) {
+	revokedKeys, _ := resolveRevokedKeys(r.snap, revoked) // CheckUsersExist reports unknown names
+	for _, u := range r.snap.Users().Users() {
+		hasAccess := u.Status == bus.Active && !u.ExpiredAt(now) && !slices.Contains(revokedKeys, u.Key)
+		if u.Role == bus.Admin && hasAccess {
+			admins = append(admins, u.Handle)
+		}
+	}
+	return admins
+}
+
 // Options say how a backup is restored.
 type Options struct {
 	Merge    bool     // write only records that are missing; otherwise the cluster must be empty

@@ -1,6 +1,12 @@
 package recovery
 
-import "unibus.internal/bus"
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
 
 // AdminAction is what makes an operator's key that of an admin.
 type AdminAction string
@@ -29,4 +35,27 @@ func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminA
 			WithHint("if that is you, name your key with --identity FILE, or revoke it with --replace-key; if not, choose another --handle")
 	}
 	return AdminReplaced, nil
+}
+
+// DescribeTakeover says what a restore under this handle does to the admins of the backup. With a mistaken handle, the key on the
+// operator's lost machine would stay valid unnoticed.
+func DescribeTakeover(admins []bus.Handle, handle bus.Handle) string {
+	if slices.Contains(admins, handle) {
+		return fmt.Sprintf("you get a new key as the admin %s, whose former key is revoked", handle)
+	}
+	return fmt.Sprintf("you become a NEW admin, %s: the backup has no admin of that name", handle)
+}
+
+// DescribeOtherAdmins names the admins whose keys a restore under this handle leaves valid, or returns "".
+func DescribeOtherAdmins(admins []bus.Handle, handle bus.Handle) string {
+	var others []string
+	for _, admin := range admins {
+		if admin != handle {
+			others = append(others, string(admin))
+		}
+	}
+	if len(others) == 0 {
+		return ""
+	}
+	return "these admins keep their keys, also if their machines are lost: " + strings.Join(others, ", ")
 }

@@ -3,6 +3,7 @@ package recovery
 import (
 	"crypto/rand"
 	"slices"
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
@@ -74,6 +75,23 @@ func TestDecideAdmin(t *testing.T) {
 		if got, err := DecideAdmin(test.holder, own, test.mayReplace); got != test.want || (err == nil) == (got == "") {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
+	}
+}
+
+// An operator who has guessed a handle must see that their former key stays valid.
+func TestRestorePlanNamesAdmins(t *testing.T) {
+	admins := []bus.Handle{"alice", "bob"}
+	for handle, want := range map[bus.Handle][2]string{
+		"alice": {"former key is revoked", "lost: bob"},
+		"admin": {"a NEW admin", "lost: alice, bob"},
+	} {
+		own, others := DescribeTakeover(admins, handle), DescribeOtherAdmins(admins, handle)
+		if !strings.Contains(own, want[0]) || !strings.HasSuffix(others, want[1]) {
+			t.Errorf("%s: %q, and %q", handle, own, others)
+		}
+	}
+	if others := DescribeOtherAdmins(admins[:1], "alice"); others != "" {
+		t.Errorf("the only admin: %q", others)
 	}
 }
 
