@@ -10,7 +10,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"sync"
 	"testing"
 	"time"
 
@@ -88,11 +87,8 @@ func Run(t *testing.T, check func(*testing.T, Case)) {
 	}
 	seed, _ := key.Seed() // a new key has one
 	seedFile := writeFile(t, seed)
-	var cases sync.WaitGroup // most of them only wait, so the limit of t.Parallel would cost seconds
-	defer cases.Wait()
-	run := func(name string, c Case) {
-		cases.Go(func() { t.Run(name, func(t *testing.T) { check(t, c) }) })
-	}
+	// One at a time: on a busy machine, many handshakes at once would outlast the longest timeout of a step.
+	run := func(name string, c Case) { t.Run(name, func(t *testing.T) { check(t, c) }) }
 	for _, f := range faults() {
 		c := newCluster()
 		f.cause(c)
@@ -106,9 +102,6 @@ func Run(t *testing.T, check func(*testing.T, Case)) {
 				anybody.Words = ""
 				run(name+"/anybody", anybody)
 			}
-		}
-		if c.health[1] != nil && c.health[1].Ready { // nothing waits, and too many handshakes at once would time out
-			cases.Wait()
 		}
 	}
 }
