@@ -42,7 +42,7 @@ func accountListCommand(a *app) *cli.Command {
 func printAccounts(a *app, list bus.AppAccountList) error {
 	defer warnAboutAccounts(a, list)
 	if len(list.Accounts) == 0 && !a.JSON {
-		a.Infof("There is no account that you may see. To declare one: %s", declareAccountsHint)
+		a.Infof("There is no account that you may see. To add one: unibusctl account add NAME")
 		return nil
 	}
 	header := table.Row{"account", "users", "connections", "streams", "disk"}

@@ -54,7 +54,8 @@ func alertListCommand(a *app) *cli.Command {
 }
 
 func runAlertList(ctx context.Context, a *app, session *messaging.Session, rooms []bus.RoomID) error {
-	if len(rooms) == 0 {
+	namesRooms := len(rooms) > 0
+	if !namesRooms {
 		me, err := loadSelf(ctx, a, session)
 		if err != nil {
 			return err
@@ -65,7 +66,12 @@ func runAlertList(ctx context.Context, a *app, session *messaging.Session, rooms
 	if err != nil {
 		return err
 	}
-	return printAlerts(a, describeAlerts(open, clusterNow(a)))
+	alerts := describeAlerts(open, clusterNow(a))
+	err = printAlerts(a, alerts)
+	if len(alerts) == 0 && !namesRooms && a.IsPretty() {
+		a.Infof("This lists only alerts that were sent to rooms. For the cluster and its streams: unibusctl status")
+	}
+	return err
 }
 
 func durableRooms(u bus.UserDetail) (rooms []bus.RoomID) {

@@ -95,7 +95,10 @@ func backupCreateCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case (o.out == "") == (o.dir == ""):
-				return term.Usagef("set either --out or --dir")
+				return &term.UsageError{
+					Problem: "set either --out or --dir",
+					Next:    "unibusctl backup create --help, or for the nodes' declared backups: unibusctl backup now",
+				}
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
 				return term.Usagef("--keep must be at least 1, and needs --dir")
 			case o.every != 0 && o.every < time.Second:

@@ -35,6 +35,7 @@ func clusterLogsCommand(a *app) *cli.Command {
 		Description: "It reads the files of a local cluster, or else the journal of each node of the inventory, by ssh. If it\n" +
 			"cannot read one, it shows the others, and the exit code is 3. Refused logins are in conn problems, and\n" +
 			"the messages of a room in history ROOM. It also shows failed TLS handshakes, and too many subscriptions.\n\n" +
+			"For the full logs, run on a node: journalctl -u 'unibus-*'\n\n" +
 			"   unibusctl logs\n   unibusctl logs --user billing --since 2d --inventory nodes.env",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&o.user, parseUserName))},
@@ -145,6 +146,9 @@ func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Han
 	}
 	if len(leftOut) > 0 {
 		a.Infof("--user shows more of %s", term.JoinFirst(leftOut, 5, len(leftOut)))
+	}
+	if slices.ContainsFunc(leftOut, doctorHandlePattern.MatchString) {
+		a.Infof("unibus tests itself with users named doctor-..., who try what must be refused.")
 	}
 	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
 		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", nameOf(shown[i].NKey)))

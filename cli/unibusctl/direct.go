@@ -51,7 +51,7 @@ func requireDirect(a *app) error {
 		if a.settings.opsSeed == "" {
 			next += ", with --ops-seed FILE"
 		}
-		return &term.UsageError{Problem: "this command needs --direct", Next: next}
+		return &term.UsageError{Problem: "this command needs --direct, which bypasses the API with the operator's key (the ops seed)", Next: next}
 	}
 	if a.settings.opsSeed == "" {
 		return &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
@@ -92,6 +92,10 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 	live, err := admin.Open(ctx, admin.OpenOptions{
 		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: auditTimeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
+			if h.Boot == "" && a.IsInteractive() { // no real holder: the stream is younger than a lease. Scripts match on the other line
+				a.Infof("waiting for the new cluster to confirm its first change, %s", left.Round(time.Second))
+				return
+			}
 			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},
 		Unrecorded: func(_ bus.AuditEntry, goesOn bool, err error) {

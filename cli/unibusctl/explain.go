@@ -47,6 +47,9 @@ func explainError(ctx context.Context, a *app, err error) error {
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
+	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
+		return bus.E(e.Code, "%w", err).
+			WithHint("this command is for rooms. For a NATS subject of an account, use the nats CLI: unibusctl account context --help")
 	case reason == bus.ReasonRoomArchived && e.Hint == "":
 		return bus.E(e.Code, "%w", err).WithHint("choose another name: old subjects, cursors and audit entries keep meaning the archived room")
 	case reason == bus.ReasonNotDurable:
@@ -62,6 +65,12 @@ func explainError(ctx context.Context, a *app, err error) error {
 	}
 	better.Code = e.Code
 	return better
+}
+
+// isSubjectOfAccount reports whether a command that the nats CLI has too was given a NATS subject in place of its room.
+func isSubjectOfAccount(a *app) bool {
+	command := strings.TrimPrefix(a.Command, term.Program+" ")
+	return slices.Contains([]string{"room pub", "room sub", "request", "reply"}, command) && len(a.Args) > 0 && strings.ContainsAny(a.Args[0], ".*>")
 }
 
 // explainUsage improves the usage error of a command line that would be valid for nats or kubectl.
@@ -95,7 +104,11 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	case command == "invite" && usage.Kind == term.UnknownCommand:
 		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
 	case command == "user add" && lacks("--sign-pub"):
-		return with("user add registers an existing key; with an invite, the user makes their own", "unibusctl invite create --help")
+		return with("user add registers an existing key; a person makes their own with an invite, and a program gets a login token",
+			"unibusctl invite create --help, or unibusctl token create NAME --account ACCOUNT")
+	case command == "user rotate" && lacks("--sign-pub"):
+		return with("user rotate replaces a key. To replace a program's login token, create another, and then revoke the first",
+			"unibusctl token create NAME --account ACCOUNT; then unibusctl token revoke ID")
 	}
 	return err
 }

@@ -211,7 +211,19 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"reset":                    "Try: unibusctl help uninstall",
 		"oncall":                   "Try: unibusctl help pager",
 		"stream add ORDERS":        "Try: unibusctl account context --help",
-		"user create --pub x":      "Try: unibusctl account grant --help",
+		"user create --pub x":      "and account grant to a user",
+		"user add a --publish x":   "Try: unibusctl token create NAME --account ACCOUNT",
+		"user add billing":         "unibusctl token create NAME --account ACCOUNT",
+		"user creds billing":       "Try: unibusctl token create NAME --account ACCOUNT",
+		"user rotate billing":      "then unibusctl token revoke ID",
+		"logs -n 20":               "Try: unibusctl cluster logs --since",
+		"logs --tail=20 --json":    "unibusctl cluster logs --since",
+		"logs --limit 20":          "Try: unibusctl cluster logs --since",
+		"logs -n 20 ops":           "--limit N prints the newest N",
+		"backup list":              "/var/lib/unibus-backup/declared",
+		"backup create":            "unibusctl backup now",
+		"cert status":              "Try: unibusctl pki status --live",
+		"cluster_status":           "'stream list'",
 		"members ops":              "did you mean room members?",
 		"revoke bob":               "did you mean user revoke or account revoke or token revoke?",
 		"staus":                    "did you mean status?",
@@ -233,6 +245,19 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		if code := a.run(t.Context(),
 			strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
+		}
+	}
+}
+
+// A NATS subject in place of a room keeps its exit code, and leads to the nats CLI.
+func TestSubjectsLeadToTheNATSCLI(t *testing.T) {
+	for line, want := range map[string]bool{
+		"publish orders.new hello": true, "sub orders.>": true, "request prices.get x": true,
+		"pub on_call hello": false, "pub room.ops.chat hello": false, "room show orders.new": false,
+	} {
+		a, _, errw := testApp()
+		if code := a.run(t.Context(), strings.Fields(line)); code != 1 || strings.Contains(errw.String(), "unibusctl account context") != want {
+			t.Errorf("%s: exit %d: %s", line, code, errw)
 		}
 	}
 }

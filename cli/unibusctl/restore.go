@@ -32,7 +32,7 @@ func restoreCommand(a *app) *cli.Command {
 	var account bus.AppAccount
 	var onlyStream, busSeed string
 	return &cli.Command{
-		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster",
+		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster, or one stream or room",
 		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
 			"with its present owner. Changes after the backup are lost: name with --revoked the users who were\n" +
 			"revoked since, or got a new key. Login tokens are listed, and work again only with --revive-tokens.\n" +
@@ -42,6 +42,7 @@ func restoreCommand(a *app) *cli.Command {
 			"With --account it brings back only the streams that one application account has lost. If the\n" +
 			"one that --stream names exists with other messages, the exit code is 1; --as restores a copy beside it.\n\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --account shop --stream ORDERS\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
 		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			busSeedFlag(&busSeed),

@@ -153,7 +153,7 @@ func guessHints() map[string]term.UsageError {
 	add("a guide has the steps that remove a cluster", "unibusctl help uninstall", "reset", "uninstall", "cluster reset", "cluster destroy")
 	add("cluster balance moves the leaders of streams", "unibusctl cluster balance --help",
 		"cluster step-down", "cluster raft", "cluster cluster", "stream cluster")
-	add("status reports on the nodes, and account, stream and conn have a list", "unibusctl status --verbose",
+	add("for the nodes, run 'status'; for the rest, 'account list', 'stream list' or 'conn list'", "unibusctl status --verbose",
 		"report", "cluster report", "account report", "cluster-info", "cluster_status")
 	add("name what to describe, such as user bob or account shop; status shows the nodes", "unibusctl status --verbose", "describe")
 	add("doctor looks for the cause of a fault", "unibusctl doctor", "diagnose", "diagnostics", "debug")
@@ -195,14 +195,15 @@ func guessHints() map[string]term.UsageError {
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
-	add("backups are files on the nodes, or in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
+	add("backups are files, in /var/lib/unibus-backup/declared on the nodes or where backup create wrote them; status warns if one is overdue",
+		"unibusctl status", "backup ls", "backup list")
 	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup",
 		"cluster create", "cluster install", "cluster run")
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
 	add("status asks every node", "unibusctl status", "ping", "rtt", "info", "cluster ping")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
-	add("pki manages certificates", "unibusctl pki --help", "cert", "certs", "tls")
+	add("pki manages certificates, and pki status shows when they expire", "unibusctl pki status --live", "cert", "certs", "tls")
 	add("name what to show: users, rooms, hooks, invites, nodes", "unibusctl get rooms", "get", "list")
 	add("an owner adds you, or you request access", "unibusctl room request --help", "room join")
 	add("a room keeps its name, but its members can move to a new room", "unibusctl room move --help", "room rename")
@@ -218,8 +219,12 @@ func guessHints() map[string]term.UsageError {
 	add("buckets are in an application account: stream list shows them, and the nats CLI reads them. Among rooms, "+
 		"a state room keeps values by topic",
 		"unibusctl account context --help", "kv", "bucket")
-	add("subjects are rights in an application account, which account grant gives", "unibusctl account grant --help",
-		"user add --pub", "user add --sub", "user add --allow-pub", "user add --allow-sub")
+	add("subjects are rights in an application account: token create gives them to a new program, and account grant to a user",
+		"unibusctl token create NAME --account ACCOUNT --preset publish:SUBJECT",
+		"user add --pub", "user add --sub", "user add --allow-pub", "user add --allow-sub",
+		"user add --publish", "user add --subscribe", "user add --allow-publish", "user add --allow-subscribe")
+	add("a program logs in with a token. To replace one, create another, and then revoke the first",
+		"unibusctl token create NAME --account ACCOUNT", "user creds", "user credentials", "user token")
 	add("apply shows the changes, and makes them only with --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
 	add("status, queue list and consumer list have --watch, and conn list -v shows the traffic of each connection",
 		"unibusctl status --watch", "top", "stats")
@@ -235,6 +240,8 @@ func guessHints() map[string]term.UsageError {
 	add("--from 10m begins in the past, and --follow goes on with new messages", "", "room sub --since",
 		"room sub --last", "room sub --all")
 	add("sub follows a room: --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
+	add("--since limits the servers' logs by time; for the messages of a room, name the room", "unibusctl cluster logs --since 10m",
+		"cluster logs -n", "cluster logs --tail", "cluster logs --limit", "cluster logs --lines")
 	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
 	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n",
 		"room history --count", "audit list -n")

@@ -85,7 +85,8 @@ func userAddCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "add", Usage: "add a user who already has a key",
 		Description: "A key can be registered only once: adding it again is refused and changes nothing.\n" +
-			"unibusctl invite create lets new users register their own key.\n\n" +
+			"unibusctl invite create lets new users register their own key, and token create adds a program\n" +
+			"that logs in with a token.\n\n" +
 			"   unibusctl user add --handle alice --sign-pub UA... --role member",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -377,6 +378,11 @@ func userRevokeCommand(a *app) *cli.Command {
 }
 
 func runUserRevoke(ctx context.Context, a *app, o userRevokeOptions) error {
+	if _, notHandle := bus.ParseHandle(o.user); notHandle == nil && !a.Yes && a.CanConfirm() {
+		if _, err := readUser(ctx, a, o.user); bus.CodeOf(err) == bus.NotFound { // the change reports any other error
+			return err
+		}
+	}
 	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
 		if o.revokeHooks {
 			withRevokedHooks(c)
@@ -485,6 +491,7 @@ func userRotateCommand(a *app) *cli.Command {
 		Name: "rotate", ArgsUsage: "USER", Usage: "replace a user's key, and revoke the old one",
 		Description: "For a lost or stolen key, even a revoked one. Handle, role and rooms stay. Repeating it finishes what was\n" +
 			"interrupted. Users may rotate themselves, with the old key as --identity.\n\n" +
+			"It ends the user's login tokens. To replace only a token, use token create, and then token revoke.\n\n" +
 			"   unibusctl user rotate alice --sign-pub UB... --yes",
 		Flags: []cli.Flag{
 			&cli.StringFlag{

@@ -73,6 +73,8 @@ func TestLogsKeepsItsReleasedMeaning(t *testing.T) {
 		"logs --json":                "cluster logs",
 		"logs ops":                   "room history",
 		"logs --since 1h ops":        "room history",
+		"logs --limit 20 ops":        "room history",
+		"logs ops --limit=20":        "room history",
 		"logs --json ops":            "room history",
 		"room logs ops":              "room history",
 	} {

@@ -80,9 +80,12 @@ func describeIntent(intent bus.AppIntent) string {
 }
 
 // streamFaultAdvice returns "" for a fault of a later release.
-func streamFaultAdvice(fault bus.AppCondition) string {
+func streamFaultAdvice(fault bus.AppCondition, retention string) string {
 	switch fault {
 	case bus.AppFull, bus.AppNearlyFull:
+		if retention == "limits" { // an acknowledgement frees nothing
+			return "Remove messages, or raise its limit."
+		}
 		return "Remove messages, let its consumers catch up, or raise its limit."
 	case bus.AppUnavailable:
 		return "These are its last known figures. To see which node is missing: unibusctl status"

@@ -172,7 +172,7 @@ func streamAdvice(d streamDetail) (lines []string) {
 	faults := streamFaults(s)
 	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
 	for _, fault := range faults {
-		if advice := streamFaultAdvice(fault); advice != "" && !slices.Contains(lines, advice) {
+		if advice := streamFaultAdvice(fault, s.Retention); advice != "" && !slices.Contains(lines, advice) {
 			lines = append(lines, advice)
 		}
 	}

@@ -15,7 +15,7 @@ type Syntax struct {
 	GuideFirst map[string]bool
 	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
-	// BareAliases is like Aliases, and takes precedence if only flags of its command follow the alias.
+	// BareAliases is like Aliases, and takes precedence if only flags follow the alias, which its command has, or has a hint for.
 	BareAliases map[string]string
 	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists
 	// it.
@@ -100,12 +100,22 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 }
 
 // bareAlias returns the command of Syntax.BareAliases for word, if rest is a valid line of flags for it, and otherwise "".
+// A flag that has a hint counts as valid, so that the user gets that hint.
 func (l *commandLine) bareAlias(word string, rest []string) string {
 	target := l.syntax.BareAliases[l.syntaxKey(word)]
 	if target == "" {
 		return ""
 	}
-	trial, err := parseLine(l.path[0], append(strings.Fields(target), rest...))
+	line := strings.Fields(target)
+	for i := 0; i < len(rest); i++ {
+		flagText, _, joined := strings.Cut(rest[i], "=")
+		if _, isGuess := l.syntax.Hints[target+" "+flagText]; !isGuess {
+			line = append(line, rest[i])
+		} else if !joined {
+			i++ // its value
+		}
+	}
+	trial, err := parseLine(l.path[0], line)
 	if err != nil || len(trial.args) > 0 {
 		return ""
 	}
