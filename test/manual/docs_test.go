@@ -52,7 +52,6 @@ var notRun = []rule{
 		"needs ssh to three machines; test/fleet/init.sh runs those of install.md and connect.md",
 	},
 	{`unibusctl recovery `, "needs a passphrase, and ssh to three machines; TestFleetRecovers does the same"},
-	{`age -d recovery\.age|^\s*rclone --config`, "needs a passphrase at a terminal, and another site"},
 	{`unibusctl (cluster|node) replace`, "needs ssh to four machines; test/fleet/replace.sh does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
