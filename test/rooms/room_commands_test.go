@@ -39,7 +39,7 @@ func (r *roomsWorld) testPubAndSubCommands(t *testing.T) {
 	}
 	run(0, `{"topic":"j.x","text":"from json","headers":[{"name":"Unibus-Mark","value":"1"}]}`+"\n"+`{"data":"/w=="}`+"\n",
 		"room pub cli --lines json --json")
-	if res := run(1, "{\n", "room pub cli --lines json"); !strings.Contains(res.Stderr, "no message") {
+	if res := run(1, "{\n", "room pub cli --lines json"); !strings.Contains(res.Stderr, "stdin line 1 is not a valid JSON message") {
 		t.Errorf("not JSON: %s", res.Stderr)
 	}
 	for line, want := range map[string][]string{

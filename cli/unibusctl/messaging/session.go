@@ -322,7 +322,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	}
 	if err != nil {
 		err = errors.Join(p.drain(ctx, 0), err)
-		p.Infof("%s sent before this line, and nothing after it", term.CountWere(p.sent, "message"))
+		p.Infof("%s sent before this line, and no message after it", term.CountWere(p.sent, "message"))
 		return err
 	}
 	for warned := false; ; warned = true {
