@@ -176,18 +176,19 @@ func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 	for _, class := range classes {
 		took := make([][]time.Duration, len(class))
 		extremes := func() (least, most int, ratio float64) {
-			median := make([]time.Duration, len(class))
+			// The lower quartile is the cost of the answer itself. On a busy machine a median can be the wait for a processor.
+			quartile := make([]time.Duration, len(class))
 			for i := range class {
 				sorted := slices.Sorted(slices.Values(took[i]))
-				median[i] = sorted[len(sorted)/2]
-				if median[i] < median[least] {
+				quartile[i] = sorted[len(sorted)/4]
+				if quartile[i] < quartile[least] {
 					least = i
 				}
-				if median[i] > median[most] {
+				if quartile[i] > quartile[most] {
 					most = i
 				}
 			}
-			return least, most, float64(median[most]) / float64(median[least])
+			return least, most, float64(quartile[most]) / float64(quartile[least])
 		}
 		for n := range rounds {
 			if n >= few && n%10 == 0 {
@@ -195,7 +196,9 @@ func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 					break
 				}
 			}
-			for i, p := range class { // interleaved, so that other load on the machine affects all alike
+			for k := range class { // interleaved, and each begins a round in turn, so that other load on the machine affects all alike
+				i := (n + k) % len(class)
+				p := class[i]
 				c := &team.Client{URL: th.APIURL(1), HTTP: th.HTTP, Signer: p.who}
 				r, err := c.Build(t.Context(), p.Request)
 				if err != nil {
