@@ -51,6 +51,7 @@ var notRun = []rule{
 		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,
 		"needs ssh to three machines; test/fleet/init.sh runs those of install.md and connect.md",
 	},
+	{`^unibusctl monitoring config$`, "needs ssh to three machines; test/fleet/monitoring.sh does the same"},
 	{`unibusctl recovery `, "needs a passphrase, and ssh to three machines; TestFleetRecovers does the same"},
 	{`unibusctl (cluster|node) replace`, "needs ssh to four machines; test/fleet/replace.sh does the same"},
 	{`unibusctl config recover`, "needs ssh to a node"},
