@@ -150,6 +150,29 @@ func TestRefillWarnsOfConsumersWithOneReplica(t *testing.T) {
 	})
 }
 
+// A refill restarts a server. So before it asks, it names the sources that would then copy an uploaded stream again.
+func TestRefillWarnsOfRepeatedMessages(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	l := startLocal(t)
+	l.run(0, "local account add shop")
+	js := l.connectShop()
+	createStream(t, js, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 5)
+	program := &churnProgram{js: js}
+	snapshot, err := program.takeSnapshot(t.Context(), "ORDERS")
+	noError(t, err)
+	noError(t, js.DeleteStream(t.Context(), "ORDERS"))
+	noError(t, program.restoreSnapshot(t.Context(), "ORDERS", snapshot))
+	reports := sourceOfOrders("REPORTS", jetstream.LimitsPolicy)
+	reports.Replicas = 3
+	createStream(t, js, reports, 0)
+	wantMessages(t, js, "REPORTS", 5)
+
+	const warning = "opt_start_seq 6 for the source ORDERS of REPORTS"
+	l.run(0, "cluster gate", warning)
+	l.run(2, "cluster refill n3 --anyway", warning, "needs --yes")
+}
+
 // With fewer than three replicas, cluster refill --stream changes no file, and ends the warning only after a confirmation.
 func TestRefillOnlyEndsTheWarningOfASingleReplica(t *testing.T) {
 	tier.Long(t)

@@ -13,15 +13,18 @@ import (
 
 // This file says, before a refill asks for confirmation, what the other nodes cannot give back.
 
-// warnOfLosses names the messages and the positions of consumers that are lost with the replicas that r is about.
+// warnOfLosses names the messages and the positions of consumers that are lost with the replicas that r is about. Each
+// kind of refill restarts a server, so it also names the sources that would lose their position by that.
 func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, r refillResult) {
+	g.warnOfDuplicates(ctx, running)
 	for _, d := range r.Differences {
 		if d.Holder == r.Node && !d.Lags {
 			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, nodes.DescribeRescue(d))
 		}
 	}
 	nc, err := g.endpoints.DialSys(ctx)
-	if err != nil { // the comparison has just used this login
+	if err != nil {
+		g.WarnAlways("cannot tell whether a consumer has its only replica on %s: %v", r.Node, err)
 		return
 	}
 	defer nc.Close()

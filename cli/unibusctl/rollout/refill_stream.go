@@ -70,7 +70,6 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 		}
 		accounts, _ := g.surveyAccounts(ctx) // only for a warning
 		warnOfRestart(c, accounts, node)
-		g.warnOfDuplicates(ctx, accounts)
 		g.warnOfLosses(ctx, accounts, result)
 		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
 			return err
