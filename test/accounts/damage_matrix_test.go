@@ -107,10 +107,23 @@ func TestAccountConsumersSurviveDamage(t *testing.T) {
 		"ahead": func(name string) { // its ack floor and its newest delivery, each with both numbers
 			s.editFile(state(name), true, func(b []byte) []byte { return append(b[:2], 80, 80, 80, 80, 0, 0) })
 		},
-		"log": func(name string) {
-			s.editFile(filepath.Join(s.raftDir(3, name, "all"), "msgs", "1.blk"), true, withFlippedBit)
-		},
 	}
+	// Only a crash leaves a log to damage: a server that stops replaces it with a snapshot.
+	want := map[string]string{}
+	for _, kind := range []string{"limits", "queue"} {
+		s.create(kind+"_log", kind, 3)
+		s.moveConsumerLeader(kind+"_log", 3)
+		s.take(kind+"_log", "all", done)
+		want[kind+"_log"] = "set_aside"
+	}
+	s.Kill(3)
+	for name := range want {
+		s.editFile(filepath.Join(s.raftDir(3, name, "all"), "msgs", "1.blk"), true, withFlippedBit)
+	}
+	s.StartNode(3)
+	s.waitForNotices(3, want)
+	s.waitHealthy()
+
 	for _, kind := range []string{"limits", "queue"} {
 		for how := range damages {
 			s.create(kind+"_"+how, kind, 3)
@@ -122,13 +135,12 @@ func TestAccountConsumersSurviveDamage(t *testing.T) {
 	s.take("beside", lone, done)
 
 	s.Term(3)
-	want := map[string]string{"beside": "set_aside"}
+	want["beside"] = "set_aside"
 	for _, kind := range []string{"limits", "queue"} {
 		for how, damage := range damages {
 			damage(kind + "_" + how)
 		}
 		want[kind+"_unreadable"] = "set_aside"
-		want[kind+"_log"] = "set_aside"
 	}
 	s.damage(3, "beside", "gone")
 	s.StartNode(3)
