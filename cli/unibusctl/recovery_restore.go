@@ -282,8 +282,9 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	default:
 		add("no login token works, unless --revive-tokens names it")
 	}
-	add("%s", recovery.DescribeTakeover(r.admins(), r.handle))
-	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
+	admins := r.admins()
+	add("%s", recovery.DescribeTakeover(admins, r.handle))
+	if others := recovery.DescribeOtherAdmins(admins, r.handle); others != "" {
 		add("%s. If you are one of them, use that --handle", others)
 	}
 	for _, change := range nodes.BackupChanges(nodes.BackupSettings{}, inv.Backup) {

@@ -1,0 +1,44 @@
+package backup
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// The plan of a recovery names the admins whose keys will work, and nobody else.
+func TestAdminsAfterARestore(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	earlier, later := now.Add(-time.Hour), now.Add(time.Hour)
+	for name, tc := range map[string]struct {
+		change  func(*bus.User)
+		revoked []string
+		want    []bus.Handle
+	}{
+		"active":                 {want: []bus.Handle{"ann"}},
+		"expires later":          {change: func(u *bus.User) { u.ExpiresAt = &later }, want: []bus.Handle{"ann"}},
+		"expired":                {change: func(u *bus.User) { u.ExpiresAt = &earlier }},
+		"member":                 {change: func(u *bus.User) { u.Role = bus.Member }},
+		"suspended":              {change: func(u *bus.User) { u.Status = bus.Suspended }},
+		"revoked":                {change: func(u *bus.User) { u.Status, u.RevokedAt = bus.Revoked, &earlier }},
+		"revoked by the restore": {revoked: []string{"ann"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newOneUserCluster(t)
+			c.setRole(bus.Admin)
+			if tc.change != nil {
+				tc.change(&c.user)
+			}
+			snap, err := c.Snapshot(t.Context())
+			if err != nil || len(snap.Users().Users()) != 1 {
+				t.Fatalf("the snapshot lacks the user: %v", err)
+			}
+			backup := Restorable{decodedBackup: decodedBackup{snap: snap}}
+			if got := backup.Admins(tc.revoked, now); !slices.Equal(got, tc.want) {
+				t.Errorf("the admins are %v, want %v", got, tc.want)
+			}
+		})
+	}
+}
