@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/selftest"
 	"unibus.internal/cli/unibusctl/serverlog"
 	"unibus.internal/cli/unibusctl/term"
 )
@@ -122,9 +122,6 @@ func readHandles(ctx context.Context, a *app, wanted string) (map[string]bus.Han
 	return handles, nil
 }
 
-// doctorHandlePattern matches the users with which the doctor tries what must be refused.
-var doctorHandlePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
-
 func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Handle, o clusterLogsOptions) error {
 	for _, node := range report.Cut {
 		a.Infof("WARNING: %s has too many such lines, and only the newest are counted", node)
@@ -147,7 +144,7 @@ func printServerLogs(a *app, report serverlog.Report, handles map[string]bus.Han
 	if len(leftOut) > 0 {
 		a.Infof("--user shows more of %s", term.JoinFirst(leftOut, 5, len(leftOut)))
 	}
-	if slices.ContainsFunc(leftOut, doctorHandlePattern.MatchString) {
+	if slices.ContainsFunc(leftOut, selftest.IsUser) {
 		a.Infof("unibus tests itself with users named doctor-..., who try what must be refused.")
 	}
 	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
@@ -163,7 +160,7 @@ func thinLogEntries(entries []serverlog.Entry, nameOf func(nkey string) string) 
 	rows := map[string]int{}
 	for _, e := range entries {
 		name := nameOf(e.NKey)
-		isOfDoctor := e.Account == "" && doctorHandlePattern.MatchString(name)
+		isOfDoctor := e.Account == "" && selftest.IsUser(name)
 		rows[name]++
 		switch {
 		case !isOfDoctor && rows[name] <= maxLogRowsPerUser:

@@ -73,7 +73,7 @@ func (s Step) hasWork() bool { return len(s.Files) > 0 || s.Reload || s.Joins ||
 
 // servesNewCertificates reports whether a node that stays up gets a certificate. One that is down loads it at its start.
 func (s Step) servesNewCertificates() bool {
-	return !s.isDown && slices.ContainsFunc(s.Files, func(name string) bool { return slices.Contains(pki.CertificateFiles(), name) })
+	return !s.isDown && slices.ContainsFunc(s.Files, isCertificate)
 }
 
 // HasWork reports whether the cluster differs from the files in something that the plan mends.
@@ -183,9 +183,9 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	return step
 }
 
-func isServerCertificate(name string) bool {
-	return slices.Contains(pki.CertificateFiles(), name) && pki.IsReadByServer(name)
-}
+func isCertificate(name string) bool { return slices.Contains(pki.CertificateFiles(), name) }
+
+func isServerCertificate(name string) bool { return isCertificate(name) && pki.IsReadByServer(name) }
 
 // missedAccount returns an account whose subscriptions a reload would not bring to a node: see lateAccounts.
 func (f clusterFacts) missedAccount(node string) bus.AppAccount {

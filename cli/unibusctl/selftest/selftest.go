@@ -17,6 +17,9 @@ const (
 	ExpiryDetail = "expiry, by the doctor"
 )
 
+// IsUser reports whether handle is that of a user with which doctor tries what must be refused.
+func IsUser(handle string) bool { return handlePattern.MatchString(handle) }
+
 // IsRoutine reports whether e, an entry about the user with this handle, records one of doctor's own steps. Whatever else
 // is done to a test user, or by one, is no routine: otherwise they would be a place to hide in.
 func IsRoutine(e bus.AuditEntry, handle string) bool {
