@@ -13,6 +13,7 @@ import (
 	"unibus.internal/internal/wildcard"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
+	"unibus.internal/test/patterns"
 	"unibus.internal/test/tier"
 )
 
@@ -237,6 +238,18 @@ func (p prober) observe(nc *nats.Conn, account int) (seen map[delivery]bool, res
 	return seen, p.countResponses(nc, account, requests[0])
 }
 
+// receiveByName returns the subjects that a user gets through subscriptions without wildcards.
+func (p prober) receiveByName(nc *nats.Conn, account int) map[string]bool {
+	defer nc.Close()
+	subjects := map[string]bool{}
+	for _, queue := range []string{"", "q1", "q3"} {
+		for _, msg := range p.receive(nc, account, queue, probeSubjects(), map[delivery]bool{}) {
+			subjects[msg.Subject] = true
+		}
+	}
+	return subjects
+}
+
 // countResponses counts the responses that a user may send. It uses only one subscription, because the server counts each
 // further delivery of a request as a response.
 func (p prober) countResponses(nc *nats.Conn, account int, received *nats.Msg) int {
@@ -279,6 +292,7 @@ func (m move) compareRights(old oldInstallation, address string) {
 	connectOld := func(u oldUser) *nats.Conn { return connectPatiently(t, address, u.login()) }
 	before := newProber(t, old, connectOld)
 	after := newProber(t, old, m.connect)
+	serversDiffer := patterns.HasStrictWildcards(before.watchers[0]) != patterns.HasStrictWildcards(after.watchers[0])
 	same := 0
 	explained := 0
 	for account, users := range old.accounts {
@@ -286,8 +300,11 @@ func (m move) compareRights(old oldInstallation, address string) {
 			had, oldResponses := before.observe(connectOld(u), account)
 			has, responses := after.observe(m.connect(u), account)
 			var wrong []string
+			byName := before.receiveByName(connectOld(u), account)
 			for d := range has {
-				if !had[d] {
+				// Before 2.15.4, the deny a.* refused the whole subscription a.>, also for the subjects that the user could name.
+				isNoNewRight := serversDiffer && strings.HasSuffix(d.filter, ">") && byName[d.subject]
+				if !had[d] && !isNoNewRight {
 					wrong = append(wrong, fmt.Sprintf("gains %+v", d))
 				}
 			}
@@ -319,6 +336,9 @@ func (m move) explainsLoss(u oldUser, d delivery, account int) bool {
 	isImport := d.filter == "" && d.action != fmt.Sprint("publishes to account ", account)
 	return slices.ContainsFunc(m.plan.Findings, func(f moveFinding) bool {
 		isAboutUser := f.Kind == "fewer_rights" && slices.Contains(f.Who, m.handleOf(u))
+		if strings.Contains(f.What, "also accept a subscription") { // it explains no loss of another one
+			return isAboutUser && strings.HasSuffix(d.filter, ">") && wildcard.Matches(strings.TrimSuffix(f.Subjects[0], ">")+"*", d.filter)
+		}
 		isAboutImport := isImport && f.Kind == "cannot_move"
 		namesSubject := slices.ContainsFunc(f.Subjects, func(pattern string) bool {
 			return wildcard.Matches(pattern, d.subject) || (d.filter != "" && wildcard.Matches(pattern, d.filter))

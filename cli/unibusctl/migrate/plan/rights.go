@@ -102,33 +102,33 @@ func widenToFit(subject string) string {
 	return strings.Join(tokens, ".")
 }
 
-// explainStars names the patterns that end in *. Up to nats-server 2.15.3 they let a subscription that ends in > receive longer
-// subjects too, which unibus prevents where it can.
+// explainStars names the patterns that end in *. Up to nats-server 2.15.3 they also allow a subscription that ends in >. The server
+// of a release refuses it, so the program then lacks even the subjects that its pattern names.
 func (p *planner) explainStars(a *Account, program *Program) {
-	about := Finding{At: []string{program.old.At}, Who: []string{string(program.Handle)}}
-	remaining := program.Rights.CredentialPermissions().Leaks()
-	for _, leak := range (bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}).Leaks() {
-		f := about
-		f.Subjects = leak.Subjects
-		isKept := func(other bus.PatternLeak) bool {
-			return other.Pattern == leak.Pattern && slices.Equal(other.Subjects, leak.Subjects)
+	permissions := bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}
+	for _, pattern := range permissions.Subscribe.Allow {
+		subject, queue, _ := strings.Cut(pattern, " ")
+		isLost := func(subscription string) bool {
+			d := permissions.Decide(bus.SubjectUse{Subject: subscription, Queue: queue})
+			return wildcard.Matches(subject, subscription) && d.Allowed && d.NewerServersDiffer
 		}
-		if slices.ContainsFunc(remaining, isKept) {
-			f.Kind = Note
-			f.What = fmt.Sprintf("As up to nats-server 2.15.3, %s.", leak)
-			p.add(f)
+		prefix, endsInStar := strings.CutSuffix(subject, "*")
+		widest := prefix + ">"
+		if !endsInStar || !isLost(widest) {
 			continue
 		}
-		f.Kind = FewerRights
-		f.What = fmt.Sprintf("With the pattern %s, a subscription to %s has also received %s, by a fault of nats-server. unibus stops that.",
-			leak.Pattern, leak.Subscription, strings.Join(leak.Subjects, " "))
-		f.Instead = fmt.Sprintf("If a program needs these subjects, allow %s in access.yaml.", leak.Subscription)
+		instead := fmt.Sprintf("If a program has it, subscribe to %s, or allow %s in access.yaml.", subject, widest)
 		for _, c := range a.connectionsOf(program.old) {
-			if slices.Contains(c.Subscriptions, leak.Subscription) {
-				f.Instead = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", leak.Subscription)
+			if i := slices.IndexFunc(c.Subscriptions, isLost); i >= 0 {
+				instead = fmt.Sprintf("The program has this subscription now: allow %s in access.yaml.", c.Subscriptions[i])
 			}
 		}
-		p.add(f)
+		p.add(Finding{
+			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{widest},
+			What: fmt.Sprintf("With the pattern %s, older servers also accept a subscription to %s. "+
+				"nats-server 2.15.4, which unibus ships, refuses it, so it gets no message at all.", pattern, widest),
+			Instead: instead,
+		})
 	}
 }
 
