@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus/sys"
@@ -214,6 +215,10 @@ func TestTwoNewDisksNeedAnOperator(t *testing.T) {
 	t.Parallel()
 	s := startNewDiskSite(t)
 	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
+	// All elections run at once, because after two minutes the servers compact their logs, and a new replica is then whole.
+	for _, name := range s.names {
+		noError(t, s.js.Conn().PublishRequest("$JS.API.STREAM.LEADER.STEPDOWN."+name, nats.NewInbox(), []byte(`{"placement":{"preferred":"n1"}}`)))
+	}
 	for _, name := range s.names {
 		moveLeader(t, s.js, name, "n1")
 	}
