@@ -34,6 +34,8 @@ const (
 	schemaFuzzLength  = 5 * time.Minute
 	schemaFuzzWorkers = 6
 	maxFuzzFailures   = 10 // failed requests end the run
+
+	maxHeaderBytes = 16 << 10 // with the URL: see docs/reference/api.md
 )
 
 // fuzzedRates lifts the rate limits, so that a test can send requests as fast as it
@@ -883,6 +885,9 @@ func (f *schemaFuzz) sendAndCheck(t *testing.T, c *fuzzCase) {
 		f.statuses[c.op.id] = map[int]int{}
 	}
 	f.statuses[c.op.id][r.Status]++
+	if len(c.path) > maxHeaderBytes && r.Status == http.StatusRequestHeaderFieldsTooLarge { // a schema limits each parameter, but not their sum
+		return
+	}
 	bare, _, _ := strings.Cut(c.path, "?")
 	odd := oddPath.MatchString(strings.ToLower(bare))
 	complain := func(why string) {
