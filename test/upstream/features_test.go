@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/mod/semver"
 
@@ -62,6 +63,11 @@ func ackSubject(t *testing.T, s *servers) string {
 	return job.Reply()
 }
 
+// isBefore reports whether the server of nc is older than a release.
+func isBefore(nc *nats.Conn, release string) bool {
+	return semver.Compare("v"+nc.ConnectedServerVersion(), release) < 0
+}
+
 // Before 2.15.4, adding the flag that pins the format of acks needs a restart, and a server that has the flag still reloads. If this
 // fails, the upgrade guide is wrong, or no certificate can be renewed without a restart.
 func TestFeatureFlagsNeedARestart(t *testing.T) {
@@ -71,7 +77,7 @@ func TestFeatureFlagsNeedARestart(t *testing.T) {
 		s := start(t, 1, before)
 		s.append(t, 0, added)
 		admin := s.connect(t, 0, "sys")
-		needsRestart = semver.Compare("v"+admin.ConnectedServerVersion(), "v2.15.4") < 0
+		needsRestart = isBefore(admin, "v2.15.4")
 		return sys.Reload(t.Context(), admin, admin.ConnectedServerId())
 	}
 	err := reload("", pin)

@@ -131,15 +131,19 @@ func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		first uint64 // is deleted before 3 and 4
-		want  []uint64
+
+		wantOfOldest, want []uint64
 	}{
-		{"a block goes with the tombstone of the oldest message", 1, []uint64{1, 2, 5}},
-		{"a block stays for a tombstone, and its last message gets none", 2, []uint64{1, 4, 5}},
+		{"a block goes with the tombstone of the oldest message", 1, []uint64{1, 2, 5}, []uint64{1, 2, 5}},
+		{"a block stays for a tombstone, and its last message gets none", 2, []uint64{1, 4, 5}, []uint64{1, 5}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
 			ctx, js := t.Context(), r.js(0)
+			if isBefore(js.Conn(), "v2.15.4") {
+				c.want = c.wantOfOldest
+			}
 			s, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "ROOM", MaxBytes: 120_000}) // in blocks of 32 kB
 			if err != nil {
 				t.Fatal(err)
@@ -177,7 +181,7 @@ func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 
 // To replay its log after a crash, the server cuts the block with the snapshot's last message. It has forgotten that this block is
 // compressed, cuts the file at the uncompressed offset, and so destroys it, on every server. The check of the store therefore
-// decompresses that block first. If the test fails, the server no longer needs the help.
+// decompresses that block first. From 2.15.4 on the server needs no help, which can go when no node may run an older one.
 func TestReplayDestroysCompressedBlock(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -216,6 +220,16 @@ func TestReplayDestroysCompressedBlock(t *testing.T) {
 	r.crash()
 	for i := range 3 {
 		r.restart(i)
+	}
+	if js := r.js(0); !isBefore(js.Conn(), "v2.15.4") {
+		cluster.WaitFor(t, time.Minute, "every message to be readable", func() error {
+			s, err := js.Stream(t.Context(), "ROOM")
+			for seq := uint64(1); err == nil && seq <= r.stored; seq++ {
+				_, err = s.GetMsg(t.Context(), seq)
+			}
+			return err
+		})
+		return
 	}
 	waitForBlocks("the compressed files to be filled up with zeros", func(block []byte) bool {
 		return isCompressed(block) && bytes.Contains(block, make([]byte, 5000))

@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// This file keeps a starting server from destroying a block of a compressed stream, which it would do on every node at once.
+// This file keeps a starting nats-server 2.15.3 from destroying a block of a compressed stream, which it would do on every node at once.
 //
 // The server compresses a block when it begins the next. After a start it no longer knows which blocks are compressed, and cuts or
 // extends such a file as if it were not. And to replay its Raft log after a crash, it cuts the block with the snapshot's last
