@@ -49,7 +49,7 @@ type emptier interface {
 func newAccountWorld(t *testing.T, o cluster.Options, seed uint64) *world {
 	t.Helper()
 	o.Long = true
-	o.Accounts = []string{shop + " disk=1GB streams=40", depot + " disk=1GB"}
+	o.Accounts = []string{shop + " disk=768MB streams=40", depot + " disk=256MB"} // the nodes warn of more than their small disks hold
 	w := newQuietWorld(t, o, seed)
 	w.activities = map[string]activity{}
 	w.programs = &programs{js: map[string]jetstream.JetStream{}}
