@@ -100,6 +100,8 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 		if m.until != nil && !m.until.After(p.Now) { // the temporary membership has expired
 			m = membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}
 			if m.role == "" {
+				have, _ := p.findMember(p.rooms[id], h)
+				p.noteLastingRole(id, have)
 				continue
 			}
 		}
@@ -273,6 +275,9 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 		topicsDiffer = false
 		p.roles[r.Room][h] = lasting
 	}
+	if lasting == "" && have.permanentRole().Rank() < want.role.Rank() {
+		p.noteLastingRole(r.Room, m)
+	}
 	switch {
 	case want.until == nil && have.until != nil && m.Through == "":
 		p.addNote("%s is %s of room %s until %s, which the file does not say", h, have.role, r.Room, have.until.Format(time.RFC3339))
@@ -287,6 +292,17 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
+	}
+}
+
+// noteLastingRole reports the role that m keeps after their entry in the file expires, unless their group or invite gives it.
+func (p *planner) noteLastingRole(id bus.RoomID, m bus.MemberInfo) {
+	m.Role = membershipOf(m).permanentRole()
+	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], id, m)
+	isLeaving := p.file.Users[m.Handle].Status == bus.Revoked
+	if m.Role != "" && !isManagedElsewhere && !isLeaving {
+		p.addDifference("%s stays %s of room %s after the expiry in the file: name that role there, or apply again after %s",
+			m.Handle, m.Role, id, bus.Command("unibusctl room remove %s %s", id, m.Handle))
 	}
 }
 
