@@ -45,6 +45,8 @@ func (d differential) failOneNode() {
 	d.onBoth(func(s *site) { s.Pause(1) })
 	d.onBoth(func(s *site) { s.dropConnections(3) })
 	d.compare("a reconnect beside a frozen node")
+	d.onBoth(func(s *site) { s.Resume(1) }) // the figures of all nodes are judged
+	d.WaitHealthy(time.Minute)
 	d.checkNoAlerts()
 }
 
