@@ -23,6 +23,9 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 
 // followSSO gives h the access that the user's groups give under the settings want.
 func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
+	if h.User.Status == bus.Revoked { // by an earlier step
+		return
+	}
 	account := h.User.Account
 	h.newSSO = &want
 	followGroupRole(&h.User, want)
