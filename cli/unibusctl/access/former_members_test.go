@@ -44,14 +44,14 @@ func TestPlanOfReturningMembers(t *testing.T) {
 	bob := newUser("bob", bus.Active, 0)
 	oldHost, host := newUser("web-1", bus.Revoked, time.Hour), newUser("web-1", bus.Active, 0)
 	host.Invite = "0123"
-	ann := newUser("ann", bus.Active, 0)
+	ann, cat := newUser("ann", bus.Active, 0), newUser("cat", bus.Active, 0)
 	byGroup := member(ann, bus.Present, bus.Writer)
 	byGroup.ByGroup = true
 
-	state := State{Now: testNow, Users: []bus.UserInfo{firstBob, secondBob, bob, oldHost, host, ann}}
+	state := State{Now: testNow, Users: []bus.UserInfo{firstBob, secondBob, bob, oldHost, host, ann, cat}}
 	state.addRoom(bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive}, Members: []bus.MemberInfo{
 		member(secondBob, bus.Removed, bus.Writer, "db.>"), member(firstBob, bus.Removed, bus.Writer),
-		member(oldHost, bus.Invited, bus.Owner), byGroup,
+		member(oldHost, bus.Invited, bus.Owner), byGroup, member(cat, bus.Present, bus.Reader),
 	}})
 	for entry, want := range map[string]string{
 		"bob: writer":             "bob is limited in room ops (subscribe db.>), and stays so",
@@ -64,6 +64,9 @@ func TestPlanOfReturningMembers(t *testing.T) {
 
 		"ann: writer, subscribe db.>": "unibusctl room add ops ann --subscribe 'db.>'",
 		"ann: reader":                 "outlasts the group",
+
+		"cat: writer until 2090-01-01, subscribe db.>":             "a temporary one cannot have other topics",
+		"cat: writer until 2090-01-01 then reader, subscribe db.>": "make cat reader of room ops (subscribe db.>)",
 	} {
 		if got := describePlan(t, state, "rooms:\n  ops:\n    members:\n      "+entry); !strings.Contains(got, want) {
 			t.Errorf("%s:\n%s\nwant %q", entry, got, want)

@@ -289,6 +289,9 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			p.topics[membershipKey(r.Room, h)] = have.topics
 			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)
 		}
+	case topicsDiffer && m.Status == bus.Present && (have.permanentRole() != "" || m.ByGroup):
+		p.addProblem("%s has a permanent role in room %s, so a temporary one cannot have other topics: name it with then, or first run %s",
+			h, r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
