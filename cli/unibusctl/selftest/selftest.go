@@ -18,7 +18,11 @@ const (
 )
 
 // IsUser reports whether handle is that of a user with which doctor tries what must be refused.
-func IsUser(handle string) bool { return handlePattern.MatchString(handle) }
+// The revoked one does not count, because it must not even get in.
+func IsUser(handle string) bool {
+	match := handlePattern.FindStringSubmatch(handle)
+	return match != nil && match[2] != "gone"
+}
 
 // IsRoutine reports whether e, an entry about the user with this handle, records one of doctor's own steps. Whatever else
 // is done to a test user, or by one, is no routine: otherwise they would be a place to hide in.
