@@ -34,7 +34,7 @@ func (g *healthGate) refillInterestStreams(ctx context.Context, h *nodes.Host) e
 	}
 	accounts, _ := g.surveyAccounts(ctx) // only for a warning
 	warnOfRestart(g.Console, accounts, h.Name)
-	g.warnOfLosses(ctx, accounts, result)
+	g.warnOfDuplicates(ctx, accounts)
 	if err := g.Confirm(fmt.Sprintf("restart %s, and fill its interest streams from the other nodes?", h.Name)); err != nil {
 		return err
 	}
