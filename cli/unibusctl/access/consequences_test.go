@@ -478,6 +478,33 @@ func TestPlanChecksTheCaller(t *testing.T) {
 	})
 }
 
+func TestPlanForeseesReplacedInvites(t *testing.T) {
+	for users, isAllowed := range map[string]bool{
+		"old: {role: member}, zoe: {expires: never}":           false,
+		"old: {role: member}, zoe: {}":                         true, // the new invite gets the caller's expiry
+		"old: {role: member}":                                  true,
+		"old: {role: admin}, zoe: {expires: never}, yan: {}":   true,
+		"old: {role: member}, zoe: {expires: never}, temp: {}": true, // the caller resigns, and replaces nothing
+	} {
+		s := newShop()
+		s.Caller = "temp"
+		temp := s.user("temp")
+		temp.Role, temp.ExpiresAt = bus.Admin, inDays(10)
+		s.user("old").Role = bus.Admin
+		s.Invites = []bus.InviteInfo{{
+			ID: "1", Handle: "zoe", Role: bus.Member, Status: bus.InviteOpen, ExpiresAt: *inDays(1), CreatedBy: s.user("old").SignPub.NKey(),
+		}}
+		file := "users: {" + users + "}"
+		if p, err := s.plan(file, Options{}); err != nil || len(p.Steps) == 0 || (p.Obstacle == nil) != isAllowed {
+			t.Errorf("%s: allowed: want %t\n%s", file, isAllowed, s.screen(file, Options{}))
+		}
+		s.Caller = "root"
+		if p, err := s.plan(file, Options{}); err != nil || p.Obstacle != nil {
+			t.Errorf("%s, without an expiry:\n%s", file, s.screen(file, Options{}))
+		}
+	}
+}
+
 func TestPlanChecksDefaultAccounts(t *testing.T) {
 	file := func(account string) string {
 		return "users: {m: {default_account: " + account + "}}\naccounts: {shop: {users: {m: full}}}"
