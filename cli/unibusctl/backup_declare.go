@@ -163,6 +163,11 @@ func backupDeclareCommand(a *app) *cli.Command {
 	}
 }
 
+func errNoBackupTimers() error {
+	return bus.E(bus.Invalid, "a cluster on one machine has no timers for declared backups").
+		WithHint("run unibusctl backup create regularly: unibusctl help backups")
+}
+
 func runBackupDeclare(ctx context.Context, a *app, files *clusterFiles, b *backupSetup) error {
 	if err := b.check(); err != nil {
 		return err
@@ -172,8 +177,7 @@ func runBackupDeclare(ctx context.Context, a *app, files *clusterFiles, b *backu
 		return err
 	}
 	if _, isDeployed := cluster.(deployedCluster); !isDeployed {
-		return bus.E(bus.Invalid, "a cluster on one machine has no timers for declared backups").
-			WithHint("run unibusctl backup create regularly: unibusctl help backups")
+		return errNoBackupTimers()
 	}
 	needsNewKeys := len(b.secrets.Value()) > 0
 	err = cluster.Change(ctx, func(d *declare.Draft) error {

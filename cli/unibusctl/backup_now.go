@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/local"
 	"unibus.internal/cli/unibusctl/nodeconf"
 	"unibus.internal/cli/unibusctl/nodes"
 	"unibus.internal/cli/unibusctl/term"
@@ -75,6 +76,9 @@ func makeVerifiedBackup(ctx context.Context, a *app, files clusterFiles) (verifi
 	inv, err := nodes.ReadInventory(files.Inventory)
 	if err != nil {
 		return result, err
+	}
+	if local.IsInventory(files.Inventory) {
+		return result, errNoBackupTimers()
 	}
 	if !inv.Backup.IsDeclared() {
 		return result, bus.E(bus.Invalid, "%s declares no backups", inv.Path).WithHint("unibusctl backup declare")
