@@ -329,6 +329,9 @@ func (a *applier) printPlan(p Plan) error {
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return a.printNoChanges()
+	case a.Check && p.Obstacle != nil:
+		a.Infof("--yes would be refused: %v", p.Obstacle)
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
 	case a.Check && a.Prune:
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
 	case a.Check:

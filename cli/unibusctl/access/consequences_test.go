@@ -502,6 +502,10 @@ func TestPlanForeseesReplacedInvites(t *testing.T) {
 		if p, err := s.plan(file, Options{}); err != nil || p.Obstacle != nil {
 			t.Errorf("%s, without an expiry:\n%s", file, s.screen(file, Options{}))
 		}
+		isReplaced := strings.HasPrefix(users, "old: {role: member}, zoe")
+		if screen := s.screen(file, Options{}); strings.Contains(screen, "replaces the invite of zoe") != isReplaced {
+			t.Errorf("%s: announces a new invite: want %t\n%s", file, isReplaced, screen)
+		}
 	}
 }
 

@@ -47,11 +47,14 @@ func TestPlanOfReturningMembers(t *testing.T) {
 	ann, cat := newUser("ann", bus.Active, 0), newUser("cat", bus.Active, 0)
 	byGroup := member(ann, bus.Present, bus.Writer)
 	byGroup.ByGroup = true
+	dan := newUser("dan", bus.Active, 0)
+	raised := member(dan, bus.Present, bus.Owner)
+	raised.ExpiresAt, raised.Afterwards = inDays(1), bus.Writer
 
-	state := State{Now: testNow, Users: []bus.UserInfo{firstBob, secondBob, bob, oldHost, host, ann, cat}}
+	state := State{Now: testNow, Users: []bus.UserInfo{firstBob, secondBob, bob, oldHost, host, ann, cat, dan}}
 	state.addRoom(bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive}, Members: []bus.MemberInfo{
 		member(secondBob, bus.Removed, bus.Writer, "db.>"), member(firstBob, bus.Removed, bus.Writer),
-		member(oldHost, bus.Invited, bus.Owner), byGroup, member(cat, bus.Present, bus.Reader),
+		member(oldHost, bus.Invited, bus.Owner), byGroup, member(cat, bus.Present, bus.Reader), raised,
 	}})
 	for entry, want := range map[string]string{
 		"bob: writer":             "bob is limited in room ops (subscribe db.>), and stays so",
@@ -67,6 +70,8 @@ func TestPlanOfReturningMembers(t *testing.T) {
 
 		"cat: writer until 2090-01-01, subscribe db.>":             "a temporary one cannot have other topics",
 		"cat: writer until 2090-01-01 then reader, subscribe db.>": "make cat reader of room ops (subscribe db.>)",
+
+		"dan: reader until 2090-01-01": "dan is owner of room ops until",
 	} {
 		if got := describePlan(t, state, "rooms:\n  ops:\n    members:\n      "+entry); !strings.Contains(got, want) {
 			t.Errorf("%s:\n%s\nwant %q", entry, got, want)

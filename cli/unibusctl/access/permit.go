@@ -3,7 +3,6 @@ package access
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -116,36 +115,4 @@ func (p *planner) checkForbiddenSteps() {
 		return
 	}
 	p.forbid("you may not make all of these changes: "+joinMistakes(p.forbiddenSteps), askPermanentAdmin)
-}
-
-// checkReplacedInvites blocks a plan that ends invites which the file still needs and the caller may not create. They end with their
-// admin's rights, and only compareAgain replaces them, so the plan has no step that permit could check.
-func (p *planner) checkReplacedInvites() {
-	if p.existingUsers[p.Caller].ExpiresAt == nil {
-		return
-	}
-	hasEnded := map[string]bool{}
-	for _, step := range p.steps {
-		if step.phase == phaseResign { // such a run does not compare again
-			return
-		}
-		for _, effect := range step.Effects {
-			for _, invite := range effect.Ended.Invites {
-				hasEnded[invite.ID] = true
-			}
-		}
-	}
-	if len(hasEnded) == 0 {
-		return
-	}
-	later := p.State
-	later.Invites = slices.Clone(p.Invites)
-	for n, invite := range later.Invites {
-		if hasEnded[invite.ID] {
-			later.Invites[n].Dead = "its admin's rights end"
-		}
-	}
-	if steps := runPlanner(p.file, later, p.opts).forbiddenSteps; len(steps) > 0 {
-		p.forbid("the file needs invites that end with their admin's rights, and you may not replace them: "+joinMistakes(steps), askPermanentAdmin)
-	}
 }

@@ -267,7 +267,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	if len(p.problems) > 0 {
 		return Plan{}, bus.E(bus.Invalid, "%s%s", nothingChanged, strings.Join(p.problems, "; "))
 	}
-	p.checkReplacedInvites()
+	p.foreseeReplacedInvites()
 	unnamed := p.unnamed()
 	p.checkUnnamed(unnamed)
 	out := Plan{

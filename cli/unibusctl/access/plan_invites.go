@@ -148,3 +148,42 @@ func (p *planner) markInviteGift(i bus.NewInvite, expires string) {
 	}
 	p.markOpenGift(rules.Delegation{Until: until, Control: i.Role == bus.Admin})
 }
+
+// foreseeReplacedInvites announces the invites that end with their admin's rights and that the file still needs. It blocks the plan if
+// the caller may not create them. The plan has no step for them, because compareAgain replaces them.
+func (p *planner) foreseeReplacedInvites() {
+	endedBy := map[string]*phasedStep{}
+	for n, step := range p.steps {
+		if step.phase == phaseResign { // such a run does not compare again
+			return
+		}
+		for _, effect := range step.Effects {
+			for _, invite := range effect.Ended.Invites {
+				endedBy[invite.ID] = &p.steps[n]
+			}
+		}
+	}
+	if len(endedBy) == 0 {
+		return
+	}
+	later := p.State
+	later.Invites = slices.Clone(p.Invites)
+	causes := map[string]*phasedStep{} // by the Step.Secret of the replacement
+	for n, invite := range later.Invites {
+		if cause := endedBy[invite.ID]; cause != nil && p.invited[invite.Handle] {
+			later.Invites[n].Dead = "its admin's rights end"
+			causes[inviteLabel(invite.Handle)] = cause
+		}
+	}
+	for _, replacement := range runPlanner(p.file, later, p.opts).steps {
+		cause := causes[replacement.Secret]
+		if cause == nil {
+			continue
+		}
+		cause.Remarks = append(cause.Remarks, fmt.Sprintf("a new invite then replaces %s, whom the file names", replacement.Secret))
+		if replacement.isForbidden {
+			p.forbid(fmt.Sprintf("the step %q ends %s, and you may not replace it: it would give access beyond your own expiry",
+				cause.Description, replacement.Secret), askPermanentAdmin)
+		}
+	}
+}

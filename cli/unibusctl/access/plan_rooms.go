@@ -278,11 +278,13 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	if lasting == "" && have.permanentRole().Rank() < want.role.Rank() {
 		p.noteLastingRole(r.Room, m)
 	}
-	switch {
-	case want.until == nil && have.until != nil && m.Through == "":
+	isOutranked := have.permanentRole().Rank() >= want.role.Rank()
+	if keepsTemporaryRole := have.until != nil && (want.until == nil || isOutranked); keepsTemporaryRole && m.Through == "" {
 		p.addNote("%s is %s of room %s until %s, which the file does not say", h, have.role, r.Room, have.until.Format(time.RFC3339))
+	}
+	switch {
 	case want.until == nil:
-	case have.permanentRole().Rank() >= want.role.Rank():
+	case isOutranked:
 		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
 			have.permanentRole(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
 		if topicsDiffer { // no step changes them, so the file's tests must see the present ones
@@ -290,7 +292,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)
 		}
 	case topicsDiffer && m.Status == bus.Present && (have.permanentRole() != "" || m.ByGroup):
-		p.addProblem("%s has a permanent role in room %s, so a temporary one cannot have other topics: name it with then, or first run %s",
+		p.addProblem("%s has a permanent role in room %s, so a temporary one cannot have other topics: leave the topics out, or first run %s",
 			h, r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)
