@@ -95,7 +95,7 @@ func TestDamageMatrixInFiftyCases(t *testing.T) {
 
 func testDamageMatrix(t *testing.T, cases int) {
 	t.Parallel()
-	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", mathrand.IntN(1_000_000))
+	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", int(tier.Seed(t)))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)
 	all := slices.Concat(damageRounds(damageCases(uint64(seed)))...)
 	all = all[min(len(all), numberFromEnv(t, "UNIBUS_DAMAGE_SKIP", 0)):]

@@ -24,7 +24,7 @@ import (
 func TestDamageIsNotSeenInNormalUse(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", rand.IntN(1_000_000))
+	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", int(tier.Seed(t)))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)
 	random := rand.New(rand.NewPCG(uint64(seed), 0))
 	w := newDamageWorld(t, cluster.Options{})

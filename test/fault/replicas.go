@@ -71,6 +71,11 @@ func DamageFile(t *testing.T, kind, path string) {
 	at := len(data) / 2
 	switch kind {
 	case "truncate":
+		// A crash can leave an index that ends with a sector or in zeros, so that is no damage.
+		const sector = 512
+		for filepath.Base(path) == "index.db" && at > 0 && (at%sector == 0 || data[at-1] == 0) {
+			at--
+		}
 		err = os.Truncate(path, int64(at))
 	case "zero":
 		for at < len(data)-1 && data[at] == 0 { // much of a snapshot is zeros already
