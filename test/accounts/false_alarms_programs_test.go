@@ -339,6 +339,11 @@ type streamSnapshot struct {
 // snapshotAndRestore does what the nats CLI does to back up a stream and to restore it. The stream has more messages in between,
 // and so goes back in time.
 func (p *churnProgram) snapshotAndRestore(ctx context.Context, s *churnStream, handle jetstream.Stream) error {
+	// A replica could really lose messages, and the warning would be right: see TestRestoredInterestStreamLosesMessages in test/upstream.
+	info := handle.CachedInfo()
+	if info.Config.Retention == jetstream.InterestPolicy && info.Config.Replicas > 1 && info.State.Consumers > 1 {
+		return errNotApplicable
+	}
 	snapshot, err := p.takeSnapshot(ctx, s.name)
 	if err != nil {
 		return err

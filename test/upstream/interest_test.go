@@ -113,3 +113,41 @@ func TestInterestStreamWithItsSettingsIsFilledCompletely(t *testing.T) {
 		}
 	}
 }
+
+// The other replicas of a restored interest stream get its consumers one by one, and remove what those so far have acknowledged.
+// So unibusctl restores with limits retention, and docs/reference/message-loss.md warns of the nats CLI's restore.
+func TestRestoredInterestStreamLosesMessages(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const attempts = 40
+	servers := start(t, 3, "")
+	nc, system := servers.connect(t, 0, "bus"), servers.connect(t, 0, "sys")
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: "FIRST"})
+	acked := map[string]int{"idle": 0} // it needs every message
+	for i := range 8 {
+		acked[fmt.Sprint("worker", i)] = 2
+	}
+	var restored []string
+	for i := range attempts {
+		name := fmt.Sprint("EVENTS", i)
+		chunks := beginRestore(t, nc, name, "interest", 3)
+		for _, chunk := range []string{string(archiveOfJobs(t, name, acked)), ""} {
+			cluster.WaitReady(t, time.Minute, "a server to take the chunk", func() error { return callAPI(nc, chunks, chunk, nil) })
+		}
+		restored = append(restored, name)
+		for _, name := range restored { // the loss comes a moment after the restore
+			held, _ := sys.Replicas(t.Context(), system, "BUS", name, 3)
+			for server, replica := range held {
+				if replica.LastSeq == 3 && replica.Messages == 1 {
+					t.Logf("after %d restores, %s has lost two messages of %s", len(restored), server, name)
+					return
+				}
+			}
+		}
+	}
+	t.Errorf("all replicas were whole, %d times", attempts)
+}

@@ -141,9 +141,10 @@ func TestSourceHeaderEndsWithAnIdentity(t *testing.T) {
 }
 
 // beginRestore returns the subject for the chunks of a new stream.
-func beginRestore(t *testing.T, nc *nats.Conn, name string, replicas int) (subject string) {
+func beginRestore(t *testing.T, nc *nats.Conn, name, retention string, replicas int) (subject string) {
 	t.Helper()
-	request := fmt.Sprintf(`{"config":{"name":%[1]q,"subjects":[%[1]q],"storage":"file","num_replicas":%d},"state":{}}`, name, replicas)
+	request := fmt.Sprintf(`{"config":{"name":%[1]q,"subjects":[%[1]q],"storage":"file","retention":%q,"num_replicas":%d},"state":{}}`,
+		name, retention, replicas)
 	var response struct {
 		Subject string `json:"deliver_subject"`
 	}
@@ -153,8 +154,8 @@ func beginRestore(t *testing.T, nc *nats.Conn, name string, replicas int) (subje
 	return response.Subject
 }
 
-// archiveOfJobs returns an archive with three messages and a consumer that has acknowledged two.
-func archiveOfJobs(t *testing.T, subject string) []byte {
+// archiveOfJobs returns an archive with three messages and with consumers that have each acknowledged the given number.
+func archiveOfJobs(t *testing.T, subject string, acked map[string]int) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	compressor := s2.NewWriter(&out)
@@ -171,9 +172,11 @@ func archiveOfJobs(t *testing.T, subject string) []byte {
 			t.Fatal(err)
 		}
 	}
-	add("state.json", 0, `{"messages":3,"first_seq":1,"last_seq":3,"consumer_count":1}`)
-	add("consumers/worker", 0, `{"config":{"name":"worker","durable_name":"worker","ack_policy":"explicit"},`+
-		`"state":{"delivered":{"consumer_seq":2,"stream_seq":2},"ack_floor":{"consumer_seq":2,"stream_seq":2}}}`)
+	add("state.json", 0, fmt.Sprintf(`{"messages":3,"first_seq":1,"last_seq":3,"consumer_count":%d}`, len(acked)))
+	for name, count := range acked {
+		add("consumers/"+name, 0, fmt.Sprintf(`{"config":{"name":%[1]q,"durable_name":%[1]q,"ack_policy":"explicit"},`+
+			`"state":{"delivered":{"consumer_seq":%[2]d,"stream_seq":%[2]d},"ack_floor":{"consumer_seq":%[2]d,"stream_seq":%[2]d}}}`, name, count))
+	}
 	for seq := range uint64(3) {
 		add(subject, seq+1, "job")
 	}
@@ -202,7 +205,7 @@ func TestRestoreAfterAnAbandonedOne(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			beginRestore(t, nc, name, replicas)
+			beginRestore(t, nc, name, "limits", replicas)
 			if _, err := ended.NextMsg(time.Minute); err != nil {
 				t.Fatal(err)
 			}
@@ -227,8 +230,8 @@ func TestRestoreAfterAnAbandonedOne(t *testing.T) {
 			if err := callAPI(nc, "$JS.API.STREAM.DELETE."+name, "", nil); err != nil {
 				t.Fatal(err)
 			}
-			chunks := beginRestore(t, nc, name, replicas)
-			for _, chunk := range []string{string(archiveOfJobs(t, name)), ""} {
+			chunks := beginRestore(t, nc, name, "limits", replicas)
+			for _, chunk := range []string{string(archiveOfJobs(t, name, map[string]int{"worker": 2})), ""} {
 				if err := callAPI(nc, chunks, chunk, nil); err != nil {
 					t.Fatal(err)
 				}
