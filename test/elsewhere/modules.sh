@@ -13,6 +13,7 @@ there() {
 # heard DIRECTORY: the program of docs/use/go-sdk.md, built there, hears itself.
 heard() {
 	there "cd $1 && go mod tidy && go build -o hello ."
+	: >"$work/said" # or the loop could find the output of the program before
 	(cd "$work/empty" && exec env -i HOME="$work/home" timeout -s INT 60 "$1/hello" >"$work/said" 2>&1) &
 	local pid=$! end=$((SECONDS + 55))
 	until grep -qx 'hello: hi all' "$work/said" 2>/dev/null; do
