@@ -57,7 +57,7 @@ func (w *watcher) checkAccounts(ctx context.Context, orders Orders, notices map[
 			suspects = append(suspects, in)
 		}
 	}
-	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
+	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskRefusal() == nil && w.findReplicas() == nil {
 		w.confirmAccountFindings(suspects, notices)
 	}
 	w.followStreams(notices)

@@ -12,8 +12,11 @@ import (
 // Check looks for damage while the server is stopped, quarantines damaged replicas, and carries out the Orders. It
 // reads everything that has changed since the last check, and spends up to the duration thorough re-reading unchanged
 // files. Of application accounts it reads a bounded amount. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
-// then reports the error until a later Check succeeds.
+// then reports the error until a later Check succeeds. It does nothing while the store's disk is missing or was exchanged.
 func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
+	if s.diskRefusal() != nil {
+		return nil, nil
+	}
 	if err := s.keepInterestSettings(); err != nil {
 		s.log.Warn("the new store begins without the settings of interest streams", "err", err)
 	}

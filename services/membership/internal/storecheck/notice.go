@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"unibus.internal/services/membership/internal/storedisk"
 )
 
 // State says what has happened to the files of a damaged replica.
@@ -86,6 +88,10 @@ type Report struct {
 	Stalled map[string]uint64 `json:"stalled,omitempty"`
 
 	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
+
+	// Exchange is set from an exchange of the store under the running server until an operator accepts it. Meanwhile the server
+	// stays stopped, and no replica may be repaired.
+	Exchange *storedisk.Exchange `json:"exchange,omitempty"`
 }
 
 // ReadReport reads the report file that Store.Watch writes. It also returns the time of the last check, which is the

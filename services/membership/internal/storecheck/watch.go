@@ -108,11 +108,13 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 		written = &r
 	}
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
-	publish(newReport(notices, nil))
+	if s.diskRefusal() == nil {
+		publish(newReport(notices, nil))
+	}
 	for !stop() {
 		began := cpuTime() - w.accounts.cost
 		inputs := s.statInputs()
-		r := w.checkAll(ctx)
+		r := w.checkOwnFiles(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -177,7 +179,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	errs := append(w.followOrders(orders, notices), finishErr)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
-	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
+	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskRefusal() == nil && w.findReplicas() == nil {
 		var again []*replica
 		for _, in := range suspects {
 			if w.replicas[in.Stream] == in.replica { // not deleted or made anew meanwhile

@@ -1,0 +1,29 @@
+package storecheck
+
+import (
+	"context"
+	"path/filepath"
+
+	"unibus.internal/services/membership/internal/storedisk"
+)
+
+// DiskRecords returns the records of the store's disk that belong to a report.
+func DiskRecords(reportPath string) storedisk.Records {
+	if reportPath == DefaultReportPath {
+		return storedisk.DefaultDir
+	}
+	return storedisk.Records(filepath.Join(filepath.Dir(reportPath), "disk"))
+}
+
+// diskRefusal is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
+func (s *Store) diskRefusal() *storedisk.Refusal { return DiskRecords(s.report).OwnRefusal() }
+
+// checkOwnFiles is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
+func (w *watcher) checkOwnFiles(ctx context.Context) Report {
+	refusal := w.diskRefusal()
+	if refusal == nil {
+		return w.checkAll(ctx)
+	}
+	*w = *newWatcher(Open(filepath.Dir(w.root), w.report, w.log, w.now))
+	return Report{Exchange: refusal.Exchange, Problem: "its disk is not mounted, or was exchanged"}
+}

@@ -1,0 +1,61 @@
+package storedisk
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Refusal says why a server must not start. At least one field is set.
+type Refusal struct {
+	Exchange     *Exchange
+	MissingMount string // the mount point at which the store was
+	Unreadable   error  // of the record of that mount point
+}
+
+// Summary is one line for anybody, without paths or the names of streams. The command that accepts the change may follow it.
+func (r *Refusal) Summary() string {
+	switch {
+	case r.Exchange != nil:
+		return "its store was exchanged under the running server, which was killed and stays stopped. Streams may be harmed. " +
+			"To see which, and to go on"
+	case r.Unreadable != nil:
+		return "it cannot read where its store was, so its server stays stopped. Is the disk mounted? If it is"
+	}
+	return "its store was on a mount that is missing, so its server stays stopped. Is the disk mounted? " +
+		"Mount it, and the server starts. Only if the change is meant"
+}
+
+// Details returns all that an operator needs for the decision, as lines.
+func (r *Refusal) Details() (lines []string) {
+	if r.Exchange != nil {
+		lines = r.Exchange.describe()
+	}
+	if r.Unreadable != nil {
+		lines = append(lines, fmt.Sprintf("The record of the store's mount cannot be read: %v. Is the disk mounted?", r.Unreadable))
+	}
+	if r.MissingMount != "" {
+		lines = append(lines,
+			fmt.Sprintf("The store was on a mount at %s, which is missing. Is the disk mounted?", r.MissingMount),
+			"Unless you have copied the store, the node's streams with one replica are empty without it.")
+	}
+	return lines
+}
+
+func (e *Exchange) describe() []string {
+	if e.At.IsZero() {
+		return []string{"The store was exchanged under the running server, which was killed. No more is known: any stream may be harmed."}
+	}
+	lines := []string{
+		fmt.Sprintf("At %s the store was exchanged under the running server, which was killed.", e.At.Format(time.RFC3339)),
+		"The files on which it ran: " + e.Former,
+		"The files that took their place: " + e.Present,
+	}
+	if len(e.OnlyCopies) > 0 {
+		lines = append(lines, "May be harmed, and have no replica on another node: "+strings.Join(e.OnlyCopies, ", "))
+	}
+	if len(e.Replicated) > 0 {
+		lines = append(lines, "May be harmed on this node: "+strings.Join(e.Replicated, ", "))
+	}
+	return lines
+}
