@@ -77,8 +77,8 @@ func runClusterReplicas(ctx context.Context, a *app) error {
 func clusterAcceptCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "accept", Usage: "resume after control-plane state was lost",
-		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. The\n" +
-			"services then fail closed, so that no revoked user comes in. After snapshots, first empty the store of\n" +
+		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. Once\n" +
+			"the services notice, they fail closed, to keep revoked users out. After snapshots, first empty the store of\n" +
 			"the third node. Restore a backup with --merge, and repeat with --direct what took access away since:\n" +
 			"see unibusctl help troubleshooting. Then this command makes the services resume.\n\n" +
 			"   unibusctl --direct user revoke mallory --yes\n" +
