@@ -5,13 +5,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"syscall"
 	"testing"
 	"time"
 
@@ -25,7 +22,6 @@ import (
 // damagedRoom is a stream on three bare servers, of which the test stops and damages some.
 type damagedRoom struct {
 	*servers
-	t      *testing.T
 	stored uint64
 }
 
@@ -38,22 +34,9 @@ func newDamagedRoom(t *testing.T) *damagedRoom {
 
 func newEmptyRoom(t *testing.T) *damagedRoom {
 	t.Parallel()
-	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n")}
 	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
 	return r
-}
-
-func (r *damagedRoom) js(i int) jetstream.JetStream {
-	var js jetstream.JetStream
-	cluster.WaitReady(r.t, time.Minute, "a server to listen", func() error {
-		conn, err := net.Dial("tcp", r.address(i))
-		if err != nil {
-			return err
-		}
-		js, err = jetstream.New(r.connect(r.t, i, "bus"))
-		return errors.Join(err, conn.Close())
-	})
-	return js
 }
 
 // fill stores messages through a server. After 40 of them the leader replaces its log by a snapshot.
@@ -72,22 +55,6 @@ func (r *damagedRoom) fill(i, n int) {
 		}
 		return nil
 	})
-}
-
-func (r *damagedRoom) stop(i int) {
-	_ = r.cmds[i].Process.Signal(syscall.SIGTERM)
-	kill := time.AfterFunc(20*time.Second, func() { _ = r.cmds[i].Process.Kill() })
-	defer kill.Stop()
-	_ = r.cmds[i].Wait()
-}
-
-func (r *damagedRoom) restart(i int) {
-	cmd := exec.CommandContext(r.t.Context(), r.cmds[i].Path, r.cmds[i].Args[1:]...)
-	if err := cmd.Start(); err != nil {
-		r.t.Fatal(err)
-	}
-	r.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	r.cmds[i] = cmd
 }
 
 // path returns the one file in the store of a server that matches a pattern.

@@ -22,7 +22,7 @@ const (
 // startInterestStreams returns three servers with many interest streams, each of which has a consumer and messages for it.
 func startInterestStreams(t *testing.T) *damagedRoom {
 	t.Helper()
-	r := &damagedRoom{servers: start(t, 3, ""), t: t}
+	r := &damagedRoom{servers: start(t, 3, "")}
 	js := r.js(0)
 	for i := range interestStreams {
 		name := fmt.Sprint("EVENTS", i)

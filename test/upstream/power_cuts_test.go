@@ -139,7 +139,7 @@ func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+			r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n")}
 			ctx, js := t.Context(), r.js(0)
 			if isBefore(js.Conn(), "v2.15.4") {
 				c.want = c.wantOfOldest
@@ -185,7 +185,7 @@ func TestDeletedMessageReturnsAfterCrash(t *testing.T) {
 func TestReplayDestroysCompressedBlock(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n")}
 	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", MaxBytes: 120_000, Compression: jetstream.S2Compression})
 	publish := func(upTo uint64) {
 		js := r.js(0)
@@ -269,7 +269,7 @@ func TestStaleExpiriesKeepMessage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	const tombstoneLen = 30
-	r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
+	r := &damagedRoom{servers: start(t, 1, "jetstream { store_dir: '$STORE', sync_interval: always }\n")}
 	js := r.js(0)
 	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ROOM", AllowMsgTTL: true}); err != nil {
 		t.Fatal(err)

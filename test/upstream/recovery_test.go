@@ -56,7 +56,7 @@ func TestReplicaWithAnUnreadableSnapshotDoesNotVote(t *testing.T) {
 func TestConsumerSkipsADamagedMessage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	r := &damagedRoom{servers: start(t, 1, ""), t: t}
+	r := &damagedRoom{servers: start(t, 1, "")}
 	js := r.js(0)
 	s, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
 	for _, policy := range []jetstream.DeliverPolicy{jetstream.DeliverAllPolicy, jetstream.DeliverNewPolicy} {

@@ -1,16 +1,21 @@
 // Package upstream tests what unibus relies on in nats-server and its Go client, on bare
 // servers of the version in tools.mk. Each test says what breaks in unibus if it fails. It
 // is the first thing to run with a new version.
+//
+// The files report_*_test.go show faults of nats-server in the form of reports to its makers: steps, expected and actual
+// behaviour, and the place in its source. Such a test passes while the fault is there.
 package upstream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -22,6 +27,7 @@ import (
 
 // servers are bare nats-servers of one cluster. The account BUS has JetStream.
 type servers struct {
+	t    *testing.T
 	dir  string
 	base int
 	cmds []*exec.Cmd
@@ -35,7 +41,7 @@ const monitorPorts = 5
 // $MONITOR the address for its monitoring port.
 func start(t *testing.T, n int, extra string) *servers {
 	t.Helper()
-	s := &servers{dir: t.TempDir(), base: cluster.ReservePorts(t)}
+	s := &servers{t: t, dir: t.TempDir(), base: cluster.ReservePorts(t)}
 	program := filepath.Join(cluster.Binaries(t), "nats-server")
 	var routes []string
 	for i := range n {
@@ -124,4 +130,33 @@ func (s *servers) connect(t *testing.T, i int, user string, more ...nats.Option)
 	}
 	t.Cleanup(nc.Close)
 	return nc
+}
+
+func (s *servers) js(i int) jetstream.JetStream {
+	var js jetstream.JetStream
+	cluster.WaitReady(s.t, time.Minute, "a server to listen", func() error {
+		conn, err := net.Dial("tcp", s.address(i))
+		if err != nil {
+			return err
+		}
+		js, err = jetstream.New(s.connect(s.t, i, "bus"))
+		return errors.Join(err, conn.Close())
+	})
+	return js
+}
+
+func (s *servers) stop(i int) {
+	_ = s.cmds[i].Process.Signal(syscall.SIGTERM)
+	kill := time.AfterFunc(20*time.Second, func() { _ = s.cmds[i].Process.Kill() })
+	defer kill.Stop()
+	_ = s.cmds[i].Wait()
+}
+
+func (s *servers) restart(i int) {
+	cmd := exec.CommandContext(s.t.Context(), s.cmds[i].Path, s.cmds[i].Args[1:]...)
+	if err := cmd.Start(); err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	s.cmds[i] = cmd
 }
