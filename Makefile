@@ -267,7 +267,7 @@ needs-ui needs-network:
 	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= b70c1212
+OLDER ?= 94523d4f
 ROUNDS ?= 3
 SMALL ?=
 bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

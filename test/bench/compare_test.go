@@ -6,7 +6,7 @@ import (
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "b70c1212"
+const olderRelease = "94523d4f"
 
 // olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
 const olderLabel = ", older release"

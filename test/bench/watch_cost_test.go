@@ -16,7 +16,7 @@ import (
 func BenchmarkWatchingCost(b *testing.B) {
 	streams, consumersEach := sized(40, 4), sized(250, 10)
 	user := team.NewPerson(b, "app")
-	sides := []*watchedSide{startWatchedSide(b, "", user), startWatchedSide(b, cluster.Released(b, cluster.Release10), user)}
+	sides := []*watchedSide{startWatchedSide(b, "", user), startWatchedSide(b, cluster.Released(b, olderRelease), user)}
 	for _, s := range sides {
 		s.fill(b, streams, consumersEach, 1)
 		for n := range streams / 4 {
@@ -49,7 +49,7 @@ func BenchmarkWatchingCost(b *testing.B) {
 		}
 	}
 	out := table{os.Stdout}
-	out.head("Watching %d consumers: this / %s.", streams*consumersEach, cluster.Release10)
+	out.head("Watching %d consumers: this / %s.", streams*consumersEach, olderRelease)
 	out.ratioRow("processor time of the membership services", "at most 1 within the range", services[0], services[1])
 	out.ratioRow("processor time of the servers", "at most 1 within the range", servers[0], servers[1])
 	out.row("memory of a membership service", "", "%.2fx", sides[0].usage().memory(cluster.Membership)/sides[1].usage().memory(cluster.Membership))

@@ -18,6 +18,7 @@ import (
 
 // release is a released commit, whose interfaces must keep working.
 type release struct {
+	name                       string // its level, and a letter if it is not the first release of that level
 	commit                     string
 	level                      stream.Level
 	openAPI, metrics, commands string // its reference pages, below docs
@@ -26,14 +27,31 @@ type release struct {
 var (
 	// releases has every released commit, the oldest first.
 	releases = []release{
-		{cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
-		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
-		{cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
-		{cluster.Release9, stream.Level9, today.openAPI, today.metrics, today.commands},
-		{cluster.Release10, stream.Level10, today.openAPI, today.metrics, today.commands},
+		{"6", cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
+		{"7", cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
+		{"8", cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
+		{"9", cluster.Release9, stream.Level9, today.openAPI, today.metrics, today.commands},
+		{"10", cluster.Release10, stream.Level10, today.openAPI, today.metrics, today.commands},
+		{"10b", cluster.Release10b, stream.Level10, today.openAPI, today.metrics, today.commands},
 	}
-	today = release{"", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
+	newest = releases[len(releases)-1]
+	today  = release{"today", "", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
 )
+
+func releaseNamed(t *testing.T, name string) release {
+	t.Helper()
+	i := slices.IndexFunc(releases, func(r release) bool { return r.name == name })
+	if i < 0 {
+		t.Fatalf("there is no release %q", name)
+	}
+	return releases[i]
+}
+
+// isBefore reports whether r was released before other. No release is after today.
+func (r release) isBefore(other release) bool {
+	all := append(slices.Clone(releases), today)
+	return slices.Index(all, r) < slices.Index(all, other)
+}
 
 // eachRelease runs a comparison for each release, as parallel subtests.
 func eachRelease(t *testing.T, test func(*testing.T, release)) {
@@ -53,14 +71,14 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 // isLeftToSoak reports whether only make soak compares with the release, so that .ci/run does not take longer with each one.
 // .ci/run keeps the newest release, and the first two, which differ most from today.
 func (r release) isLeftToSoak() bool {
-	return r.level > stream.Level7 && r != releases[len(releases)-1]
+	return r.level > stream.Level7 && r != newest
 }
 
 // requireFullUnlessNewest leaves a costly comparison with an older release to make soak. The newest release has passed that
 // comparison, and every commit is compared with the newest release.
 func (r release) requireFullUnlessNewest(t *testing.T) {
 	t.Helper()
-	if r != releases[len(releases)-1] && os.Getenv("UNIBUS_FORMER") == "" {
+	if r != newest && os.Getenv("UNIBUS_FORMER") == "" {
 		cluster.RequireFull(t)
 	}
 }

@@ -54,6 +54,9 @@ func runFormerTests(t *testing.T, r release) {
 		if r.level >= stream.Level9 {
 			folders = append(folders, "./accounts")
 		}
+		if !r.isBefore(releaseNamed(t, "10b")) { // it has split test/operate by area
+			folders = []string{"./access", "./accounts", "./api", "./backup", "./cli", "./clients", "./damage", "./grants", "./nodes", "./rooms"}
+		}
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
 	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], patience, []controls.Edit{useTodaysPrograms[r.commit]})
@@ -82,10 +85,11 @@ var useTodaysPrograms = map[string]controls.Edit{
 		New: "\nfunc buildPrograms(tags, plain string) (string, error) {\n" +
 			`if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
 	},
-	cluster.Release7:  replaceProgramsEnv,
-	cluster.Release8:  replaceProgramsEnv,
-	cluster.Release9:  replaceProgramsEnv,
-	cluster.Release10: replaceProgramsEnv,
+	cluster.Release7:   replaceProgramsEnv,
+	cluster.Release8:   replaceProgramsEnv,
+	cluster.Release9:   replaceProgramsEnv,
+	cluster.Release10:  replaceProgramsEnv,
+	cluster.Release10b: replaceProgramsEnv,
 }
 
 var replaceProgramsEnv = controls.Edit{

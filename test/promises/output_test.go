@@ -92,7 +92,7 @@ func TestOutput(t *testing.T) {
 		if r.isLeftToSoak() && !cluster.Full {
 			continue
 		}
-		old[r] = printedFields(t, w, r.bin(t), fmt.Sprint("old", r.level))
+		old[r] = printedFields(t, w, r.bin(t), "old"+r.name)
 	}
 	now := printedFields(t, w, w.Bin, "new")
 	for r, lines := range old {

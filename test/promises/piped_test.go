@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,16 +23,29 @@ import (
 func TestPipedOutput(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	steps, _ := readPipedScript(t)
+	comparePiped(t, "piped.txt", runPiped)
+}
+
+// The same holds for the commands that need the directory of a cluster, here that of local up.
+func TestPipedOutputOfLocalCluster(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	comparePiped(t, "piped-local.txt", runPipedLocally)
+}
+
+// comparePiped runs a script of testdata with today's programs, and with those of each release that knows its first step.
+func comparePiped(t *testing.T, script string, runOn func(*testing.T, release, []step) [][]string) {
+	t.Helper()
+	steps, _ := readPipedScript(t, script)
 	releases[0].tree(t) // skips before a cluster starts
-	now := runPiped(t, today, steps)
+	now := runOn(t, today, steps)
 	for _, r := range releases {
-		if r.level < stream.Level7 {
+		if r.isBefore(steps[0].since) {
 			continue
 		}
 		t.Run(r.commit, func(t *testing.T) {
 			r.requireFullUnlessNewest(t)
-			for i, old := range runPiped(t, r, steps) {
+			for i, old := range runOn(t, r, steps) {
 				if s := steps[i]; !s.json {
 					r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old, now[i], s.unordered))
 				}
@@ -43,28 +57,30 @@ func TestPipedOutput(t *testing.T) {
 func TestPipedScriptHasEveryCommand(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	steps, skipped := readPipedScript(t)
-	manual := strings.ReplaceAll(run(t, releases[len(releases)-1].bin(t), "unibusctl", "manual"), `\-`, "-")
+	steps, skipped := readPipedScript(t, "piped.txt")
+	local, _ := readPipedScript(t, "piped-local.txt")
+	steps = append(steps, local...)
+	manual := strings.ReplaceAll(run(t, newest.bin(t), "unibusctl", "manual"), `\-`, "-")
 	for _, command := range matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, manual) {
 		compared := slices.ContainsFunc(steps, func(s step) bool { return !s.json && strings.HasPrefix(s.line+" ", command+" ") })
 		if compared == slices.Contains(skipped, command) {
-			t.Errorf("testdata/piped.txt must either run or skip %q", command)
+			t.Errorf("testdata/piped.txt and piped-local.txt must either run or skip %q", command)
 		}
 	}
 }
 
-// step is a command line of testdata/piped.txt.
+// step is a command line of a script, whose form testdata/piped.txt describes.
 type step struct {
 	line            string
-	since           stream.Level // of the first release that runs it
+	since           release // the first that runs it
 	code, head      int
 	json, unordered bool
 }
 
-func readPipedScript(t *testing.T) (steps []step, skipped []string) {
+func readPipedScript(t *testing.T, script string) (steps []step, skipped []string) {
 	t.Helper()
-	since := stream.Level7
-	for line := range strings.Lines(today.readFile(t, "test/promises/testdata/piped.txt")) {
+	var since release
+	for line := range strings.Lines(today.readFile(t, "test/promises/testdata/"+script)) {
 		line, note, _ := strings.Cut(strings.TrimSpace(line), " # ")
 		if line == "" || line[0] == '#' {
 			continue
@@ -74,7 +90,8 @@ func readPipedScript(t *testing.T) (steps []step, skipped []string) {
 			skipped = append(skipped, command)
 			continue
 		}
-		if _, err := fmt.Sscanf(line, "level %d", &since); err == nil {
+		if name, ok := strings.CutPrefix(line, "release "); ok {
+			since = releaseNamed(t, name)
 			continue
 		}
 		s := step{since: since, unordered: note == "unordered"}
@@ -93,13 +110,13 @@ func readPipedScript(t *testing.T) (steps []step, skipped []string) {
 var pipedFiles = map[string]string{
 	"old.conf":    "accounts { shop { users: [{user: till, password: secret}] } }\n",
 	"keys.json":   `{"keys":[{"kty":"EC","crv":"P-256","kid":"one","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}`,
+	"more.env":    "ACCOUNT_1=\"ci disk=100MB\"\n",
 	"nodes.txt":   "n1\nn2\n",
 	"access.yaml": "rooms:\n  planned:\n    members: {admin: owner}\n",
 	"users.json":  `{"kind":"user","handle":"imported","sign_pub":"3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29","role":"member","status":"active","expires_at":null}` + "\n",
 }
 
-// runPiped runs the steps that a release knows with its programs on a new cluster, and returns the masked
-// lines that each has printed.
+// runPiped runs steps with the programs of a release on a new cluster.
 func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	t.Helper()
 	o := cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true}
@@ -112,35 +129,57 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 			c.Kill(i)
 		}
 	}()
+	// A profile that begins with all addresses has none to learn, and so lists the same in every release.
+	apis := c.APIURL(1) + "," + c.APIURL(2) + "," + c.APIURL(3)
+	values := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{apis}", apis, "{nats}", c.NATSURL(1)}
+	return r.runSteps(t, steps, c.Dir, values, func(dir string, args []string) cluster.Result {
+		timedOut := func(got cluster.Result) bool { return args[0] == "doctor" && got.DoctorTimedOut() }
+		return c.RepeatAfterStall(func() cluster.Result { return runIn(dir, c.CLICommand(nil, args...)) }, timedOut)
+	})
+}
+
+// runPipedLocally runs steps with the programs of a release, whose first one starts a local cluster.
+func runPipedLocally(t *testing.T, r release, steps []step) (printed [][]string) {
+	t.Helper()
+	local := cluster.NewLocalRunner(t)
+	local.Bin = r.bin(t)
+	defer local.Must(0, "down")
+	return r.runSteps(t, steps, local.Dir, []string{"{dir}", local.Dir}, func(dir string, args []string) cluster.Result {
+		return runIn(dir, local.CLICommand(local.Home, args...))
+	})
+}
+
+func runIn(dir string, cmd *exec.Cmd) cluster.Result {
+	var stderr strings.Builder
+	cmd.Dir, cmd.Stderr = dir, &stderr
+	stdout, _ := cmd.Output() // the exit code tells
+	return cluster.Result{Stdout: string(stdout), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
+}
+
+// runSteps runs the steps that a release knows in a new working directory, and returns the masked lines that each has printed.
+// values has pairs of a placeholder and its value.
+func (r release) runSteps(
+	t *testing.T, steps []step, clusterDir string, values []string, unibusctl func(dir string, args []string) cluster.Result,
+) (printed [][]string) {
+	t.Helper()
 	dir := t.TempDir()
 	for name, text := range pipedFiles {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// A profile that begins with all addresses has none to learn, and so lists the same in every release.
-	apis := c.APIURL(1) + "," + c.APIURL(2) + "," + c.APIURL(3)
-	values := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{apis}", apis, "{nats}", c.NATSURL(1)}
-	paths := strings.NewReplacer(c.Dir, "DIR", dir, "DIR")
+	paths := strings.NewReplacer(clusterDir, "DIR", dir, "DIR")
 	for _, s := range steps {
-		if s.since > r.level {
+		if r.isBefore(s.since) {
 			break
 		}
 		args := append(strings.Fields(strings.NewReplacer(values...).Replace(s.line)), "--yes")
 		if s.json {
 			args = append(args, "--json")
 		}
-		runStep := func() cluster.Result {
-			cmd := c.CLICommand(nil, args...)
-			var stderr strings.Builder
-			cmd.Dir, cmd.Stderr = dir, &stderr
-			stdout, _ := cmd.Output() // the exit code tells
-			return cluster.Result{Stdout: string(stdout), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
-		}
-		timedOut := func(got cluster.Result) bool { return args[0] == "doctor" && got.DoctorTimedOut() }
-		got := c.RepeatAfterStall(runStep, timedOut)
+		got := unibusctl(dir, args)
 		if got.Code != s.code {
-			t.Errorf("level %d: unibusctl %s: exit code %d, want %d\n%s%s", r.level, s.line, got.Code, s.code, got.Stdout, got.Stderr)
+			t.Errorf("release %s: unibusctl %s: exit code %d, want %d\n%s%s", r.name, s.line, got.Code, s.code, got.Stdout, got.Stderr)
 		}
 		if v := any(nil); s.json && json.Unmarshal([]byte(got.Stdout), &v) == nil {
 			newFacts().addShape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })

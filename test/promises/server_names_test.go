@@ -14,21 +14,9 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// newServerNames has each name that a server package of the module bus exports since level 10, and why it cannot
-// be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{
-	"bus/files.Store.Restore":                  "only package files writes a room's directory, and a restore adds many files with one write",
-	"bus/change.CheckMachineSetup":             "it makes the Store's unexported decisions, for the API and for --direct",
-	"bus/sys.ListNode":                         "it shares the paging of sys.List, and spares the other servers a list",
-	"bus/access/accesstest.GrantEvent":         "a test of unibusctl runs its plans through the transitions, which are internal to bus",
-	"bus/access/accesstest.GrantEvent.Account": "the same",
-	"bus/access/accesstest.GrantEvent.Apply":   "the same",
-	"bus/access/accesstest.GrantEvent.Grant":   "the same",
-	"bus/access/accesstest.GrantEvent.Groups":  "the same",
-	"bus/access/accesstest.GrantEvent.Rename":  "the same",
-	"bus/access/accesstest.GrantEvent.Revoke":  "the same",
-	"bus/access/accesstest.GrantEvent.SignIn":  "the same",
-}
+// newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
+// cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
+var newServerNames = map[string]string{}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}
@@ -39,7 +27,7 @@ const modulePrefix = "unibus.internal/"
 func TestServerPackagesExportNothingNew(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	old := serverNames(release{commit: cluster.Release10}.importablePackages(t, "./..."))
+	old := serverNames(newest.importablePackages(t, "./..."))
 	now := serverNames(today.importablePackages(t, "./..."))
 	for _, problem := range checkNewNames(old, now, newServerNames) {
 		t.Error(problem)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/patterns"
 	"unibus.internal/test/tier"
@@ -33,9 +34,9 @@ type mintedSession struct {
 	Minted bus.SubjectPermissions
 }
 
-// For any stored record, today's code chooses the group and computes the session's digest as the code of the newest release does.
-// Otherwise their services would close each other's sessions during an upgrade. The credentials differ only in the lookup of
-// streams, which exceeds neither a group nor the limits of its member.
+// For any stored record, today's code chooses the group and computes the session's digest as the code of each release of level 10 does.
+// Otherwise their services would close each other's sessions during an upgrade. The credentials differ only from those of the first
+// such release, and only in the lookup of streams, which exceeds neither a group nor the limits of its member.
 func TestSessionsOfRelease(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -48,16 +49,38 @@ func TestSessionsOfRelease(t *testing.T) {
 	for i := range members {
 		members[i] = randomMember(random)
 	}
-	old := releases[len(releases)-1].mintSessions(t, members)
+	now := today.mintSessions(t, members)
+	checkLookups(t, members, now)
+	for _, r := range releases {
+		if r.level >= stream.Level10 {
+			t.Run(r.commit, func(t *testing.T) { r.compareSessions(t, members, now) })
+		}
+	}
+}
+
+func (r release) compareSessions(t *testing.T, members []storedMember, now []mintedSession) {
+	r.requireFullUnlessNewest(t)
+	for i, was := range r.mintSessions(t, members) {
+		is := now[i]
+		hasLostLookup := allowsLookup(was.Minted) && !allowsLookup(is.Minted)
+		if r.commit == cluster.Release10 && !hasLostLookup {
+			was, is = was.withoutLookup(), is.withoutLookup()
+		}
+		if !reflect.DeepEqual(was, is) {
+			record, _ := json.Marshal(members[i])
+			t.Fatalf("%s\nthe release: %+v\ntoday:       %+v", record, was, is)
+		}
+	}
+}
+
+// checkLookups checks that a limited member may look up streams only if both their group and their limits allow it.
+func checkLookups(t *testing.T, members []storedMember, sessions []mintedSession) {
+	t.Helper()
 	var allowed, withheld int
-	for i, is := range today.mintSessions(t, members) {
+	for i, is := range sessions {
 		m := members[i]
 		record, _ := json.Marshal(m)
 		hasLookup := allowsLookup(is.Minted)
-		hasLostLookup := allowsLookup(old[i].Minted) && !hasLookup
-		if hasLostLookup || !reflect.DeepEqual(old[i].withoutLookup(), is.withoutLookup()) {
-			t.Fatalf("%s\nthe release: %+v\ntoday:       %+v", record, old[i], is)
-		}
 		limits, _ := bus.User{}.WithAccountGrants(m.Own).OwnGrant("shop", m.At)
 		if !limits.LimitsGroup || !limits.IsValidAt(m.At) || !slices.Contains(is.Minted.Publish.Allow, bus.StreamLookupSubject) {
 			continue
@@ -72,7 +95,7 @@ func TestSessionsOfRelease(t *testing.T) {
 			withheld++
 		}
 	}
-	if min(allowed, withheld) < count/200 {
+	if min(allowed, withheld) < len(members)/200 {
 		t.Errorf("too few cases: %d limited members have the lookup, and it is withheld from %d", allowed, withheld)
 	}
 }

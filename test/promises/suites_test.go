@@ -1,12 +1,9 @@
 package promises
 
 import (
-	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/tier"
 )
 
@@ -14,38 +11,43 @@ import (
 
 func TestSuiteOfLevel6(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	runSuite(t, stream.FirstLevel)
+	runSuite(t, "6")
 }
 
 func TestSuiteOfLevel7(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	runSuite(t, stream.Level7)
+	runSuite(t, "7")
 }
 
 func TestSuiteOfLevel8(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	runSuite(t, stream.Level8)
+	runSuite(t, "8")
 }
 
 func TestSuiteOfLevel9(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	runSuite(t, stream.Level9)
+	runSuite(t, "9")
 }
 
 func TestSuiteOfLevel10(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	runSuite(t, stream.Level10)
+	runSuite(t, "10")
 }
 
-func runSuite(t *testing.T, level stream.Level) {
+func TestSuiteOfLevel10b(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	runSuite(t, "10b")
+}
+
+func runSuite(t *testing.T, name string) {
 	t.Setenv("UNIBUS_FORMER", ".")
-	runFormerTests(t, releases[slices.IndexFunc(releases, func(r release) bool { return r.level == level })])
+	runFormerTests(t, releaseNamed(t, name))
 }
 
 func TestEachReleaseHasItsSuite(t *testing.T) {
 	const file = "test/promises/suites_test.go"
 	for _, r := range releases {
-		name := fmt.Sprintf("TestSuiteOfLevel%d", r.level)
+		name := "TestSuiteOfLevel" + r.name
 		if !strings.Contains(today.readFile(t, file), "func "+name+"(t *testing.T) {\n\ttier.Long(") {
 			t.Errorf("%s needs a %s that is tier.Long", file, name)
 		}

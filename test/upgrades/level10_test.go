@@ -10,12 +10,21 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A cluster of level 10 goes to this build, back and forward again, one whole node at a time, while a program works in an account.
-// Nothing is refused, lost or doubled meanwhile, and what the release has stored works in every mix.
 func TestUpgradeFromLevel10(t *testing.T) {
+	tier.Long(t, tier.Timed)
+	testUpgradeFromLevel10(t, cluster.Release10)
+}
+
+func TestUpgradeFromLevel10b(t *testing.T) {
 	tier.Slow(t, tier.Timed)
+	testUpgradeFromLevel10(t, cluster.Release10b)
+}
+
+// testUpgradeFromLevel10 takes a cluster of a release to this build, back and forward again, one whole node at a time, while a program
+// works in an account. Nothing is refused, lost or doubled meanwhile, and what the release has stored works in every mix.
+func testUpgradeFromLevel10(t *testing.T, release string) {
 	t.Parallel()
-	old, now := cluster.Released(t, cluster.Release10), cluster.Binaries(t)
+	old, now := cluster.Released(t, release), cluster.Binaries(t)
 	w := team.Start(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop", "stats"}})
 	grants := team.GrantWorld{World: w, T: t}
 	w.WriteAdminSeed(w.Admin)
