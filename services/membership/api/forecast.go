@@ -24,7 +24,8 @@ type capacityForecaster struct {
 	mu               sync.Mutex
 	limits           []bus.Limit
 	measuredAt       time.Time // when limits was measured
-	refreshRequested bool      // limits was read since the last measurement
+	memory           memoryHistory
+	refreshRequested bool // limits was read since the last measurement
 }
 
 // forecastInterval is how often limits are measured while no client reads them. Usage changes over days,
@@ -55,6 +56,9 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	today := change.Usage{At: now.UTC().Truncate(time.Second), Used: map[string]int64{}}
 	for i := range limits {
 		l := &limits[i]
+		if strings.HasPrefix(l.Name, limitMemory+" ") && !f.judgeMemory(l, now) {
+			continue
+		}
 		today.Used[l.Name] = l.Used
 		var samples []bus.UsageSample
 		for _, u := range past {
@@ -80,6 +84,14 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	}
 	f.mu.Unlock()
 	f.exportMetrics(limits)
+}
+
+// judgeMemory replaces the usage of a server's memory with the lowest of the last day, and reports whether that is known yet.
+func (f *capacityForecaster) judgeMemory(l *bus.Limit, now time.Time) (isKnown bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l.Used, isKnown = f.memory.observe(l.Name, bus.UsageSample{At: now, Used: l.Used})
+	return isKnown
 }
 
 // isDue reports whether usage should be measured again, and clears any pending refresh request. After startup the first
