@@ -178,7 +178,9 @@ func mergeStores(a *bus.AppAccountInfo, stores map[string]appJsz) {
 			for _, r := range held.Streams {
 				earlier, isKnown := streams[r.Name]
 				s := earlier
-				if !isKnown || r.Cluster.Leader == node {
+				// While a server starts or stops, it describes its replica as the only one, and itself as the leader.
+				isInGroup := r.Cluster.Group != ""
+				if !isKnown || (isInGroup && (r.Cluster.Leader == node || earlier.SingleReplica)) {
 					s = r.stream(a.Name)
 					s.Consumers = earlier.Consumers
 				}

@@ -27,6 +27,9 @@ type Replica struct {
 	OldestAt time.Time
 	// Replicas is the number of servers that should hold the stream.
 	Replicas int
+	// IsIdle says that the replica's Raft group does not run, as while its server starts or stops. The server then knows neither the
+	// leader nor the number of replicas, so Leader, Replicas and SingleReplica have their zero values.
+	IsIdle bool
 }
 
 // jsz is a server's JSZ about one application account. Only Retentions asks for the configurations of streams, which the account's
@@ -52,7 +55,7 @@ type streamDetail struct {
 	} `json:"state"`
 	Cluster struct {
 		Leader string     `json:"leader"`
-		Group  string     `json:"raft_group"` // empty with one replica
+		Group  string     `json:"raft_group"` // empty with one replica, and while the group does not run
 		Peers  []struct{} `json:"replicas"`   // without the server itself, unless it knows no leader
 	} `json:"cluster"`
 }
@@ -76,16 +79,25 @@ func (j jsz) replicasOf(account bus.AppAccount) []Replica {
 // its kind of storage.
 var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
 
+// singleGroupPattern matches the group of a stream with one replica. The server renames a group that is scaled to or from one.
+var singleGroupPattern = regexp.MustCompile(`^S-R1[FM]-`)
+
 func (d streamDetail) replica(account bus.AppAccount) Replica {
-	servers := len(d.Cluster.Peers)
-	if d.Cluster.Leader != "" {
-		servers++
-	}
-	return Replica{
+	r := Replica{
 		AppStream: bus.AppStream{
-			Account: account, Name: d.Name, Memory: memoryGroupPattern.MatchString(d.Group), SingleReplica: d.Cluster.Group == "",
-			Leader: d.Cluster.Leader, Messages: d.State.Messages, Bytes: d.State.Bytes,
+			Account: account, Name: d.Name, Memory: memoryGroupPattern.MatchString(d.Group), Messages: d.State.Messages, Bytes: d.State.Bytes,
 		},
-		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt, Replicas: servers,
+		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt,
 	}
+	// A server describes every replica without a running group as the only one, and itself as its leader.
+	if r.IsIdle = d.Cluster.Group == "" && !singleGroupPattern.MatchString(d.Group); r.IsIdle {
+		return r
+	}
+	r.SingleReplica = d.Cluster.Group == ""
+	r.Leader = d.Cluster.Leader
+	r.Replicas = len(d.Cluster.Peers)
+	if r.Leader != "" {
+		r.Replicas++
+	}
+	return r
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/test/cluster"
 )
 
@@ -159,6 +161,17 @@ func TestServersDescribeStreamsOfAccounts(t *testing.T) {
 		})
 	}
 	system := s.connect(t, 1, "sys")
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: "SCALED"})
+	cluster.WaitFor(t, 30*time.Second, "the group of a stream that was scaled down to have the name of a single one", func() error {
+		_, err := js.UpdateStream(t.Context(), jetstream.StreamConfig{Name: "SCALED", Replicas: 1})
+		held, _ := appstream.ReplicasByNode(t.Context(), sys.AppSurvey{Conn: system, IsSystem: true, Nodes: []string{"s0", "s1", "s2"}}, "shop")
+		for _, replicas := range held {
+			if slices.ContainsFunc(replicas, func(r appstream.Replica) bool { return r.Name == "SCALED" && r.SingleReplica }) {
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v (%w)", held, err)
+	})
 	cluster.WaitFor(t, 30*time.Second, "the description of the streams", func() error {
 		list, err := sys.AppSurvey{Conn: system, IsSystem: true, Nodes: []string{"s0", "s1", "s2"}}.Run(t.Context())
 		got := ""
@@ -167,7 +180,7 @@ func TestServersDescribeStreamsOfAccounts(t *testing.T) {
 				got += fmt.Sprintf("%s %t %t %d, ", s.Name, s.Memory, s.SingleReplica, len(s.Nodes))
 			}
 		}
-		if want := "FILE1 false true 1, FILE3 false false 3, MEMORY1 true true 1, MEMORY3 true false 3, "; got != want {
+		if want := "FILE1 false true 1, FILE3 false false 3, MEMORY1 true true 1, MEMORY3 true false 3, SCALED false true 1, "; got != want {
 			return fmt.Errorf("%s (%w)", got, err)
 		}
 		return nil

@@ -79,7 +79,10 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 
 // hasOnlyCopyInMemory reports whether a restart of the server would destroy the only copy of a message.
 func (c *appCollector) hasOnlyCopyInMemory() bool {
-	return slices.ContainsFunc(c.replicas, func(r appstream.Replica) bool { return r.Memory && r.SingleReplica && r.Messages > 0 })
+	return slices.ContainsFunc(c.replicas, func(r appstream.Replica) bool {
+		mayBeSingle := r.SingleReplica || r.IsIdle
+		return r.Memory && mayBeSingle && r.Messages > 0
+	})
 }
 
 // leaderless returns the streams whose local replica has known no leader for missingStreamTimeout. isLedElsewhere tells whether
