@@ -117,6 +117,11 @@ type ClusterNode struct {
 
 	Notice    *NodeFault `json:"notice,omitempty"`     // the problem that its /healthz names although it serves
 	RoutePort int        `json:"route_port,omitempty"` // on which its server listens for the other nodes
+
+	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.
+	Copying *CopyProgress `json:"copying,omitempty"`
+	// Starting says that the node has not yet seen what its server lacks after a start. A node tells this only of itself.
+	Starting bool `json:"starting,omitempty"`
 }
 
 // NodeRates are the messages per second of users in the ten seconds before At, without the traffic of unibus itself. Those of all

@@ -5,6 +5,7 @@
 package healthz
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -34,6 +35,11 @@ type Node struct {
 	Notice   *bus.NodeFault `json:"notice,omitempty"`   // which its own /healthz tells anybody
 
 	WrongClock bool `json:"wrong_clock,omitempty"` // it has FaultClock
+
+	// Unrelated is how many of the Problems are about no replica. Earlier releases do not tell, so each of theirs may be.
+	Unrelated int               `json:"unrelated,omitempty"`
+	Copying   *bus.CopyProgress `json:"copying,omitempty"`  // one of the Problems
+	Starting  bool              `json:"starting,omitempty"` // see bus.ClusterNode
 }
 
 // OverviewOf returns the public part of a cluster's report.
@@ -43,6 +49,8 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 		o.Nodes = append(o.Nodes, Node{
 			Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice,
 			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == FaultClock }),
+			Unrelated:  len(slices.DeleteFunc(slices.Concat(n.Faults, n.Warnings), isAboutReplica)),
+			Copying:    n.Copying, Starting: n.Starting,
 		})
 	}
 	for _, l := range c.Limits {
@@ -51,6 +59,13 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 		}
 	}
 	return o
+}
+
+// replicaWordsPattern matches the texts of the problems of replicas. Few of them have a code, and nodes of earlier releases send none.
+var replicaWordsPattern = regexp.MustCompile(`\b(replica|replicas (of|are)|has no leader|store lacks|interest streams?|streams of accounts|copy)\b`)
+
+func isAboutReplica(f bus.NodeFault) bool {
+	return f.Stream != "" || f.Code == bus.FaultCopying || replicaWordsPattern.MatchString(f.What)
 }
 
 // SplitFix separates a node's error from the command of unibusctl with which it may end.

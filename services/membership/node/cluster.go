@@ -48,6 +48,8 @@ func (n *Node) refreshMembers(ctx context.Context) {
 func (n *Node) publishStats(ctx context.Context) {
 	collector := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
 	apps := appCollector{monitor: n.cfg.Monitor}
+	collector.progress.isAnyAdvancing = n.isCopyAdvancing
+	apps.progress.isAnyAdvancing = n.isCopyAdvancing
 	counted := map[string]recordCount{}
 	for {
 		began := time.Now()
@@ -57,6 +59,8 @@ func (n *Node) publishStats(ctx context.Context) {
 			n.leaveOutBarriers(ctx, out.Replicas, counted)
 			usedByRooms := out.Space.Used
 			n.measureAccounts(ctx, &apps, &out)
+			n.expectCopyIfAny(slices.Concat(collector.faults, apps.faults))
+			out.ServerID = n.cfg.Conn.ConnectedServerId()
 			if out.Space.Free > 0 { // otherwise it is unknown, or has a warning of its own
 				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms)
 				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
@@ -101,6 +105,13 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 	if known == nil {
 		known = &peerStats{}
 		n.stats[stats.Node] = known
+	}
+	known.steadyReports++
+	if !known.isFresh(n.cfg.Now()) || stats.ServerID != known.ServerID {
+		known.steadyReports = 1
+	}
+	if n.copyOfLocked(stats.Node, n.cfg.Now()) != nil {
+		known.steadyReports = 0
 	}
 	known.nodeStats = stats
 	known.lastSeen = n.cfg.Now()
@@ -153,11 +164,16 @@ func (n *Node) differencesLocked() []replica.Difference {
 			records[node] = stats.RecordCounts
 		}
 	}
-	return append(replica.Compare(reports, servers), replica.CompareRecords(records)...)
+	// A node that has been away, or is copying, has soon outrun the counts by which it lags.
+	isPassing := func(d replica.Difference) bool {
+		return d.Lags && n.stats[d.Node].steadyReports < replica.ReportsPerNode
+	}
+	return append(slices.DeleteFunc(replica.Compare(reports, servers), isPassing), replica.CompareRecords(records)...)
 }
 
 // Cluster returns the state of all nodes, as far as this node knows it.
 func (n *Node) Cluster() bus.Cluster {
+	server := n.cfg.Conn.ConnectedServerId() // before the lock, because it waits for a connection that is being made
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -180,6 +196,7 @@ func (n *Node) Cluster() bus.Cluster {
 		if stats := n.stats[p.Node]; stats != nil {
 			stats.copyTo(&c)
 		}
+		n.addCopyLocked(&c, server, now)
 		n.warnOfUnavailableLocked(&c, unavailable)
 		c.Warnings = append(c.Warnings, loadedconf.Compare(p.Node, configs)...)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
@@ -262,6 +279,10 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		if p.Status == bus.NodeServing {
 			serves = 1
 		}
+		warnings := len(p.Warnings)
+		if p.Copying != nil { // its alert calls for an operator, whom a copy does not need
+			warnings--
+		}
 		c.node.mu.Lock()
 		damaged := c.node.damagedLocked(p.Node)
 		c.node.mu.Unlock()
@@ -269,7 +290,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			damagedReplicasDesc: float64(damaged),
 			servingDesc:         serves,
 			faultsDesc:          float64(len(p.Faults)),
-			warningsDesc:        float64(len(p.Warnings)),
+			warningsDesc:        float64(warnings),
 			clockOffsetDesc:     float64(p.AheadMS) / 1000,
 			freeSpaceDesc:       float64(p.Space.Free),
 		} {

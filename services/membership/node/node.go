@@ -104,6 +104,7 @@ type Node struct {
 	recovery     recovery
 	accounts     accountsState
 	emptyStart   emptyStartState
+	copying      copyWatch
 }
 
 // peerStats holds the newest measurements of a node.
@@ -111,6 +112,8 @@ type peerStats struct {
 	nodeStats
 	lastSeen time.Time
 	reports  []replica.Report
+	// steadyReports is how many of the newest reports have followed each other without a start of the server, a gap or a copy.
+	steadyReports int
 }
 
 // isFresh reports whether the stats are recent enough to be used. It tolerates one late message.
@@ -125,6 +128,7 @@ func New(cfg Config) *Node {
 		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
 		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
 		accounts: accountsState{counts: map[string]*countsHistory{}},
+		copying:  copyWatch{byNode: map[string]peerCopy{}},
 	}
 }
 
@@ -173,6 +177,7 @@ func (n *Node) Run(ctx context.Context) {
 	defer skewTimer.Stop()
 	wg.Go(func() { n.runChecks(ctx, checks) })
 	wg.Go(func() { n.publishStats(ctx) })
+	wg.Go(func() { n.watchCopy(ctx) })
 	wg.Go(func() { n.supervisor.run(ctx) })
 	wg.Go(func() { n.watchStore(ctx) })
 	wg.Go(func() { n.stepDownInAccounts(ctx) })
@@ -190,6 +195,9 @@ func (n *Node) Run(ctx context.Context) {
 			n.health.observe(check.at, check.faults, check.err)
 			n.health.peersServing = check.peersServing
 			n.noteStalled(monitoredAccount, check.faults)
+			if check.err != nil || len(check.faults) > 0 { // it may have been frozen or cut off
+				n.expectCopy()
+			}
 			n.evaluateAndReport(true)
 		case m := <-reports:
 			if changed, reportNow := n.handleReport(m.Data); changed || reportNow {
@@ -200,7 +208,7 @@ func (n *Node) Run(ctx context.Context) {
 		case <-skewTimer.C:
 			n.evaluateAndReport(false)
 		case m := <-statsMsgs:
-			if !n.recordAccountCounts(m.Data) {
+			if !n.recordAccountCounts(m.Data) && !n.recordCopy(m.Data) {
 				n.health.unknownStreams = n.recordPeerStats(m.Data)
 			}
 		}

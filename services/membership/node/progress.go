@@ -10,6 +10,8 @@ import (
 // long as it waits, also if its stream has no leader, or a leader that cannot read the next message.
 type copyProgress struct {
 	lastSeqs map[string]uint64 // by stream, at the previous measurement
+	// isAnyAdvancing, if set, tells whether any replica on the server advances. It copies only some at once, and the others wait.
+	isAnyAdvancing func() bool
 }
 
 // markStalled returns a copy of faults in which sys.FaultCopying has become sys.FaultBehind for each replica that has not advanced
@@ -17,12 +19,14 @@ type copyProgress struct {
 func (p *copyProgress) markStalled(faults []sys.StoreFault, lastSeqOf func(stream string) uint64) []sys.StoreFault {
 	faults = slices.Clone(faults)
 	lastSeqs := map[string]uint64{}
+	mayWaitItsTurn := p.isAnyAdvancing != nil && p.isAnyAdvancing()
 	for i, f := range faults {
 		if f.Kind != sys.FaultCopying {
 			continue
 		}
 		lastSeqs[f.Stream] = lastSeqOf(f.Stream)
-		if before, wasCopying := p.lastSeqs[f.Stream]; wasCopying && lastSeqs[f.Stream] <= before {
+		before, wasCopying := p.lastSeqs[f.Stream]
+		if wasCopying && lastSeqs[f.Stream] <= before && !mayWaitItsTurn {
 			faults[i].Kind = sys.FaultBehind
 			faults[i].Detail = "it waits for messages that do not come"
 		}

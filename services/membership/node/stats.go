@@ -36,7 +36,8 @@ type nodeStats struct {
 	Node         string                `json:"node"`
 	Warnings     []bus.NodeFault       `json:"warnings"`
 	Server       string                `json:"server"`
-	Store        string                `json:"store"` // directory of its streams
+	ServerID     string                `json:"server_id,omitempty"` // changes with each start of the server
+	Store        string                `json:"store"`               // directory of its streams
 	MetaLeader   bool                  `json:"meta_leader"`
 	Servers      int                   `json:"servers"` // number of servers in the cluster, including dead ones
 	LeaderCount  int                   `json:"leads"`
