@@ -45,8 +45,11 @@ func TestOneVerdict(t *testing.T) {
 			t.Errorf("cluster check lacks %s or %q: %+v, %v", c.State, c.Words, doc, err)
 		}
 
-		if c.StatusCode == 0 { // no warning holds it
-			a, _, _ = testApp()
+		a, _, _ = testApp()
+		switch isCopying := len(doc.Verdict.ProblemsOf(nodes.ProblemCopying)) > 0; {
+		case isCopying && len(c.Reach.API) > 1: // it waits only for the nodes that it asks
+			run(a, 3, "cluster", "wait", "--timeout", "1s")
+		case c.StatusCode == 0: // no warning holds it
 			run(a, 0, "cluster", "wait")
 		}
 	})

@@ -33,6 +33,8 @@ func nodeStatusWord(n nodes.NodeVerdict) string {
 	switch {
 	case n.State != nodes.Serving:
 		return n.State.String()
+	case n.Copying != nil:
+		return "copying"
 	case len(n.Problems) > 0:
 		return "warning"
 	}
@@ -100,6 +102,8 @@ func clusterSummary(v nodes.Verdict, attention *bus.Attention) string {
 		return fmt.Sprintf("CRITICAL: %s. %s.", v.Headline(), serving)
 	case severity == term.Warning && len(v.Missing()) > 0:
 		return fmt.Sprintf("DEGRADED: %s. %s, without redundancy.", v.Headline(), serving)
+	case v.State == nodes.HasWarnings && len(v.ProblemsOf(nodes.ProblemCopying)) > 0:
+		return fmt.Sprintf("WARNING: %s. %s, but none can be spared yet.", v.Headline(), serving)
 	case severity == term.OK && attention != nil && attention.Total > 0:
 		return fmt.Sprintf("WARNING: %s, but %s.", v.Headline(), attentionSummary(attention))
 	}

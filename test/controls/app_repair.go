@@ -29,12 +29,17 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",
-		[]Edit{{ctlDir + "/rollout/progress.go", "return isKnown && lastSeq > before", "return isKnown"}},
+		[]Edit{{"internal/copying/progress.go", "return lastSeq > before.lastSeq", "return true"}},
 		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{
-		"app-gate-deadline", "a program that scales its streams again and again blocks a rollout",
-		[]Edit{{ctlDir + "/rollout/gate_accounts.go", "case now.After(w.deadline):", "case false:"}},
+		"app-gate-deadline", "a program that keeps writing, or scales its streams again and again, blocks a rollout",
+		[]Edit{{ctlDir + "/rollout/copy_wait.go", "hasGained = hasGained || r.lastSeq <= goal", "hasGained = r.lastSeq+goal > 0"}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
+	},
+	{
+		"app-gate-copy", "the gate opens over a copy that only needs more time",
+		[]Edit{{ctlDir + "/rollout/gate_accounts.go", " && !w.isAnyShortOfGoal(late):", ":"}},
 		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{

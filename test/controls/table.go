@@ -701,7 +701,7 @@ var core = []Control{
 	},
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
-		[]Edit{before("cli/unibusctl/rollout/gate.go", "ctx, cancel := context.WithTimeout(ctx, cmp.Or(", "return nil")},
+		[]Edit{before("cli/unibusctl/rollout/gate.go", "_, err := g.waitForGate(ctx, except)", "return nil")},
 		[]Test{{Dir: "test/nodes", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{

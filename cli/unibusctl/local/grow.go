@@ -22,9 +22,6 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// refillTimeout is the default limit for a moved node to copy all data from the others.
-const refillTimeout = 10 * time.Minute
-
 // GrowOptions describes the cluster of three machines that a local cluster becomes.
 type GrowOptions struct {
 	Inventory  string // path of its inventory; secrets/, pki/ and the admin's key are copied beside it
@@ -256,7 +253,7 @@ func (g *growth) moveAll(ctx context.Context) error {
 			}
 		}
 	}
-	if err := g.waitForGate(ctx, g.Timeout); err != nil {
+	if err := g.waitForGate(ctx, 0); err != nil {
 		return bus.E(bus.CodeOf(err), "no node can move while the cluster is not healthy: %w", err).
 			WithHint("%s", g.withDir("unibusctl local status"))
 	}
@@ -271,7 +268,7 @@ func (g *growth) moveAll(ctx context.Context) error {
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
 		err := g.switchOver(ctx, h)
 		if err == nil {
-			err = g.waitForGate(ctx, cmp.Or(g.Timeout, refillTimeout))
+			err = g.waitForGate(ctx, rollout.NewNodeTimeout)
 		}
 		if err != nil {
 			return g.withResumeHint(err, h)
@@ -342,10 +339,10 @@ func (g *growth) retireAsOwner(successor nodes.Node) error {
 	return nil
 }
 
-// waitForGate waits until all three nodes, wherever they are now, have all data.
-func (g *growth) waitForGate(ctx context.Context, timeout time.Duration) error {
+// waitForGate waits until all three nodes, wherever they are now, have all data. See rollout.Options for stallTimeout.
+func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
-		Inventory: g.inventory.Path, GateTimeout: timeout, Live: g.Live, WaitsForAccounts: true,
+		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
 		Endpoints: nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
 	})
 	return err

@@ -14,14 +14,3 @@ func (h Health) DescribeEmptyStart() string {
 	}
 	return h.Node + ": " + h.EmptyStart.What + "; next: " + h.EmptyStart.Next
 }
-
-// CountFilling returns how many ready nodes ask for time to complete their interest streams, and the reason of one of them.
-func CountFilling(nodes []Health) (filling int, why string) {
-	for _, n := range nodes {
-		if n.Ready && n.EmptyStart != nil && n.EmptyStart.Waits {
-			filling++
-			why = n.DescribeEmptyStart()
-		}
-	}
-	return filling, why
-}

@@ -226,6 +226,9 @@ func (r Reach) AllReady(ctx context.Context) error {
 	return nil
 }
 
+// fixSeparator comes before the command with which StreamHealth.Error may end.
+const fixSeparator = "; fix: "
+
 // StreamHealth is the health of one stream.
 type StreamHealth struct {
 	stream.Health
@@ -252,7 +255,7 @@ func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 		if h.Err != nil {
 			s.Error = h.Err.Error()
 			if e := new(bus.Error); errors.As(h.Err, &e) && e.Hint != "" {
-				s.Error += "; fix: " + e.Hint
+				s.Error += fixSeparator + e.Hint
 			}
 		}
 		out = append(out, s)

@@ -77,6 +77,7 @@ const (
 	ProblemNotReady     ProblemKind = "not_ready"
 	ProblemFault        ProblemKind = "fault" // for which a node leaves service if it can
 	ProblemWarning      ProblemKind = "warning"
+	ProblemCopying      ProblemKind = "copying" // a node lacks data that it is getting from the others
 	ProblemCut          ProblemKind = "link_cut"
 	ProblemCongested    ProblemKind = "link_congested"
 	ProblemBrokenStream ProblemKind = "stream_broken"
@@ -94,9 +95,9 @@ type Problem struct {
 	IsOwnAnswer bool `json:"-"` // it repeats Health.Problem
 }
 
-// String returns What, after the name of the node if the problem is that of one node.
+// String returns What, after the name of the node if the problem is that of one node and does not name it.
 func (p Problem) String() string {
-	if len(p.Nodes) == 1 {
+	if len(p.Nodes) == 1 && p.Kind != ProblemCopying {
 		return p.Nodes[0] + ": " + p.What
 	}
 	return p.What
@@ -132,13 +133,29 @@ func Assess(e Evidence, now time.Time) Verdict {
 // EvaluateHealth is the part of the verdict for which the gate and `cluster wait` wait: whether the nodes that were asked are
 // ready, and the streams current. A warning must not stop the rollout that would end it.
 func EvaluateHealth(health []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
+	return assessReadiness(health, streams, writes).Check()
+}
+
+// DescribeWait is the line of EvaluateHealth for somebody who is still waiting. Most faults that it names heal within seconds, so it
+// has no severity, and suggests no repair.
+func DescribeWait(health []Health, streams []StreamHealth, writes map[string]error) string {
+	v := assessReadiness(health, streams, writes)
+	for i := range v.Problems {
+		v.Problems[i].What, _, _ = strings.Cut(v.Problems[i].What, fixSeparator)
+		v.Problems[i].Next = ""
+	}
+	_, line, _ := strings.Cut(v.Check().Line, ": ")
+	return line
+}
+
+func assessReadiness(health []Health, streams []StreamHealth, writes map[string]error) Verdict {
 	var v Verdict
 	for _, h := range health {
 		v.Nodes = append(v.Nodes, NodeVerdict{Name: h.Name(), State: h.state(), Health: &h})
 	}
 	v.Problems = v.streamProblems(streams, writes)
 	v.State = v.worstState()
-	return v.Check()
+	return v
 }
 
 func (v Verdict) worstState() ClusterState {

@@ -38,6 +38,8 @@ type NodeVerdict struct {
 	Name  string    `json:"node"`
 	State NodeState `json:"state"`
 
+	Copying *bus.CopyProgress `json:"copying,omitempty"`
+
 	Problems []Problem        `json:"-"`
 	Health   *Health          `json:"-"` // its own response; nil if it was not asked
 	Report   *bus.ClusterNode `json:"-"` // may be nil
@@ -131,6 +133,9 @@ func judgeNodes(e Evidence, seen healthz.Overview, now time.Time) []NodeVerdict 
 		hasFaultyLink := slices.ContainsFunc(seen.Links, func(l bus.LinkFault) bool { return hasEnd(l, n.Name) })
 		n.Report = reportOn(e.Report, n.Name)
 		n.State = nodeState(n.Health, heard.Status, hasFaultyLink)
+		if n.State != Down {
+			n.Copying = copyOf(e.Health, n.Name)
+		}
 		n.Problems = n.findProblems(heard, now)
 	}
 	return all
@@ -161,6 +166,9 @@ func nodeState(own *Health, heard bus.NodeStatus, hasFaultyLink bool) NodeState 
 // isSilent reports whether nothing came from the address, not even a wrong certificate.
 func (h Health) isSilent() bool { return !h.Reached && h.Hint == "" }
 
+// IsDown reports whether the node does not answer, or says that its server does not.
+func (h Health) IsDown() bool { return h.state() == Down }
+
 func (h Health) state() NodeState {
 	switch {
 	case h.Ready:
@@ -185,9 +193,13 @@ func (n NodeVerdict) findProblems(heard healthz.Node, now time.Time) (problems [
 		problems[0].IsOwnAnswer = n.Health != nil
 	}
 	add(ProblemFault, report.Faults...)
-	add(ProblemWarning, report.Warnings...)
-	if n.Report == nil && len(problems) == 0 && heard.Problems > 0 {
-		add(ProblemWarning, bus.NodeFault{What: "it reports " + term.Pluralize(heard.Problems, "problem") + forAdmins, Next: StatusCommand})
+	isCopy := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
+	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopy)...)
+	if count := otherProblems(heard); n.Report == nil && len(problems) == 0 && count > 0 {
+		add(ProblemWarning, bus.NodeFault{What: "it reports " + term.Pluralize(count, "problem") + forAdmins, Next: StatusCommand})
+	}
+	if n.Copying != nil {
+		add(ProblemCopying, bus.NodeFault{What: describeCopy(n.Name, *n.Copying), Next: n.Copying.Warning().Next})
 	}
 	return problems
 }

@@ -27,6 +27,9 @@ func (v Verdict) Headline() string {
 	case NoLogins, StreamsFail:
 		return cmp.Or(v.Outage, "a stream of the cluster does not work")
 	case HasWarnings:
+		if copies := v.ProblemsOf(ProblemCopying); len(copies) > 0 {
+			return copies[0].What
+		}
 		return fmt.Sprintf("all %d nodes are serving, with %s", len(v.Nodes), term.Pluralize(len(v.Problems), "problem"))
 	case Healthy:
 		if len(v.Nodes) == 1 {
@@ -106,7 +109,7 @@ func (p Problem) withNext() string {
 	switch {
 	case p.Next == "":
 		return p.String()
-	case len(p.Nodes) == 1: // as in the node's /healthz
+	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // as in the node's /healthz
 		return p.String() + ": " + p.Next
 	}
 	return p.String() + "; next: " + p.Next

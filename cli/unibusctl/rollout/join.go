@@ -16,12 +16,8 @@ import (
 	"unibus.internal/cli/unibusctl/streamio"
 )
 
-const (
-	// joinTimeout is the default limit for a new node to copy all data.
-	joinTimeout = time.Hour
-	// deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
-	deadNodeTimeout = 5 * time.Second
-)
+// deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
+const deadNodeTimeout = 5 * time.Second
 
 // gatherJoinFacts examines the machine that joins, and the node whose place it takes.
 func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
@@ -199,7 +195,7 @@ func (a *Application) join(ctx context.Context, h *nodes.Host) error {
 		return err
 	}
 	patient := *a.healthGate
-	patient.GateTimeout = cmp.Or(a.GateTimeout, joinTimeout)
+	patient.StallTimeout = NewNodeTimeout
 	return patient.waitUntilHealthy(ctx, "")
 }
 

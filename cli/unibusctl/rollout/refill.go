@@ -16,9 +16,6 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// refillTimeout limits the wait for a node whose store was wiped to copy all data from the other nodes.
-const refillTimeout = time.Hour
-
 // refillResult is the JSON output of Refill and RefillStream, which rebuild a node's replicas from the other nodes.
 type refillResult struct {
 	Node        string               `json:"node"`
@@ -44,7 +41,7 @@ type refillResult struct {
 // unless anyway is set. Repeating the command resumes after an interruption: Refill waits while the node is still catching up,
 // and the server never starts with a half-deleted store.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
-	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
+	o.StallTimeout = NewNodeTimeout
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return false, err
@@ -241,24 +238,21 @@ const stallTimeout = time.Minute
 // waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
 // replicas lack messages without being damaged.
 func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, g.GateTimeout)
+	ctx, cancel := g.withLimit(ctx, NewNodeTimeout)
 	defer cancel()
-	logged := false
-	var copying progress
-	for copied := g.Now(); ; {
-		stores, err := g.storeFaults(ctx)
+	wait := newCopyWait(g.Now())
+	var log WaitLog
+	for {
+		survey, late, err := g.followCopy(ctx, wait, node)
 		if err != nil {
 			return err
 		}
-		lacks, copies, err := catchUpStatus(node, stores)
-		if copies && g.hasAdvanced(ctx, node, stores[node], &copying) {
-			copied = g.Now()
-		}
-		if err != nil || lacks == "" || g.Now().Sub(copied) > stallTimeout {
+		lacks, err := catchUpStatus(node, survey.stores)
+		if err != nil || lacks == "" || g.Now().Sub(wait.movedAt) > stallTimeout {
 			return err
 		}
-		if !logged {
-			logged = true
+		lacks = cmp.Or(describeCopy(late, false), lacks)
+		if log.IsDue(lacks, g.Now()) {
 			g.Infof("waiting until %s has caught up: %s", node, lacks)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
@@ -267,38 +261,20 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	}
 }
 
-// hasAdvanced reports whether a replica that the node is copying has got more messages since the last call.
-func (g *healthGate) hasAdvanced(ctx context.Context, node string, faults []sys.StoreFault, copying *progress) (advanced bool) {
-	nc, err := g.endpoints.DialSys(ctx)
-	if err != nil {
-		return false
-	}
-	defer nc.Close()
-	held, _ := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes)) // without an answer, no progress is seen
-	for _, f := range faults {
-		if f.Kind == sys.FaultCopying && copying.advances(replicaID{node, f.Stream}, held[node][f.Stream].LastSeq) {
-			advanced = true
-		}
-	}
-	return advanced
-}
-
-// catchUpStatus reports a node's replication progress. lacks describes what its server has yet to replicate, or is "" if nothing.
-// copies reports whether the server says that it is copying messages. It returns an error if the server does not respond, because a
-// stopped server may have all data.
-func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
+// catchUpStatus describes what a node's server has yet to replicate, or returns "" if nothing. It returns an error if the server does
+// not respond, because a stopped server may have all data.
+func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, err error) {
 	faults, answered := stores[node]
 	if !answered {
-		return "", false, bus.E(bus.Unavailable, "the server of %s is not running, and its store may be intact", node).
+		return "", bus.E(bus.Unavailable, "the server of %s is not running, and its store may be intact", node).
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 	for _, f := range faults {
 		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && lacks == "") {
 			lacks = f.Detail
-			copies = f.Kind == sys.FaultCopying
 		}
 	}
-	return lacks, copies, nil
+	return lacks, nil
 }
 
 // collectLosses returns what a node's replicas lack. It returns an error unless all other nodes

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/internal/copying"
 )
 
 // appLosses returns how a node's replica of a stream of an application account differs from the others. It returns an error if
@@ -90,7 +92,7 @@ var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replic
 // findAppDamage is findStreamDamage for a stream of an application account.
 func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
 	result := refillResult{Node: node, Stream: s.FullName(), Differences: []replica.Difference{}, Missing: []string{}}
-	isStuck, err := g.waitForAppReplica(ctx, replicaID{node, s.FullName()})
+	isStuck, err := g.waitForAppReplica(ctx, copying.ReplicaID{Node: node, Stream: s.FullName()})
 	if err != nil {
 		return result, err
 	}
@@ -138,22 +140,28 @@ func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison
 }
 
 // waitForAppReplica waits until a replica is current, or has made no progress for a while. isStuck is set in the second case.
-func (g *healthGate) waitForAppReplica(ctx context.Context, id replicaID) (isStuck bool, err error) {
-	var seen appProgress
-	for isLogged := false; ; isLogged = true {
-		late, err := g.lateReplicas(ctx, "")
+func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID) (isStuck bool, err error) {
+	wait := newCopyWait(g.Now())
+	var log WaitLog
+	for {
+		survey, late, err := g.followCopy(ctx, wait, id.Node)
+		why := survey.describeSilent(g.inventory, "")
 		if err != nil {
-			return false, bus.E(bus.Unavailable, "%w, and the store of %s may be intact", err, id.node).WithHint("unibusctl cluster status")
+			why = "the servers do not answer: " + err.Error()
 		}
-		late = slices.DeleteFunc(late, func(r lateReplica) bool { return r.replicaID != id })
-		if len(late) == 0 || seen.stalledFor(late, g.Now()) >= accountsGracePeriod {
+		if why != "" {
+			return false, bus.E(bus.Unavailable, "%s, and the store of %s may be intact", why, id.Node).WithHint("unibusctl cluster status")
+		}
+		late = slices.DeleteFunc(late, func(r lateReplica) bool { return r.ReplicaID != id })
+		if len(late) == 0 || g.Now().Sub(wait.movedAt) >= accountsGracePeriod {
 			return len(late) > 0, nil
 		}
-		if !isLogged {
-			g.Infof("waiting until %s has caught up: %s", id.node, late[0])
+		why = cmp.Or(describeCopy(late, false), late[0].String())
+		if log.IsDue(why, g.Now()) {
+			g.Infof("waiting until %s has caught up: %s", id.Node, why)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return false, bus.E(bus.Unavailable, "%s has not caught up yet: %s", id.node, late[0]).WithHint("repeat the command later")
+			return false, bus.E(bus.Unavailable, "%s has not caught up yet: %s", id.Node, why).WithHint("repeat the command later")
 		}
 	}
 }

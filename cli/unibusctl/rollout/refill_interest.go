@@ -59,7 +59,9 @@ func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, e
 
 func (g *healthGate) waitForInterestStreams(ctx context.Context, node string) error {
 	reported := ""
+	wait := newCopyWait(g.Now())
 	for stream.Pause(ctx, gatePollInterval) == nil {
+		_, _, _ = g.followCopy(ctx, wait, node) // only to extend the limit
 		switch n, err := g.healthOf(ctx, node); {
 		case err != nil:
 			return err

@@ -1,12 +1,12 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
@@ -19,6 +19,9 @@ import (
 // metaGroup is the name of JetStream's meta Raft group, which holds the list of streams. It has no messages to compare.
 const metaGroup = "_meta_"
 
+// refillStreamTimeout is the default limit of RefillStream. It begins anew whenever the copy advances.
+const refillStreamTimeout = time.Hour
+
 // RefillStream repairs one node's replica of the named stream. It compares all three replicas message by message, and
 // continues only if the other two are identical. If the node's replica differs, or its server still uses files that were found
 // damaged, it restarts the node, which moves the files aside and copies the stream again. Once all three replicas match, it
@@ -28,7 +31,6 @@ const metaGroup = "_meta_"
 //
 // Repeating the command resumes after an interruption. busSeed is passed to nodes.Reach.CompareReplicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
-	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return err
@@ -37,7 +39,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, o.GateTimeout)
+	ctx, cancel := o.withLimit(ctx, refillStreamTimeout)
 	defer cancel()
 	if name == interestStreams {
 		return g.refillInterestStreams(ctx, h)

@@ -85,16 +85,15 @@ func TestRefillOfAnUndamagedNode(t *testing.T) {
 		stores map[string][]sys.StoreFault
 		code   bus.Code
 		lacks  string
-		copies bool
 	}{
-		"current":           {map[string][]sys.StoreFault{"n3": nil}, "", "", false},
-		"without writes":    {map[string][]sys.StoreFault{"n3": {full}}, "", "", false},
-		"being filled":      {map[string][]sys.StoreFault{"n3": {missing, copying, missing}}, "", "catching up", true},
-		"starting or stuck": {map[string][]sys.StoreFault{"n3": {full, missing}}, "", "not found", false},
-		"stopped":           {map[string][]sys.StoreFault{"n1": nil, "n2": nil}, bus.Unavailable, "", false},
+		"current":           {map[string][]sys.StoreFault{"n3": nil}, "", ""},
+		"without writes":    {map[string][]sys.StoreFault{"n3": {full}}, "", ""},
+		"being filled":      {map[string][]sys.StoreFault{"n3": {missing, copying, missing}}, "", "catching up"},
+		"starting or stuck": {map[string][]sys.StoreFault{"n3": {full, missing}}, "", "not found"},
+		"stopped":           {map[string][]sys.StoreFault{"n1": nil, "n2": nil}, bus.Unavailable, ""},
 	} {
-		if lacks, copies, err := catchUpStatus("n3", c.stores); lacks != c.lacks || copies != c.copies || bus.CodeOf(err) != c.code {
-			t.Errorf("%s: %q, %v, %v", name, lacks, copies, err)
+		if lacks, err := catchUpStatus("n3", c.stores); lacks != c.lacks || bus.CodeOf(err) != c.code {
+			t.Errorf("%s: %q, %v", name, lacks, err)
 		}
 	}
 }

@@ -32,9 +32,10 @@ type Options struct {
 	Access    nodes.Access // must use ssh, because units are restarted
 	From      string       // name of the first node; empty: the first of the inventory
 
-	Endpoints   nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
-	GateTimeout time.Duration // timeout of each wait for a healthy cluster; 0 means 120 s
-	Live        doctor.OpenLiveFunc
+	Endpoints    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
+	GateTimeout  time.Duration // if set, it limits each wait for a healthy cluster, also while a copy advances
+	StallTimeout time.Duration // limits such a wait otherwise, and begins anew whenever a copy advances; 0 means 120 s
+	Live         doctor.OpenLiveFunc
 
 	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
 	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
@@ -48,19 +49,26 @@ func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
 }
 
-// WaitHealthy waits until the cluster is healthy enough to take a node down, and returns the number of nodes. On timeout it
-// returns bus.Unavailable with the reason.
-func WaitHealthy(ctx context.Context, c *term.Console, o Options) (nodes int, err error) {
+// OpenGate describes a cluster that has passed the gate.
+type OpenGate struct {
+	Nodes    int
+	Warnings []string // about replicas that may not be current
+}
+
+// WaitHealthy waits until the cluster is healthy enough to take a node down. On timeout it returns bus.Unavailable with the reason.
+func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, error) {
 	g, err := newHealthGate(c, o)
 	if err != nil {
-		return 0, err
+		return OpenGate{}, err
 	}
 	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
-	if err = g.waitUntilHealthy(ctx, ""); err == nil {
-		running, _ := g.surveyAccounts(ctx) // only for a warning
-		g.warnOfDuplicates(ctx, running)
+	warnings, err := g.waitForGate(ctx, "")
+	if err != nil {
+		return OpenGate{}, err
 	}
-	return len(g.inventory.Nodes), err
+	running, _ := g.surveyAccounts(ctx) // only for a warning
+	g.warnOfDuplicates(ctx, running)
+	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings}, nil
 }
 
 // Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster

@@ -116,9 +116,12 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 	for _, n := range all {
 		view.Nodes = append(view.Nodes, showNode(n))
 		for i, p := range n.Problems {
-			if i == 0 && p.Kind != nodes.ProblemWarning {
+			switch {
+			case p.Kind == nodes.ProblemCopying:
+				warnings = append(warnings, showCopy(p))
+			case i == 0 && p.Kind != nodes.ProblemWarning:
 				view.Problems = append(view.Problems, showFailure(n, p))
-			} else {
+			default:
 				warnings = append(warnings, showWarning(n.Name, p))
 			}
 		}
@@ -252,6 +255,9 @@ func showNode(n nodes.NodeVerdict) nodeStatus {
 		status.Label = "degraded"
 		status.Detail = n.Problems[0].What
 	case n.State != nodes.Serving:
+	case n.Copying != nil:
+		status.Label = "copying"
+		status.Detail = n.Copying.String()
 	case n.Report == nil:
 		status.State, status.Label = stateHealthy, "healthy"
 	case n.Report.MetaLeader:
@@ -305,6 +311,13 @@ func showWarning(node string, p nodes.Problem) problem {
 	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
 	return problem{
 		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
+	}
+}
+
+func showCopy(p nodes.Problem) problem {
+	return problem{
+		Nodes: p.Nodes, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
+		Impact: "This ends by itself. Restart no other node until then.",
 	}
 }
 

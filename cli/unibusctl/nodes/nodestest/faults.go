@@ -77,6 +77,10 @@ func faults() []Fault {
 		{"a node that differs", nodes.HasWarnings, 1, 0, "n2: it lacks account shop", func(c *cluster) {
 			c.node(2).Warnings = []bus.NodeFault{{Code: bus.FaultConfigDiffers, What: "it lacks account shop"}}
 		}},
+		{"a node that copies", nodes.HasWarnings, 1, 0, "n3 is copying, 12.0 of 100.0 GiB", func(c *cluster) {
+			c.node(3).Copying = &bus.CopyProgress{Bytes: 12 << 30, TotalBytes: 100 << 30}
+			c.node(3).Warnings = []bus.NodeFault{c.node(3).Copying.Warning()}
+		}},
 		{"a limit that is near", nodes.HasWarnings, 1, 0, "space for rooms: full", func(c *cluster) {
 			c.report.Limits = []bus.Limit{{What: "the space for rooms", Used: 9, Limit: 9, Full: new(time.Now())}}
 		}},

@@ -1,0 +1,27 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/rollout"
+)
+
+// A gate that opens with a warning calls no replica current, in a terminal or in a pipe.
+func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
+	for _, warnings := range [][]string{nil, {"n3 is copying shop/A"}} {
+		inTerminal, screen := terminalApp()
+		piped, out, _ := testApp()
+		for _, a := range []*app{inTerminal, piped} {
+			if err := printOpenGate(a, rollout.OpenGate{Nodes: 3, Warnings: warnings}, 0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		shown := strings.Join(strings.Fields(screen.String()+out.String()), " ")
+		for _, claim := range []string{"every replica is current", "can be taken down", "every stream is current"} {
+			if strings.Contains(shown, claim) != (warnings == nil) {
+				t.Errorf("with the warnings %q: %s", warnings, shown)
+			}
+		}
+	}
+}
