@@ -16,6 +16,9 @@ import (
 // ReasonNoServer is the check that fails while a node is not connected to its nats-server.
 const ReasonNoServer = "nats"
 
+// AcceptDiskCommand, with the name of a node, is what that node advises while it refuses its store.
+const AcceptDiskCommand = "unibusctl cluster accept-disk"
+
 // FaultClock is the fault of a node whose clock differs from those of the others.
 const FaultClock bus.FaultCode = "clock"
 

@@ -73,7 +73,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	if len(os.Args) > 1 && os.Args[1] == "store" {
-		os.Exit(runStore(ctx, os.Args[2:], os.Stderr))
+		os.Exit(runStore(ctx, os.Args[2:], os.Stdout, os.Stderr))
 	}
 	bus.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
@@ -221,7 +221,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		SeedFile:           control.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
 		EmptyStart:      self.EmptyStart,
-		DamagedReplicas: self.DamagedReplicas, Blocker: self.Blocker, MessageLoss: func() string { return rec.MessageLoss() },
+		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
+		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.Blocker()) },
 		UnavailableStreams: self.UnavailableStreams,
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})

@@ -183,7 +183,7 @@ func TestStoreCommandsPrintNoSecret(t *testing.T) {
 		{"mark", "-dir", dir, "-report", dir + "/report.json", seed},
 	} {
 		var out strings.Builder
-		if code := runStore(t.Context(), args, &out); code == 0 || strings.Contains(out.String(), "CANARY") {
+		if code := runStore(t.Context(), args, &out, &out); code == 0 || strings.Contains(out.String(), "CANARY") {
 			t.Errorf("%q: exit %d, %s", args, code, &out)
 		}
 	}

@@ -27,6 +27,10 @@ These commands run as the user of nats-server.
   clear STREAM     delete the notice of a repaired replica, and its files that were set aside
   recover STREAM   let the nodes recover a stream without one that does not respond
   put-back STREAM  return these files to a stopped server, if no node has a better replica
+  admit            note the store's mount; exit with 69 if it is missing, or the store was exchanged
+  guard --pid PID  kill this server if its store is exchanged
+  show-disk        print why admit refuses
+  accept-disk      end that refusal: the server starts on the files that it finds
 
 A stream of an application account is named ACCOUNT/STREAM. For mark, _interest_
 means the interest streams that may lack messages after a start with an empty store.
@@ -43,12 +47,14 @@ const (
 )
 
 // runStore runs the commands that work on the files of nats-server. They need no key and no network.
-func runStore(ctx context.Context, args []string, stderr io.Writer) int {
+func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
+	pid := fs.Int("pid", 0, "guard: the process of nats-server")
+	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	command := ""
 	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
@@ -59,6 +65,12 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		return 0
 	} else if err != nil {
 		return startupFailure(log, exitUsage, err)
+	}
+	disk := diskCommands{
+		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
+	}
+	if run := disk.find(command); run != nil && fs.NArg() == 0 {
+		return run()
 	}
 	store := storecheck.Open(*dir, *report, log, time.Now)
 	change := map[string]func(context.Context, string) error{

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -28,7 +29,7 @@ func TestStoreCommandExitCodes(t *testing.T) {
 		{"clear --dir " + dir + " ../x", exitIO, "not the name of a stream"},
 	} {
 		var stderr strings.Builder
-		if code := runStore(t.Context(), strings.Fields(c.args), &stderr); code != c.code ||
+		if code := runStore(t.Context(), strings.Fields(c.args), io.Discard, &stderr); code != c.code ||
 			!strings.Contains(stderr.String(), c.says) {
 			t.Errorf("store %s: exit %d, want %d and %q:\n%s", c.args, code, c.code, c.says, &stderr)
 		}

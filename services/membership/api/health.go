@@ -55,7 +55,7 @@ type HealthConfig struct {
 	OutOfServiceReason func() string        // the reason why the node has left service; "": it has not
 	DegradedReason     func() string        // a fault with which the node still serves; "": none
 	MessageLoss        func() string        // describes lost room messages; "": none
-	Blocker            func() bus.NodeFault // why no node can serve until an operator steps in, or the zero value; may be nil
+	Blocker            func() bus.NodeFault // why the node cannot serve until an operator steps in, or the zero value; may be nil
 	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
 	UnavailableStreams func() int           // the number of streams of rooms and files that work on too few nodes; may be nil
 	// EmptyStart says why the interest streams of this node may lack messages, or returns nil. It may be nil.

@@ -20,10 +20,18 @@ func (s *Store) diskRefusal() *storedisk.Refusal { return DiskRecords(s.report).
 
 // checkOwnFiles is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
 func (w *watcher) checkOwnFiles(ctx context.Context) Report {
-	refusal := w.diskRefusal()
-	if refusal == nil {
+	if w.diskRefusal() == nil {
 		return w.checkAll(ctx)
 	}
 	*w = *newWatcher(Open(filepath.Dir(w.root), w.report, w.log, w.now))
+	return Report{}
+}
+
+// withDiskRefusal replaces a report that may be about another store.
+func (s *Store) withDiskRefusal(r Report) Report {
+	refusal := s.diskRefusal()
+	if refusal == nil {
+		return r
+	}
 	return Report{Exchange: refusal.Exchange, Problem: "its disk is not mounted, or was exchanged"}
 }

@@ -15,8 +15,12 @@ func TestNothingIsRepairedAfterAnExchange(t *testing.T) {
 	if n := f.check(); n != (DamageNotice{}) || !exists(f.stream("msgs/1.blk")) {
 		t.Errorf("the check has acted: %+v", n)
 	}
-	if r := newWatcher(f.open()).checkOwnFiles(t.Context()); r.Exchange == nil || len(r.Notices) > 0 {
-		t.Errorf("the report is %+v, want only the exchange", r)
+	if r := newWatcher(f.open()).checkOwnFiles(t.Context()); len(r.Notices) > 0 {
+		t.Errorf("the watcher has judged the files: %+v", r)
+	}
+	f.open().Watch(t.Context(), func() bool { return true })
+	if r, _, err := ReadReport(f.open().report); r.Exchange == nil || r.EmptyStart != nil {
+		t.Errorf("the report is %+v (%v), want only the exchange", r, err)
 	}
 	f.must(records.Accept())
 	if n := f.check(); n.State != StateQuarantined {

@@ -95,6 +95,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	var written *Report
 	publish := func(r Report) {
 		r.EmptyStart = s.readEmptyStart()
+		r = s.withDiskRefusal(r)
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
 		}
@@ -108,9 +109,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 		written = &r
 	}
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
-	if s.diskRefusal() == nil {
-		publish(newReport(notices, nil))
-	}
+	publish(newReport(notices, nil))
 	for !stop() {
 		began := cpuTime() - w.accounts.cost
 		inputs := s.statInputs()

@@ -13,7 +13,7 @@ import (
 const (
 	// guardInterval is for what the kernel does not announce, such as a renamed parent directory.
 	guardInterval = time.Second
-	// firstStartInterval is how often the guard looks for the directory that a new server is about to make.
+	// firstStartInterval is the first wait for the directory that a new server is about to make.
 	firstStartInterval = 10 * time.Millisecond
 	// recordTimeout is the longest that a frozen server waits for the record of its exchange.
 	recordTimeout = time.Second
@@ -27,14 +27,9 @@ func (r Records) Guard(storeDir string, pid int, now func() time.Time) (*Exchang
 		return nil, err
 	}
 	defer g.close()
-	var store *openStore
-	for hasEnded := false; store == nil; {
-		if store, err = openRoot(rootOf(storeDir)); errors.Is(err, fs.ErrNotExist) {
-			hasEnded, err = g.wait(firstStartInterval)
-		}
-		if hasEnded || err != nil {
-			return nil, err
-		}
+	store, err := g.waitForRoot(rootOf(storeDir))
+	if store == nil {
+		return nil, err
 	}
 	defer store.close()
 	_, _ = unix.InotifyAddWatch(g.renames, storeDir, unix.IN_MOVE_SELF|unix.IN_MOVE|unix.IN_DELETE) // else guardInterval must do
@@ -94,6 +89,18 @@ func (g *guard) wait(timeout time.Duration) (hasServerEnded bool, err error) {
 		_, _ = unix.Read(g.renames, make([]byte, 4096)) // which name it was does not matter
 	}
 	return events[0].Revents != 0, nil
+}
+
+// waitForRoot opens the directory of the server, once that has made it. It returns nil if the server ends before.
+func (g *guard) waitForRoot(path string) (*openStore, error) {
+	for pause := firstStartInterval; ; pause = min(2*pause, guardInterval) {
+		if store, err := openRoot(path); !errors.Is(err, fs.ErrNotExist) {
+			return store, err
+		}
+		if hasEnded, err := g.wait(pause); hasEnded || err != nil {
+			return nil, err
+		}
+	}
 }
 
 func (g *guard) isServerRunning() bool {

@@ -63,25 +63,25 @@ func ReadMounts(r io.Reader) (Mounts, error) {
 
 // leadingTo returns the mounts through which the kernel reaches a path, the root first. It leaves out those that a later mount has
 // covered, and the placeholder of an automount.
-func (t Mounts) leadingTo(path string) (chain []mount) {
-	left := slices.DeleteFunc(slices.Clone(t.all), func(m mount) bool { return !isWithin(path, m.point) })
+func (m Mounts) leadingTo(path string) (chain []mount) {
+	left := slices.DeleteFunc(slices.Clone(m.all), func(other mount) bool { return !isWithin(path, other.point) })
 	slices.SortStableFunc(left, func(a, b mount) int { return len(a.point) - len(b.point) })
-	isNext := func(m mount) bool {
+	isNext := func(next mount) bool {
 		if len(chain) > 0 {
-			return m.parent == chain[len(chain)-1].id
+			return next.parent == chain[len(chain)-1].id
 		}
-		return !slices.ContainsFunc(left, func(other mount) bool { return other.id == m.parent && other.id != m.id })
+		return !slices.ContainsFunc(left, func(other mount) bool { return other.id == next.parent && other.id != next.id })
 	}
 	for i := slices.IndexFunc(left, isNext); i >= 0; i = slices.IndexFunc(left, isNext) {
 		chain = append(chain, left[i])
 		left = slices.Delete(left, i, i+1)
 	}
-	return slices.DeleteFunc(chain, func(m mount) bool { return m.fsType == "autofs" })
+	return slices.DeleteFunc(chain, func(link mount) bool { return link.fsType == "autofs" })
 }
 
 // holding returns the mount that has the files of a path. It is the zero value in a chroot, whose root is not listed.
-func (t Mounts) holding(path string) mount {
-	chain := t.leadingTo(path)
+func (m Mounts) holding(path string) mount {
+	chain := m.leadingTo(path)
 	if len(chain) == 0 {
 		return mount{}
 	}

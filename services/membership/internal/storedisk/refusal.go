@@ -17,13 +17,13 @@ type Refusal struct {
 func (r *Refusal) Summary() string {
 	switch {
 	case r.Exchange != nil:
-		return "its store was exchanged under the running server, which was killed and stays stopped. Streams may be harmed. " +
-			"To see which, and to go on"
+		return "its store was exchanged under the running server, which was killed and stays stopped. " +
+			"See which streams may be harmed, and accept the change"
 	case r.Unreadable != nil:
-		return "it cannot read where its store was, so its server stays stopped. Is the disk mounted? If it is"
+		return "it cannot read where its store was, so its server stays stopped. Is the disk mounted? If it is, accept what the node finds"
 	}
 	return "its store was on a mount that is missing, so its server stays stopped. Is the disk mounted? " +
-		"Mount it, and the server starts. Only if the change is meant"
+		"Mount it, and the server starts. Accept the change only if it is meant"
 }
 
 // Details returns all that an operator needs for the decision, as lines.

@@ -1,0 +1,22 @@
+package node
+
+import (
+	"unibus.internal/bus"
+	"unibus.internal/internal/healthz"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// DiskFault returns why this node's server must not start on the files that it finds, or the zero value. It names no stream.
+//
+// It does not rely on the report of the store check, whose unit cannot start while a mount of fstab fails.
+func (n *Node) DiskFault() bus.NodeFault {
+	if n.cfg.StoreReport == "" {
+		return bus.NodeFault{}
+	}
+	refusal := storecheck.DiskRecords(n.cfg.StoreReport).OwnRefusal()
+	if refusal == nil {
+		return bus.NodeFault{}
+	}
+	next := bus.Command(healthz.AcceptDiskCommand+" %s", n.cfg.Node)
+	return bus.NodeFault{What: refusal.Summary() + ": " + next, Next: next}
+}
