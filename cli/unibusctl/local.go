@@ -263,7 +263,8 @@ func localNodeCommand(a *app) *cli.Command {
 	return withLocalCluster(a, cli.Command{
 		Name: "node", Hidden: true, ArgsUsage: "ACTION [ARGUMENT...]", Usage: "act on one node, for other programs",
 		Description: "The actions are render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, recover NODE STREAM,\n" +
-			"retire NODE ROW, and server NODE stop or start. They may change in any release.\n\n   unibusctl local node kill n3",
+			"retire NODE ROW, show-disk NODE, accept-disk NODE, and server NODE stop or start. They may change in\n" +
+			"any release.\n\n   unibusctl local node kill n3",
 		Before: func(c *cli.Context) error { words = c.Args().Slice(); return nil },
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		if len(words) == 1 && words[0] == "render" {
@@ -290,6 +291,10 @@ func runLocalNode(ctx context.Context, cluster *local.Cluster, words []string) e
 		return cluster.ClearDamage(ctx, words[1], words[2])
 	case is("recover", 2):
 		return cluster.OverrideWait(ctx, words[1], words[2])
+	case is("show-disk", 1):
+		return cluster.ShowDisk(ctx, words[1])
+	case is("accept-disk", 1):
+		return cluster.AcceptDisk(ctx, words[1])
 	case is("retire", 2):
 		return cluster.Retire(ctx, words[1], words[2])
 	case is("server", 2) && words[2] == "stop":

@@ -99,7 +99,7 @@ func commandGroups() map[string][]term.Group {
 		"cluster": {
 			group("Install and change", "init", "apply", "fetch", "replace", "balance"),
 			group("Health", "status", "logs", "check"),
-			group("Repairs that status advises", "refill", "recover", "repair", "accept"),
+			group("Repairs that status advises", "refill", "recover", "repair", "accept", "accept-disk"),
 			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),
 		},
 		"backup": {

@@ -143,7 +143,8 @@ func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster
 
 // nextSteps returns the suggested commands without duplicates, and at least one unless all is well. Starting stopped nodes comes first.
 func nextSteps(a *app, v nodes.Verdict, health []nodes.Health) (steps []string) {
-	switch down := v.NodesIn(nodes.Down); {
+	refusesDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
+	switch down := slices.DeleteFunc(v.NodesIn(nodes.Down), refusesDisk); {
 	case v.State == nodes.NoAnswer && len(down) == len(v.Nodes):
 		steps = append(steps, nextStep(a, health, false))
 	case len(down) > 0:

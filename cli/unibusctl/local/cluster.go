@@ -41,6 +41,7 @@ type Cluster struct {
 	inventory *nodes.Inventory // nil until the first Up
 	state     state
 	programs  map[service]string
+	refusals  map[string]error // by node: why this command has not started its server
 }
 
 // Open returns the cluster in a directory. It changes nothing.

@@ -144,6 +144,9 @@ func (c *Cluster) startReleased() error {
 }
 
 func (c *Cluster) checkNoneExited() error {
+	if refusals := c.listRefusals(); len(refusals) > 1 { // the third node has no quorum
+		return refusals[0]
+	}
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
@@ -157,6 +160,9 @@ func (c *Cluster) checkNoneExited() error {
 
 func (c *Cluster) probeAll(ctx context.Context) error {
 	for _, n := range c.localNodes() {
+		if c.isRefused(n.Name) {
+			continue
+		}
 		for _, s := range services() {
 			if err := c.probe(ctx, n, s); err != nil {
 				return fmt.Errorf("%s: %w", processKey(n.Name, s), err)

@@ -26,6 +26,7 @@ const (
 	authcallout service = "authcallout"
 	membership  service = "membership"
 	storeCheck  service = "store" // starts and ends with nats-server
+	storeGuard  service = "guard" // likewise
 )
 
 // services returns the services in the order in which a node starts them.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 )
 
@@ -41,14 +40,13 @@ func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
 			return nil
 		}
 		key := processKey(node, natsServer)
+		if err := c.checkDisk(node); err != nil {
+			return err
+		}
 		if err := probeDisk(c.path(node, "state")); err != nil {
 			return fmt.Errorf("%s stays stopped: its store takes no writes: %w", key, err)
 		}
-		if c.state.Supervisor.isAlive() {
-			c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == key })
-			return c.saveState()
-		}
-		return errors.Join(c.start(node, natsServer), c.writeDescription())
+		return c.releaseServer(node)
 	})
 }
 

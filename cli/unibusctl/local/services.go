@@ -28,12 +28,19 @@ func (c *Cluster) start(node string, s service) error {
 	}
 	if s == natsServer {
 		c.checkStore(node)
+		if isAdmitted, err := c.admitStore(node); !isAdmitted {
+			return err
+		}
+		delete(c.state.Guards, node) // that of the former server may still be ending
+	} else if c.lacksGuard(node) { // an earlier release has started the server
+		_ = c.runStoreCommand(node, "admit") // only to note the store's mount
 	}
 	p, err := c.launchRecorded(node, s, cmd, digest)
 	if err != nil {
 		return err
 	}
 	c.detailf("start %-14s pid %d", processKey(node, s), p.PID) // not earlier: a closed pipe ends the command here
+	c.guardStore(node)
 	if s != authcallout {
 		c.watchStore(node)
 	}
@@ -120,6 +127,7 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	err := errors.Join(c.terminate(ctx, others, stopTimeout), c.terminate(ctx, servers, stopTimeout))
 	for _, key := range servers {
 		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, natsServer) {
+			c.waitForGuard(ctx, node)
 			c.checkStore(node, "--thorough=0") // notes what the store holds, for the check before the next start
 		}
 	}
@@ -184,7 +192,10 @@ func (c *Cluster) Restart(ctx context.Context, node string) error {
 		if err := c.stop(ctx, nodeKeys(node)); err != nil {
 			return err
 		}
-		return c.startNode(node)
+		if err := c.startNode(node); err != nil {
+			return err
+		}
+		return c.refusals[node]
 	})
 }
 
@@ -199,6 +210,8 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)
 		}
 		c.stopWatch(node)
-		return errors.Join(c.signalAndWait(ctx, keys, stopTimeout, syscall.SIGKILL), c.writeDescription())
+		err := c.signalAndWait(ctx, keys, stopTimeout, syscall.SIGKILL)
+		c.waitForGuard(ctx, node)
+		return errors.Join(err, c.writeDescription())
 	})
 }

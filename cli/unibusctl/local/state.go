@@ -33,6 +33,7 @@ type state struct {
 	Processes  map[string]process `json:"processes"`          // by "n1/nats"
 	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
 	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1
+	Guards     map[string]process `json:"guards,omitempty"`   // of the stores, by node; each ends with its server
 	Supervisor process            `json:"supervisor,omitzero"`
 	Pending    pendingStart       `json:"pending,omitzero"`
 
@@ -52,6 +53,10 @@ func (s *state) recordStart(start pendingStart, p process) {
 	p.Digest = start.Digest
 	if start.Service == storeCheck {
 		s.Watchers[watcherKey(start.Node)] = p
+		return
+	}
+	if start.Service == storeGuard {
+		s.Guards[start.Node] = p
 		return
 	}
 	key := processKey(start.Node, start.Service)
@@ -139,7 +144,7 @@ func (c *Cluster) noClusterError() error {
 }
 
 func (c *Cluster) loadState() error {
-	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}}
+	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}, Guards: map[string]process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return bus.E(bus.Invalid, "cannot read the list of started processes: %w", err).
 			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
@@ -170,6 +175,7 @@ func (s *state) forgetForeignProcesses() {
 	}
 	maps.DeleteFunc(s.Processes, isForeign)
 	maps.DeleteFunc(s.Watchers, isForeign)
+	maps.DeleteFunc(s.Guards, isForeign)
 	if isForeign("", s.Supervisor) {
 		s.Supervisor = process{}
 	}

@@ -62,6 +62,9 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	if err == nil {
 		found = nil
 		notifyReady()
+		for _, refusal := range c.listRefusals() { // the other nodes serve meanwhile
+			c.Warn(refusal)
+		}
 		c.keepRunning(ctx)
 	}
 	if ctx.Err() != nil { // a requested stop is no failure, not even during the start
@@ -154,11 +157,14 @@ func (c *Cluster) restartEnded(restarts map[string]*restart) (err error) {
 				continue
 			}
 			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
-			err = errors.Join(err, c.start(n.Name, s), c.writeDescription())
+			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.refusals[n.Name])
 		}
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() && isDue(processKey(n.Name, storeCheck)) {
 			c.watchStore(n.Name)
+		}
+		if c.lacksGuard(n.Name) && isDue(processKey(n.Name, storeGuard)) {
+			c.guardStore(n.Name)
 		}
 	}
 	return err

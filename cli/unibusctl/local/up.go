@@ -54,7 +54,8 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		keys, err = c.startAll(ctx, o)
 		return err
 	})
-	return c.completeUp(ctx, o, keys, err)
+	started, err = c.completeUp(ctx, o, keys, err)
+	return started, cmp.Or(err, cmp.Or(c.listRefusals()...))
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.

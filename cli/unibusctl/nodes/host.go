@@ -367,14 +367,20 @@ func (h *Host) OverrideWait(ctx context.Context, stream string) error {
 
 // runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
 func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
+	_, err := h.outputOfLocal(ctx, verb, args...)
+	return err
+}
+
+func (h *Host) outputOfLocal(ctx context.Context, verb string, args ...string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find unibusctl: %w", err)
+		return "", fmt.Errorf("find unibusctl: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, self, append([]string{"local", "node", "--quiet", "--dir", h.transport.Local, verb, h.Name}, args...)...)
-	if output, err := cmd.CombinedOutput(); err != nil {
+	output, err := cmd.CombinedOutput()
+	if err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n") // a hint may follow
-		return h.commandError(ctx, term.Program, err, strings.TrimPrefix(problem, term.Program+": "))
+		return "", h.commandError(ctx, term.Program, err, strings.TrimPrefix(problem, term.Program+": "))
 	}
-	return nil
+	return string(output), nil
 }

@@ -290,6 +290,9 @@ func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	}
 	shown := showWarning(n.Name, p)
 	switch {
+	case p.IsRefusedDisk():
+		shown.Warn = false
+		shown.Impact = oneNodeDownImpact
 	case p.Kind == nodes.ProblemNoServer:
 		return onNode("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
 	case n.State == nodes.Down:
