@@ -140,6 +140,7 @@ if [[ $(id -u) == 0 ]] && command -v dpkg >/dev/null && command -v systemd-sysus
 		/etc/unibus/nats/conf.d/local.conf 640 unibus-nats
 		/etc/unibus/tls 755 root
 		/etc/unibus/creds 700 root
+		/etc/unibus/disk 755 unibus-nats
 		/var/lib/unibus 700 unibus-nats
 		/var/lib/unibus-forward 700 unibus-forward
 	END
