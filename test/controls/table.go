@@ -116,6 +116,7 @@ var Table = slices.Concat(
 	connectionLimitControls,
 	appRepairControls,
 	emptyStartControls,
+	storeDiskControls,
 	auditorControls,
 	diagnosisControls,
 	webUIControls,

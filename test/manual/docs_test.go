@@ -68,6 +68,7 @@ var notRun = []rule{
 	{`restore local\.backup|local/admin\.nk$|--profile local --direct`, "needs an empty local cluster; TestLocalClusterRestore does the same"},
 	{`restore .*--account`, "needs an account that has lost a stream; TestAccountsSurviveALostSite does the same"},
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
+	{`cluster accept-disk`, "needs a node without its disk; test/fleet/disk.sh does the same"},
 	{`cluster (accept|recover|repair|forget)|kv revert`, "needs a damaged cluster; test/damage and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},
 	{`--appointment`, "needs a room whose owners are all lost; TestEncryptedRooms does the same"},
