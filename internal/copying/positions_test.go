@@ -52,7 +52,8 @@ func TestIsLeaderless(t *testing.T) {
 		`{"leader":"n1"}`:                        true,
 	} {
 		var j jsz
-		if err := json.Unmarshal([]byte(`{"account_details":[{"name":"APP_shop","stream_detail":[{"name":"A","cluster":`+cluster+`}]}]}`), &j); err != nil {
+		response := `{"account_details":[{"name":"APP_shop","stream_detail":[{"name":"A","cluster":` + cluster + `}]}]}`
+		if err := json.Unmarshal([]byte(response), &j); err != nil {
 			t.Fatal(err)
 		}
 		p := Positions{"n1": j.server("n1")}
