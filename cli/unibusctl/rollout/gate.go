@@ -119,7 +119,7 @@ func (g *healthGate) checkReplicas(ctx context.Context, c gateCheck, wait *accou
 	switch {
 	case warning != "":
 		c.warnings = slices.Insert(c.warnings, 0, warning)
-	case why == "" && wait.hasTimeLeft(now): // or status would contradict the open gate for some seconds
+	case why == "" && wait.hasJustGained(now): // or status would contradict the open gate for some seconds
 		c.why = c.copying
 	}
 	return c, err

@@ -12,6 +12,9 @@ import (
 // accountsGracePeriod is how long the gate waits for replicas of application accounts that come no closer to their goals.
 const accountsGracePeriod = 30 * time.Second
 
+// copyReportDelay is how long a node may take to notice that its copy has ended.
+const copyReportDelay = 8 * time.Second
+
 // accountsWait is the gate's wait for the replicas of application accounts. Without it, the next restart could take the quorum
 // from a stream that has not caught up yet. But programs create, scale and break their streams as they like, and must not be able
 // to stop a rollout, which may even be what repairs them. So the wait ends when the replicas have the messages from before the wait,
@@ -44,14 +47,9 @@ func (w *accountsWait) isNearTimeout(now time.Time) bool {
 	return now.Sub(began) > w.timeout-w.timeout/4
 }
 
-// withoutGain returns for how long the replicas have come no closer to their goals, although they could have.
-func (w *accountsWait) withoutGain(now time.Time) time.Duration {
-	return min(now.Sub(w.gainedAt), now.Sub(w.healthySince))
-}
-
-// hasTimeLeft reports whether the gate may still wait for something that programs can cause.
-func (w *accountsWait) hasTimeLeft(now time.Time) bool {
-	return w.withoutGain(now) < accountsGracePeriod && !w.isNearTimeout(now)
+// hasJustGained reports whether a copy from before the wait may have ended so lately that its node still reports it.
+func (w *accountsWait) hasJustGained(now time.Time) bool {
+	return len(w.isPending) > 0 && now.Sub(w.gainedAt) < copyReportDelay && !w.isNearTimeout(now)
 }
 
 // judge returns why the gate stays closed, or else a warning about the replica that it no longer waits for. It returns an error
@@ -63,6 +61,7 @@ func (w *accountsWait) judge(late []lateReplica, now time.Time) (why, warning st
 		return "", "", nil
 	}
 	withoutMove := min(now.Sub(w.movedAt), now.Sub(w.healthySince))
+	withoutGain := min(now.Sub(w.gainedAt), now.Sub(w.healthySince))
 	first := slices.MinFunc(late, func(a, b lateReplica) int { return cmp.Compare(a.rank(), b.rank()) })
 	why = cmp.Or(describeCopy(late, withoutMove >= accountsGracePeriod), first.String())
 	const risk = ": it may be unavailable while another node is down"
@@ -71,7 +70,7 @@ func (w *accountsWait) judge(late []lateReplica, now time.Time) (why, warning st
 		account, _, _ := strings.Cut(first.Stream, "/")
 		return "", "", bus.E(bus.Unavailable, "cannot continue: %s", why).WithHint("unibusctl account show %s", account)
 	case w.isStrict:
-	case w.withoutGain(now) >= accountsGracePeriod:
+	case withoutGain >= accountsGracePeriod:
 		return "", why + risk, nil
 	case w.isNearTimeout(now) && !w.isAnyShortOfGoal(late):
 		return "", why + risk + "; a longer --timeout waits longer", nil

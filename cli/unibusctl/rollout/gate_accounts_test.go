@@ -169,3 +169,20 @@ func TestSilentServerProvesNothing(t *testing.T) {
 		t.Errorf("%+v", late)
 	}
 }
+
+// The gate lets a node notice the end of a copy for which it has waited, and of no other.
+func TestGateLingersOnlyAfterItsOwnCopy(t *testing.T) {
+	start := time.Unix(1_000_000, 0)
+	wait := newAccountsWait(start, Options{})
+	if wait.hasJustGained(start) {
+		t.Error("it lingers without having waited")
+	}
+	survey := surveyOf("", streamAt{"shop/A", 10, 100, false})
+	wait.noteGoals(survey.positions, start)
+	wait.observe(survey.lateReplicas(""), start)
+	end := start.Add(20 * time.Second)
+	wait.observe(nil, end)
+	if !wait.hasJustGained(end) || wait.hasJustGained(end.Add(8*time.Second)) {
+		t.Error("it does not linger for 8 s after the copy")
+	}
+}
