@@ -173,8 +173,8 @@ func (l *Live) ImportRoom(ctx context.Context, i change.ImportedRoom) (bus.Chang
 }
 
 // PatchRoom changes the settings of a room, such as its description or retention. It enlarges the room's stream before it
-// updates the record, because the servers may lack the space. If the record promised more than the stream can have, a service
-// that starts later would not store the room's messages.
+// updates the record, because the servers may lack the space, or a node may be away. If the record promised more than the stream
+// can have, a service that starts later would not store the room's messages.
 func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
 	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
 		room, _, _ := l.View.State().Room(id)
@@ -185,12 +185,13 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		if err != nil || !l.mayStore(next.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
-		if next.ReservedBytes() > room.ReservedBytes() {
+		higher := withHigherLimits(room.Retention, next.Retention)
+		if next.ReservedBytes() > room.ReservedBytes() || (room.Durable && higher != room.Retention) {
+			room.Retention = higher
 			if becomesDurable {
 				room.Retention = next.Retention
 				room.Retention.Jobs = false // the stream of a job room cannot be changed back, and the write of the record may still fail
 			}
-			room.Retention.MaxBytes = next.Retention.MaxBytes
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
 				return bus.Change{}, err
 			}
@@ -207,6 +208,22 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		}
 		return c, err
 	})
+}
+
+// withHigherLimits returns was with those limits of next that keep more messages.
+func withHigherLimits(was, next bus.Retention) bus.Retention {
+	higher := func(a, b int64) int64 {
+		if a == 0 || b == 0 { // no limit
+			return 0
+		}
+		return max(a, b)
+	}
+	was.MaxAgeSeconds = higher(was.MaxAgeSeconds, next.MaxAgeSeconds)
+	was.MaxMessages = higher(was.MaxMessages, next.MaxMessages)
+	if next.WithDefaults().MaxBytes > was.WithDefaults().MaxBytes {
+		was.MaxBytes = next.MaxBytes
+	}
+	return was
 }
 
 // ArchiveRoom closes a room permanently. After an error with purge, the room may be archived although some of its

@@ -146,7 +146,7 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 // their numbers would be treated as deleted. nc must be connected to the account BUS.
 //
 // Ensure returns a bus.Conflict error if the account has no space left, or if the existing stream is not configured as
-// a room's stream. Any other failure is a bus.Unavailable error.
+// a room's stream. Any other failure is a bus.Unavailable error. It wraps ErrLimitsWait if a node could miss higher limits.
 func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level) error {
 	return ensureStream(ctx, nc, room, keep, hidden, level, true)
 }
@@ -155,13 +155,13 @@ func ensureStream(
 	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, mayCreate bool,
 ) error {
 	js := stream.JetStream(nc)
-	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
+	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 	want := Stream(room, keep, level)
 	if hidden != "" {
 		want.FirstSeq = hidden.Last() + 1
 	}
-	s, err := findOrCreateStream(ctx, nc, room, want, mayCreate)
+	s, err := findOrCreateStream(limited, nc, room, want, mayCreate)
 	if err != nil {
 		return err
 	}
@@ -174,6 +174,12 @@ func ensureStream(
 		want = Stream(room, keep, has)
 	}
 	want = keepSparse(want, got)
+	if raised, isRaised := withHigherLimits(got, want); isRaised {
+		if err := raiseLimits(ctx, js, room, s, raised); err != nil {
+			return err
+		}
+		got = raised
+	}
 	hasLimits := got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge && got.Discard == want.Discard
 	if has >= level && hasLimits && got.AllowDirect == want.AllowDirect {
 		return nil
@@ -182,7 +188,9 @@ func ensureStream(
 	if got.Metadata[originKey] == "" {
 		delete(want.Metadata, originKey)
 	}
-	if _, err := js.UpdateStream(ctx, want); err != nil {
+	limited, cancel = context.WithTimeout(ctx, ensureTimeout)
+	defer cancel()
+	if _, err := js.UpdateStream(limited, want); err != nil {
 		return wrapStreamError(room, err)
 	}
 	return nil

@@ -16,7 +16,9 @@ import (
 
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{}
+var newServerNames = map[string]string{
+	"bus/history.ErrLimitsWait": "only package history changes the stream of a room, and the recorder must go on after this error",
+}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}

@@ -317,7 +317,10 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	}
 	err := ensureStream(ctx, r, id, retention, rec.Hidden)
 	lost := errors.Is(err, history.ErrLost)
-	if err != nil {
+	limitsWait := errors.Is(err, history.ErrLimitsWait)
+	if limitsWait { // the next sync tries again
+		r.cfg.Log.Warn("a durable room keeps its former limits for now", "room", id, "err", err)
+	} else if err != nil {
 		r.metrics.streamErrors.Inc()
 		if !lost {
 			r.cfg.Log.Warn("a durable room cannot be recorded", "room", id, "err", err)
@@ -331,6 +334,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 		known.level = level
 		known.isForJobs.Store(retention.Jobs)
 		r.setStreamLostLocked(known, lost)
+		known.needsStreamCheck = known.needsStreamCheck || limitsWait
 		if empty {
 			r.recordSequenceReset(known, 0)
 		}
@@ -372,6 +376,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	}
 	r.rooms[id] = n
 	r.setStreamLostLocked(n, lost)
+	n.needsStreamCheck = n.needsStreamCheck || limitsWait
 	return !lost
 }
 
