@@ -220,7 +220,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		SeedFile:           control.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
-		EmptyStart:      self.EmptyStart,
+		Doubts:          self.Doubts,
 		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
 		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.Blocker()) },
 		UnavailableStreams: self.UnavailableStreams,

@@ -32,8 +32,9 @@ These commands run as the user of nats-server.
   show-disk        print why admit refuses
   accept-disk      end that refusal: the server starts on the files that it finds
 
-A stream of an application account is named ACCOUNT/STREAM. For mark, _interest_
-means the interest streams that may lack messages after a start with an empty store.
+A stream of an application account is named ACCOUNT/STREAM. For mark, _in_doubt_ or
+_interest_ means all replicas that may lack messages. For clear, it means the warnings
+about consumers that such a replica has led.
 
 `
 

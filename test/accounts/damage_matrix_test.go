@@ -224,8 +224,8 @@ func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
 	}
 }
 
-// A loss that a single node's check cannot be certain of gives a warning with a command. The node gives up
-// leading the stream, and restarts nothing.
+// A loss that a single node's check cannot be certain of shows in the counts. The node gives up leading the stream, and copies it
+// again once both other nodes serve. An operator can have any replica replaced.
 func TestAccountReplicaThatDiffers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -237,7 +237,7 @@ func TestAccountReplicaThatDiffers(t *testing.T) {
 	s.StartNode(3)
 	s.waitHealthy()
 	moveLeader(t, s.js, "EVENTS", "n3")
-	s.waitForWarning("n3: its replica of shop/EVENTS differs from the others", "cluster refill n3 --stream shop/EVENTS")
+	s.waitForWarning("n3: its replica of shop/EVENTS differs from the others")
 	s.wait("n3 to hand over", func(context.Context) error {
 		if s.leaderOf("EVENTS") == 3 {
 			return errors.New("it leads")
@@ -247,7 +247,9 @@ func TestAccountReplicaThatDiffers(t *testing.T) {
 	follower := 3 - s.leaderOf("EVENTS") // the other one of n1 and n2
 	s.replaceDisk(follower)
 	s.wantWholeOn(follower, "EVENTS")
-	if len(s.restarts) > 0 || len(s.notices(3)) > 0 {
+	s.waitForNoWarning()
+	s.wantWholeOn(3, "EVENTS")
+	if !maps.Equal(s.restarts, map[int]int{3: 1}) || len(s.notices(3)) > 0 {
 		t.Errorf("restarts %v, notices %v", s.restarts, s.notices(3))
 	}
 

@@ -213,14 +213,11 @@ func (s *churnSite) restart(o outage) {
 		s.StartNode(i)
 	}
 	s.waitServing(s.Nodes())
-	if slices.ContainsFunc(s.Nodes(), s.needsRestart) {
-		s.waitForRestarts()
-	}
 }
 
-// needsRestart reports whether the server of node i, and its node, both say that a replica has never finished its start. That is no false
+// isStuck reports whether the server of node i, and its node, both say that a replica has never finished its start. That is no false
 // alarm: it happens to a replica that was catching up when a majority of its nodes went down.
-func (s *churnSite) needsRestart(i int) bool {
+func (s *churnSite) isStuck(i int) bool {
 	serverLog, _ := os.ReadFile(s.LogFile(i, cluster.NATS))
 	sinceStart := serverLog[max(0, bytes.LastIndex(serverLog, []byte("Starting nats-server"))):]
 	nodeLog, _ := os.ReadFile(s.LogFile(i, cluster.Membership))
@@ -228,34 +225,11 @@ func (s *churnSite) needsRestart(i int) bool {
 	return bytes.Contains(sinceStart, []byte("catchup aborted, no leader")) && bytes.Contains(sinceServing, []byte("has started without a leader"))
 }
 
-// restartIfNeeded carries out the requests of the nodes that needsRestart confirms.
-func (s *churnSite) restartIfNeeded() {
-	for _, i := range s.Nodes() {
-		if asksForRestart(s.Cluster, i) && s.needsRestart(i) {
-			s.t.Logf("%s restarts its server, where a replica has started without a leader", s.Node(i))
-			restartServer(s.t, s.Cluster, i)
-		}
-	}
-}
-
-func (s *churnSite) waitForRestarts() {
-	s.t.Helper()
-	cluster.WaitFor(s.t, 2*time.Minute, "the restarts that finish the start of a replica", func() error {
-		s.restartIfNeeded()
-		if slices.ContainsFunc(s.Nodes(), s.needsRestart) {
-			return errors.New("a node has not asked yet")
-		}
-		return nil
-	})
-	s.waitServing(s.Nodes())
-}
-
 // waitServing waits for the services alone, because the health check of a server fails
 // whenever a program is changing a stream.
 func (s *churnSite) waitServing(nodes []int) {
 	s.t.Helper()
 	cluster.WaitReady(s.t, 2*time.Minute, fmt.Sprint("nodes ", nodes, " to serve"), func() error {
-		s.restartIfNeeded()
 		if err := s.findVerdict(); err != nil {
 			s.t.Fatalf("a false verdict: %v", err)
 		}
@@ -317,5 +291,15 @@ func (s *churnSite) findWarning() error {
 
 func (s *churnSite) waitWithoutWarning() {
 	s.t.Helper()
-	cluster.WaitFor(s.t, 2*time.Minute, "the warnings to end", s.findWarning)
+	cluster.WaitFor(s.t, 2*time.Minute, "the warnings to end", func() error {
+		for _, i := range s.Nodes() {
+			if s.isStuck(i) { // as its warning advises
+				s.t.Logf("%s restarts, because a replica has started without a leader", s.Node(i))
+				s.Term(i)
+				s.StartNode(i)
+				s.waitServing(s.Nodes())
+			}
+		}
+		return s.findWarning()
+	})
 }

@@ -115,7 +115,7 @@ var Table = slices.Concat(
 	shareControls,
 	connectionLimitControls,
 	appRepairControls,
-	emptyStartControls,
+	doubtControls,
 	storeDiskControls,
 	auditorControls,
 	diagnosisControls,

@@ -27,9 +27,8 @@ type machines struct {
 
 	isOff      map[int]bool // the test has stopped the node
 	isHalted   map[int]bool // the node has stopped its server
-	halts      int          // how often a node has done so, apart from endsMarked and waitsEnded
+	halts      int          // how often a node has done so, apart from endsMarked
 	endsMarked int          // how often all replicas of an account's stream lacked its last sequence, so that a node had to restart
-	waitsEnded map[int]int  // by node: restarts that ended the wait of a replica without a leader
 	atCut      string       // the directory with copies of the disks as power cuts have left them
 }
 
@@ -37,7 +36,6 @@ func startMachines(t *testing.T, o cluster.Options) *machines {
 	t.Helper()
 	cluster.RequireDisks(t)
 	m := &machines{t: t, disks: map[int]*cluster.Disk{}, isOff: map[int]bool{}, isHalted: map[int]bool{}, atCut: cluster.TempDir(t)}
-	m.waitsEnded = map[int]int{}
 	touch, err := exec.LookPath("touch")
 	check(t, err)
 	o.Env = map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_STOP_SERVER": touch}}
@@ -188,7 +186,7 @@ func (m *machines) supervise() {
 			orders, _ := os.ReadFile(m.ordersFile(i)) // there may be none
 			m.t.Logf("%s halts its server, with the orders %s", m.Node(i), orders)
 			m.isHalted[i] = true
-			m.countHalt(i, orders)
+			m.countHalt(orders)
 			m.endServers(2*time.Second, i)
 		}
 		if !m.isHalted[i] {
@@ -198,19 +196,13 @@ func (m *machines) supervise() {
 	}
 }
 
-// countHalt notes why a node halts its server. A replica that has started without a leader justifies one restart.
-func (m *machines) countHalt(node int, orders []byte) {
-	m.t.Helper()
-	log, err := os.ReadFile(m.LogFile(node, cluster.Membership))
-	check(m.t, err)
-	waits := bytes.Count(log, []byte("a replica has started without a leader"))
-	switch {
-	case bytes.Contains(orders, []byte(`"mark_end"`)):
+// countHalt notes why a node halts its server.
+func (m *machines) countHalt(orders []byte) {
+	if bytes.Contains(orders, []byte(`"mark_end"`)) {
 		m.endsMarked++
-	case waits <= m.waitsEnded[node]:
+	} else {
 		m.halts++
 	}
-	m.waitsEnded[node] = waits
 }
 
 // ordersFile has what the nodes have agreed that a node does at the next start of its server.

@@ -21,7 +21,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/healthz"
-	"unibus.internal/services/membership/internal/emptystart"
+	"unibus.internal/services/membership/internal/doubt"
 )
 
 const (
@@ -58,8 +58,8 @@ type HealthConfig struct {
 	Blocker            func() bus.NodeFault // why the node cannot serve until an operator steps in, or the zero value; may be nil
 	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
 	UnavailableStreams func() int           // the number of streams of rooms and files that work on too few nodes; may be nil
-	// EmptyStart says why the interest streams of this node may lack messages, or returns nil. It may be nil.
-	EmptyStart func() *emptystart.Status
+	// Doubts says why replicas of this node may lack messages, and whether it has yet to compare them. It may be nil.
+	Doubts func() (status *doubt.Status, isComparing bool)
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
 	Log        *slog.Logger
@@ -325,7 +325,8 @@ type Report struct {
 
 	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
 
-	EmptyStart *emptystart.Status `json:"empty_start,omitempty"` // until the interest streams of a new store are whole
+	Doubts      *doubt.Status `json:"empty_start,omitempty"` // while replicas may lack messages; it has the name of the first known cause
+	IsComparing bool          `json:"comparing,omitempty"`   // a node has been away, and this one has not compared all its replicas since
 
 	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
 	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
@@ -462,8 +463,8 @@ func (h *Health) warning() string {
 	if h.lacksAuthService(h.cfg.Node) {
 		return "its auth service holds no lease: systemctl status unibus-authcallout"
 	}
-	if e := h.emptyStart(); e != nil && e.IsWarning {
-		return e.What + ": " + e.Next
+	if doubts, _ := h.doubts(); doubts != nil && doubts.IsWarning {
+		return doubts.What + ": " + doubts.Next
 	}
 	if lost := h.cfg.MessageLoss(); lost != "" {
 		return lost
@@ -486,11 +487,11 @@ func (h *Health) damagedReplicas() int {
 	return h.cfg.DamagedReplicas()
 }
 
-func (h *Health) emptyStart() *emptystart.Status {
-	if h.cfg.EmptyStart == nil {
-		return nil
+func (h *Health) doubts() (status *doubt.Status, isComparing bool) {
+	if h.cfg.Doubts == nil {
+		return nil, false
 	}
-	return h.cfg.EmptyStart()
+	return h.cfg.Doubts()
 }
 
 func (h *Health) unavailableStreams() int {
@@ -503,7 +504,7 @@ func (h *Health) unavailableStreams() int {
 func (h *Health) report() (Report, bool) {
 	unavailable := h.unavailableStreams()
 	damaged := h.damagedReplicas()
-	emptyStart := h.emptyStart()
+	doubts, isComparing := h.doubts()
 	noAuthService := h.lacksAuthService(anyNode)
 	failed := h.firstFailure()
 	reason, why := failed.name, failed.failure
@@ -535,7 +536,7 @@ func (h *Health) report() (Report, bool) {
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
-		UnavailableStreams: unavailable, NoAuthService: noAuthService, EmptyStart: emptyStart,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: doubts, IsComparing: isComparing,
 		Reason: reason, Fix: healthz.SplitFix(why).Next,
 	}
 	for i, s := range h.reports {

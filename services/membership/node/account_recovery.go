@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -91,9 +90,7 @@ func (n *Node) describeRestartLossLocked() string {
 // server that stops for an order closes its streams while it still responds, and that changes the plan.
 func (n *Node) accountOrdersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	r := &n.recovery
-	isReason := func(text string) bool { return strings.HasSuffix(n.outOfService, text) }
-	isStopping := slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartAfterWaitText, restartAfterEmptyStartText}, isReason)
-	if isStopping {
+	if isRestartReason(n.outOfService) {
 		r.stoppingAt = now
 	}
 	if now.Sub(r.stoppingAt) > commandTimeout {
@@ -195,11 +192,9 @@ func (n *Node) accountSuccessor(r appstream.Replica) string {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, node := range slices.Sorted(maps.Keys(n.accounts.counts)) {
-		h := n.accounts.counts[node]
-		counts, hasReplica := h.newest(key)
-		isCurrent := hasReplica && !counts.IsBehind && h.isFresh(now)
-		if node != n.cfg.Node && isCurrent && !slices.Contains(n.unfitLeadersLocked(node), r.FullName()) {
+	all := n.counts.Of(key, now)
+	for _, node := range slices.Sorted(maps.Keys(all)) {
+		if node != n.cfg.Node && !all[node].Newest().IsBehind && !slices.Contains(n.unfitLeadersLocked(node), r.FullName()) {
 			return node
 		}
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -9,64 +10,93 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file restarts a server whose replica of an account's stream has never finished its start.
+// This file warns of a replica of an account's stream that has never finished its start.
 //
 // If a starting replica lacks messages and finds no leader for 5 s, nats-server forgets to end its recovery, also after it has copied
-// them. Until the next restart it makes no Raft snapshot, and as a leader it answers no purge or delete. No program can cause this,
-// because the replica must lack those messages when the server starts.
+// them. Until the next restart it makes no Raft snapshot, and as a leader it answers no purge or delete. The server does not say so,
+// and a node cannot time those 5 s. So the node watches each replica that has waited for a leader, until its log has been compacted.
 
-// leaderlessStartTime is how long this node must have seen a starting replica without a leader before it counts as stuck. The server
-// has by then waited some seconds longer.
-const leaderlessStartTime = 2 * time.Second
+// compactionTime is longer than the two to three minutes after which a server compacts each Raft log.
+const compactionTime = 4 * time.Minute
 
 // startWaits follows the replicas that have waited for a leader since the server started.
 type startWaits struct {
-	serverID string               // changes with each start
-	since    map[string]time.Time // by stream: since when it has had no leader
-	stuck    map[string]time.Time // by stream: since when it needs a restart
+	serverID   string               // changes with each start
+	byStream   map[string]startWait // by ID
+	followedAt time.Time
+}
+
+type startWait struct {
+	since   time.Time // since when it has had its messages and a leader; zero before that
+	applied uint64    // its position in the Raft log then
+	isStuck bool
 }
 
 // followServer forgets everything if the server has restarted.
 func (w *startWaits) followServer(id string) {
-	if id != w.serverID || w.stuck == nil {
-		*w = startWaits{serverID: id, since: map[string]time.Time{}, stuck: map[string]time.Time{}}
+	if id != w.serverID || w.byStream == nil {
+		*w = startWaits{serverID: id, byStream: map[string]startWait{}}
 	}
 }
 
-// observe notes the state of this node's replica of a stream, and reports whether it has just been found to need a restart.
-func (w *startWaits) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool, now time.Time) bool {
+// observe notes a replica that lacks messages from before the start of its server, and has no leader to copy them from.
+func (w *startWaits) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool) {
 	lacksMessages := own.State == copyStalled || (own.State == copySetAside && notice.Proven)
-	if own.WaitsForSeq == 0 || !lacksMessages || hasLeader {
-		delete(w.since, id)
-		return false
+	if own.WaitsForSeq != 0 && lacksMessages && !hasLeader {
+		w.byStream[id] = startWait{}
 	}
-	since, isKnown := w.since[id]
-	if !isKnown {
-		w.since[id] = now
-		return false
-	}
-	if _, isStuck := w.stuck[id]; isStuck || now.Sub(since) < leaderlessStartTime {
-		return false
-	}
-	w.stuck[id] = since
-	return true
 }
 
-// planRestartAfterWaitLocked asks for a restart once the stuck replicas have all their messages. An earlier restart would not help.
-func (n *Node) planRestartAfterWaitLocked() {
-	r := &n.recovery
-	for _, id := range slices.Sorted(maps.Keys(r.waits.stuck)) {
-		if _, stillLacks := n.storeReport.Stalled[id]; stillLacks || !n.accounts.isLed[id] {
+func (w *startWaits) streams() []string { return slices.Sorted(maps.Keys(w.byStream)) }
+
+// followStarts looks at the replicas that have waited for a leader, at the pace of the stats.
+func (n *Node) followStarts(ctx context.Context) {
+	w := &n.recovery.waits
+	now := n.cfg.Now()
+	if len(w.byStream) == 0 || now.Sub(w.followedAt) < statsInterval {
+		return
+	}
+	w.followedAt = now
+	live := map[string]*liveReplica{}
+	addLiveAccountReplicas(ctx, n.cfg.Monitor, w.streams(), live)
+	for _, id := range w.follow(live, now) {
+		n.cfg.Log.Warn("a replica has started without a leader, and makes no snapshots", "stream", id)
+	}
+}
+
+// follow looks at the logs of the replicas that have waited, and returns those that have just turned out to be stuck.
+func (w *startWaits) follow(live map[string]*liveReplica, now time.Time) (newlyStuck []string) {
+	for id, wait := range w.byStream {
+		r := live[id]
+		switch {
+		case r == nil && !wait.since.IsZero(): // its stream was deleted
+			delete(w.byStream, id)
 			continue
+		case r == nil || r.leader == "" || r.Paused:
+		case wait.since.IsZero():
+			wait = startWait{since: now, applied: r.Applied}
+		case r.Log.Entries == 0 || r.Log.First > wait.applied:
+			delete(w.byStream, id)
+			continue
+		case !wait.isStuck && now.Sub(wait.since) >= compactionTime:
+			wait.isStuck = true
+			newlyStuck = append(newlyStuck, id)
 		}
-		r.warnings = append(r.warnings, bus.NodeFault{
-			What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" + n.describeRestartLossLocked(),
-			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
-		})
-		if !n.accounts.hasOnlyCopyInMemory {
-			reason := restartReason{id, storecheck.Restart, r.waits.stuck[id].UnixNano()}
-			r.needs = append(r.needs, restartNeed{restartReason: reason, needsPermit: true, endsWait: true})
+		w.byStream[id] = wait
+	}
+	return newlyStuck
+}
+
+// warnOfStuckStartLocked names the first stuck replica. One restart serves all.
+func (n *Node) warnOfStuckStartLocked() {
+	r := &n.recovery
+	for _, id := range r.waits.streams() {
+		if r.waits.byStream[id].isStuck {
+			r.warnings = append(r.warnings, bus.NodeFault{
+				What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" + n.describeRestartLossLocked(),
+				Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
+			})
+			return
 		}
-		return // one restart serves all
 	}
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,96 +10,6 @@ import (
 	"unibus.internal/internal/appstream"
 	"unibus.internal/services/membership/internal/storecheck"
 )
-
-// history returns counts from pairs of a number of messages and a last sequence number.
-func history(pairs ...uint64) (h replicaHistory) {
-	for pair := range slices.Chunk(pairs, 2) {
-		h = append(h, replicaCounts{Messages: pair[0], LastSeq: pair[1]})
-	}
-	return h
-}
-
-func steady(messages, last uint64) replicaHistory {
-	return slices.Repeat(history(messages, last), countsPerNode)
-}
-
-func TestOnlyALastingDifferenceCounts(t *testing.T) {
-	whole := steady(100, 100)
-	behind := steady(70, 100)
-	behind[1].IsBehind = true
-	for name, c := range map[string]struct {
-		own, second, third replicaHistory
-		want               string
-	}{
-		"equal":             {whole, whole, whole, ""},
-		"a lost block":      {steady(70, 100), whole, whole, "fewer"},
-		"a lost end":        {steady(70, 70), whole, whole, "fewer"},
-		"two have lost":     {whole, steady(70, 100), steady(99, 100), "more"},
-		"another has lost":  {whole, steady(70, 100), whole, ""},
-		"another lags":      {steady(10, 100), steady(50, 50), steady(10, 100), ""},
-		"it is not current": {behind, whole, whole, ""},
-		"not for long yet":  {history(70, 100, 70, 100), whole, whole, ""},
-		"it is repaired":    {history(70, 100, 70, 100, 70, 100, 100, 100), whole, whole, ""},
-		"of two":            {steady(70, 100), whole, nil, "fewer"},
-		"the better of two": {whole, steady(70, 100), nil, ""},
-		"a growing stream": {
-			history(99, 100, 199, 200, 299, 300, 399, 400), history(150, 150, 250, 250, 350, 350, 450, 450), history(90, 90, 190, 190, 290, 290, 390, 390),
-			"fewer",
-		},
-		"a queue that is always empty when this node looks": {
-			history(0, 10, 0, 20, 0, 30, 0, 40), history(9, 19, 9, 29, 9, 39, 9, 49), history(9, 19, 9, 29, 9, 39, 9, 49), "",
-		},
-	} {
-		all := map[string]replicaHistory{"n1": c.own, "n2": c.second}
-		if c.third != nil {
-			all["n3"] = c.third
-		}
-		got := ""
-		if d, differs := compareWithOthers("n1", all); differs {
-			got = map[bool]string{true: "fewer", false: "more"}[d.hasFewer]
-		}
-		if got != c.want {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
-		}
-	}
-}
-
-// Older messages on one node alone are no warning, unless they are what is left of a loss that has spread.
-func TestOlderMessagesAreNoDifference(t *testing.T) {
-	from := func(first, messages uint64) replicaHistory {
-		return slices.Repeat(replicaHistory{{FirstSeq: first, Messages: messages, LastSeq: 100}}, countsPerNode)
-	}
-	whole, later, gapped := from(1, 100), from(31, 70), from(1, 70)
-	hadLoss := false
-	for i, c := range []struct {
-		second, third replicaHistory
-		warns         bool
-	}{{later, later, false}, {gapped, gapped, true}, {whole, later, false}, {later, later, true}, {whole, whole, false}, {later, later, false}} {
-		var warns bool
-		if _, warns, hadLoss = judgeCounts("n1", map[string]replicaHistory{"n1": whole, "n2": c.second, "n3": c.third}, hadLoss); warns != c.warns {
-			t.Errorf("step %d: n1 warns: %v", i, warns)
-		}
-	}
-}
-
-func TestLateExpiryIsNoDifference(t *testing.T) {
-	for name, c := range map[string]struct {
-		settings removalSettings
-		d        accountDifference
-		want     bool
-	}{
-		"nothing expires":   {removalSettings{}, accountDifference{oldestAge: time.Hour}, false},
-		"nothing is due":    {removalSettings{MaxAge: 2 * time.Hour}, accountDifference{oldestAge: time.Hour}, false},
-		"a message is due":  {removalSettings{MaxAge: time.Hour}, accountDifference{oldestAge: time.Hour}, true},
-		"their own TTL":     {removalSettings{AllowTTL: true}, accountDifference{hasFewer: true}, true},
-		"unwanted messages": {removalSettings{Retention: "interest"}, accountDifference{}, true},
-		"wanted ones":       {removalSettings{Retention: "interest"}, accountDifference{hasFewer: true}, false},
-	} {
-		if got := c.settings.explain(c.d); got != c.want {
-			t.Errorf("%s: explained: %v", name, got)
-		}
-	}
-}
 
 func TestReplicaCopiesOnlyWhileItAdvances(t *testing.T) {
 	var p copyProgress
@@ -201,7 +110,7 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 		{Stream: "shop/SINGLE", State: storecheck.StateUnrepaired},
 		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, Proven: true},
 	}
-	n.accounts.differences = []accountDifference{{stream: bus.AppStream{Account: "shop", Name: "ODD"}, hasFewer: true}}
+	n.doubts.doubted = []string{"shop/ODD"}
 	if gate, metric := n.DamagedReplicas(), n.damagedLocked("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}
@@ -231,35 +140,37 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 	}
 }
 
-// A replica that has waited for a leader since its start gets one restart, when it has its messages. A replica that only copies
-// messages gets no restart.
-func TestRestartAfterAStartWithoutALeader(t *testing.T) {
+// A replica that has waited for a leader since its start gets a warning only if its log is not compacted afterwards, and never a restart.
+func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 	const id = "shop/ORDERS"
 	for name, c := range map[string]struct {
 		waitsForSeq uint64
 		hasLeader   bool
+		firstInLog  uint64
 		want        int
-	}{"no leader": {100, false, 1}, "it copies": {100, true, 0}, "a program has caused it": {0, false, 0}} {
+	}{
+		"it makes no snapshot": {100, false, 40, 1}, "the leader came in time": {100, false, 51, 0},
+		"it copies": {100, true, 40, 0}, "a program has caused it": {0, false, 40, 0},
+	} {
 		now := time.Now()
 		n := New(Config{Node: "n1", Now: time.Now})
-		n.accounts.isLed = map[string]bool{id: true}
-		n.storeReport.Stalled = map[string]uint64{id: 100}
-		for _, at := range []time.Time{now, now.Add(leaderlessStartTime)} {
-			n.recovery.waits.observe(id, replicaCopy{State: copyStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader, at)
+		n.recovery.waits.observe(id, replicaCopy{State: copyStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
+		live := &liveReplica{leader: "n2", Applied: 50}
+		live.Log.Entries, live.Log.First = 11, 40
+		for _, after := range []time.Duration{0, 3 * time.Minute} {
+			n.recovery.waits.follow(map[string]*liveReplica{id: live}, now.Add(after))
 		}
-		if n.planOrders(nil, nil); len(n.recovery.needs) > 0 {
-			t.Errorf("%s: a restart while it lacks messages", name)
+		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
+			t.Errorf("%s: a warning before a snapshot is due", name)
 		}
-		n.storeReport.Stalled = nil
-		if n.planOrders(nil, nil); len(n.recovery.needs) != c.want || len(n.recovery.warnings) != c.want {
+		live.Log.First = c.firstInLog
+		n.recovery.waits.follow(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
+		if n.planOrders(nil, nil); len(n.recovery.needs) > 0 || len(n.recovery.warnings) != c.want {
 			t.Errorf("%s: %+v, %v", name, n.recovery.needs, n.recovery.warnings)
 		}
-		if len(n.restartNeeds(restartAfterWaitText)) != c.want || len(n.restartNeeds(restartForDamageText)) > 0 {
-			t.Errorf("%s: the request does not name its reason: %+v", name, n.recovery.needs)
-		}
 		n.recovery.waits.followServer("another")
-		if n.planOrders(nil, nil); len(n.recovery.needs)+len(n.recovery.warnings) > 0 {
-			t.Errorf("%s, after the restart: %+v", name, n.recovery.needs)
+		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
+			t.Errorf("%s, after a restart: %+v", name, n.recovery.warnings)
 		}
 	}
 }
@@ -269,9 +180,8 @@ func TestAdvisedRestartNamesItsLoss(t *testing.T) {
 	for _, inMemory := range []bool{false, true} {
 		n := &Node{cfg: Config{Node: "n1"}}
 		n.accounts.hasOnlyCopyInMemory = inMemory
-		n.accounts.isLed = map[string]bool{"shop/A": true}
-		n.recovery.waits.stuck = map[string]time.Time{"shop/A": {}}
-		n.planRestartAfterWaitLocked()
+		n.recovery.waits.byStream = map[string]startWait{"shop/A": {isStuck: true}}
+		n.warnOfStuckStartLocked()
 		n.warnOfWithheldRestartLocked("shop/B", storecheck.Replace, recoveryPlan{})
 		if len(n.recovery.warnings) != 2 {
 			t.Fatalf("the warnings are %+v", n.recovery.warnings)

@@ -150,29 +150,20 @@ func (n *Node) measureAccounts(ctx context.Context, c *appCollector, out *nodeSt
 	c.refresh(ctx, now)
 	c.addTo(out)
 	if c.isCurrent {
-		n.publishAccountCounts(countReplicas(n.cfg.Node, c.replicas, c.faults, now))
+		n.publishAccountCounts(c.replicas, c.faults, now)
 	}
 	out.Reservations = c.measureReservations(ctx)
 	leaderless := c.leaderless(n.isLedElsewhere, now)
-	differences := n.findAccountDifferences(ctx, c.replicas)
-	warnings := c.warnings(leaderless, now)
-	for _, d := range differences {
-		warnings = append(warnings, d.warning(n.cfg.Node))
-	}
-	out.Warnings = append(out.Warnings, limitWarnings(warnings)...)
+	out.Warnings = append(out.Warnings, limitWarnings(c.warnings(leaderless, now))...)
 	leaderlessCounts := map[bus.AppAccount]int{}
-	isLed := map[string]bool{}
 	for _, r := range c.replicas {
 		leaderlessCounts[r.Account] = 0
-		isLed[r.FullName()] = r.Leader != ""
 	}
 	for _, s := range leaderless {
 		leaderlessCounts[s.Account]++
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.accounts.differences = differences
 	n.accounts.leaderless = leaderlessCounts
-	n.accounts.isLed = isLed
 	n.accounts.hasOnlyCopyInMemory = c.hasOnlyCopyInMemory()
 }

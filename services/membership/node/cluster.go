@@ -74,6 +74,7 @@ func (n *Node) publishStats(ctx context.Context) {
 			out.RecordCounts = n.recordCounts
 			out.Damage = sharedNotices(n.storeReport)
 			out.Warnings = append(out.Warnings, n.recovery.warnings...)
+			out.Warnings = append(out.Warnings, n.doubtWarningsLocked()...)
 			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
 			n.mu.Unlock()
 			if data, err := json.Marshal(out); err == nil {
@@ -85,6 +86,8 @@ func (n *Node) publishStats(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-bus.NextTick(began, statsInterval):
+		case <-n.statsDue:
+			_ = stream.Pause(ctx, time.Until(began.Add(time.Second))) // as replica.Compare demands
 		}
 	}
 }
@@ -118,6 +121,7 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 	if stats.Node == n.cfg.Node && stats.Store != "" {
 		n.health.storeDir = stats.Store
 	}
+	n.recordRoomCountsLocked(&stats)
 	known.reports = append(known.reports, stats.Replicas)
 	known.reports = known.reports[max(0, len(known.reports)-replica.ReportsPerNode):]
 	n.differences = n.differencesLocked()
@@ -166,7 +170,7 @@ func (n *Node) differencesLocked() []replica.Difference {
 	}
 	// A node that has been away, or is copying, has soon outrun the counts by which it lags.
 	isPassing := func(d replica.Difference) bool {
-		return d.Lags && n.stats[d.Node].steadyReports < replica.ReportsPerNode
+		return (d.Lags && n.stats[d.Node].steadyReports < replica.ReportsPerNode) || n.isRepairedByNodeLocked(d)
 	}
 	return append(slices.DeleteFunc(replica.Compare(reports, servers), isPassing), replica.CompareRecords(records)...)
 }

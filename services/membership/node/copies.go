@@ -57,7 +57,9 @@ type copyReport struct {
 	Troubled []string               `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
 	Copies   map[string]replicaCopy `json:"copies,omitempty"`
 
-	EmptyStart *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
+	EmptyStart  *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
+	Doubted     []string          `json:"doubted,omitempty"`     // the streams whose replica is in doubt for another reason
+	IsRepairing bool              `json:"repairing,omitempty"`   // the node expects to end those doubts by itself
 }
 
 // wireReport is a health report as it is published. Earlier releases read only its first part.
@@ -70,10 +72,15 @@ type wireReport struct {
 
 // liveReplica is what the local server says about a replica.
 type liveReplica struct {
-	State    string `json:"state"` // of its Raft group
-	Paused   bool   `json:"paused"`
-	Term     uint64 `json:"pterm"`
-	Index    uint64 `json:"pindex"`
+	State   string `json:"state"` // of its Raft group
+	Paused  bool   `json:"paused"`
+	Term    uint64 `json:"pterm"`
+	Index   uint64 `json:"pindex"`
+	Applied uint64 `json:"applied"`
+	Log     struct {
+		Entries uint64 `json:"messages"`
+		First   uint64 `json:"first_seq"`
+	} `json:"wal"`
 	lastSeq  uint64
 	leader   string // name of the node
 	isFailed bool

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -187,21 +188,16 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 			streams = append(streams, d.Stream)
 		}
 	}
-	for _, d := range n.accounts.differences {
-		if node == n.cfg.Node && d.hasFewer {
-			streams = append(streams, d.stream.FullName())
-		}
-	}
+	streams = append(streams, n.recovery.peers[node].Doubted...)
 	return streams
 }
 
 // healthyPeerLocked returns the name of a live peer whose replica of the named stream is not known to be damaged, or ""
 // if there is none. The caller must hold mu.
 func (n *Node) healthyPeerLocked(name string) string {
-	now := n.cfg.Now()
 	for _, p := range n.allNodes {
 		described, isDescribed := n.recovery.peers[p.Node].Copies[name]
-		isLive := p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL
+		isLive := p.Node != n.cfg.Node && n.isReportingLocked(p.Node)
 		canLead := !isDescribed || described.State == copyGood
 		if isLive && canLead && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
@@ -210,7 +206,11 @@ func (n *Node) healthyPeerLocked(name string) string {
 	return ""
 }
 
-// successors returns for each stream whose local replica is damaged the node that should lead instead, if there is one.
+func (n *Node) isReportingLocked(node string) bool {
+	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node == node && n.cfg.Now().Sub(p.lastSeen) < reportTTL })
+}
+
+// successors returns for each stream whose local replica is damaged or short the node that should lead instead, if there is one.
 func (n *Node) successors() map[string]string {
 	out := map[string]string{}
 	n.mu.Lock()
@@ -218,6 +218,11 @@ func (n *Node) successors() map[string]string {
 	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
 		if !storecheck.IsAccountStream(name) { // see stepDownInAccounts
 			out[name] = n.healthyPeerLocked(name)
+		}
+	}
+	for name, nodes := range n.doubts.successors {
+		if doubt.IsRoomStream(name) {
+			out[name] = nodes[max(0, slices.IndexFunc(nodes, n.isReportingLocked))]
 		}
 	}
 	return out

@@ -26,8 +26,8 @@
 // and choose one: see planRecovery. No node may be serving then, so these restarts
 // need no agreement. They happen one at a time, and only while the others report.
 //
-// A node that has begun with an empty store may restart its server once, with the same
-// agreement, to copy its interest streams again: see package emptystart.
+// A node whose replicas are short, or that has begun with an empty store, may restart its
+// server with the same agreement, to copy those streams again: see package doubt.
 //
 // Silence proves nothing: a silent node has not agreed, and counts as neither healthy
 // nor faulty.

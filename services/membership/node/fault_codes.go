@@ -34,7 +34,7 @@ func restartCode(text string) bus.FaultCode {
 		return codeRestartForDamage
 	case restartAfterWaitText:
 		return codeRestartAfterWait
-	case restartAfterEmptyStartText:
+	case restartAfterEmptyStartText, restartForDoubtsText:
 		return codeRestartAfterEmptyStart
 	case restartToRecoverText:
 		return codeRestartToRecover

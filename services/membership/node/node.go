@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/links"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/storecheck"
@@ -75,6 +76,8 @@ type Node struct {
 	cfg       Config
 	meter     *traffic.Meter
 	reportDue chan struct{} // makes Run evaluate and report at once
+	statsDue  chan struct{} // makes publishStats measure early
+	roundDue  chan struct{} // wakes publishRounds
 
 	// Only Run uses the following fields.
 	health        serverHealth
@@ -103,7 +106,9 @@ type Node struct {
 	recordCounts []replica.Report // the newest counts of the users' records
 	recovery     recovery
 	accounts     accountsState
-	emptyStart   emptyStartState
+	counts       doubt.Histories
+	rounds       rounds
+	doubts       doubtState
 	copying      copyWatch
 }
 
@@ -127,8 +132,10 @@ func New(cfg Config) *Node {
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
 		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
 		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
-		accounts: accountsState{counts: map[string]*countsHistory{}},
-		copying:  copyWatch{byNode: map[string]peerCopy{}},
+		statsDue: make(chan struct{}, 1), roundDue: make(chan struct{}, 1),
+		rounds:  rounds{sentAt: map[uint64]time.Time{}, heard: map[string]heardRound{}},
+		doubts:  doubtState{replicas: map[string]doubt.Replica{}, returnedAt: cfg.Now()},
+		copying: copyWatch{byNode: map[string]peerCopy{}},
 	}
 }
 
@@ -181,7 +188,8 @@ func (n *Node) Run(ctx context.Context) {
 	wg.Go(func() { n.supervisor.run(ctx) })
 	wg.Go(func() { n.watchStore(ctx) })
 	wg.Go(func() { n.stepDownInAccounts(ctx) })
-	wg.Go(func() { n.followEmptyStart(ctx) })
+	wg.Go(func() { n.followDoubts(ctx) })
+	wg.Go(func() { n.publishRounds(ctx) })
 	wg.Go(func() { n.protectConsumers(ctx) })
 	wg.Go(func() { n.countRecords(ctx) })
 	for {
@@ -208,7 +216,7 @@ func (n *Node) Run(ctx context.Context) {
 		case <-skewTimer.C:
 			n.evaluateAndReport(false)
 		case m := <-statsMsgs:
-			if !n.recordAccountCounts(m.Data) && !n.recordCopy(m.Data) {
+			if !n.recordRound(m.Data) && !n.recordAccountCounts(m.Data) && !n.recordCopy(m.Data) {
 				n.health.unknownStreams = n.recordPeerStats(m.Data)
 			}
 		}
@@ -262,6 +270,9 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	if wasSilent || isBackInService {
 		p.returnedAt = now
 	}
+	if now.Sub(p.lastSeen) >= absenceTime {
+		n.noteReturn()
+	}
 	p.NodeReport = r
 	p.lastSeen = n.cfg.Now()
 	isSkewed, hasJumped := p.updateClockOffset(n.cfg.Node, wallClock(n.cfg.Now))
@@ -281,7 +292,7 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 			delete(n.peers, name)
 			delete(n.auditedStatus, name)
 			delete(n.stats, name)
-			delete(n.accounts.counts, name)
+			n.counts.Forget(name)
 		}
 	}
 }

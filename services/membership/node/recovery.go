@@ -71,7 +71,7 @@ func (n *Node) ownCopies() copyReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	own := n.recovery.own
-	own.EmptyStart = n.emptyStartReportLocked()
+	n.addDoubtsLocked(&own)
 	return own
 }
 
@@ -113,6 +113,7 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
 	n.recovery.waits.followServer(n.cfg.Conn.ConnectedServerId())
+	n.followStarts(ctx)
 	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
@@ -154,10 +155,7 @@ func (n *Node) setOwnCopies(r copyReport) {
 	defer n.mu.Unlock()
 	n.recovery.own = r
 	if len(r.Copies) > 0 {
-		select {
-		case n.reportDue <- struct{}{}:
-		default:
-		}
+		wake(n.reportDue)
 	}
 }
 
@@ -211,7 +209,8 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 			replica = &liveReplica{isFailed: true}
 		}
 		c, known := describeCopy(n.noticeLocked(name), replica, n.cfg.Now())
-		if c.State == copyGood && slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) { // it has fewer messages
+		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.doubts.doubted, name)
+		if c.State == copyGood && hasFewerMessages {
 			c.State = copyDoubted
 		}
 		c.WaitsForSeq = n.storeReport.Stalled[name]
@@ -291,9 +290,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		plan := planRecovery(name, all)
 		if isOfAccount {
 			plan = planAccountRecovery(name, all)
-			if r.waits.observe(name, own, notice, leader != "", now) {
-				n.cfg.Log.Warn("a replica has started without a leader, so the server restarts once it has caught up", "stream", name)
-			}
+			r.waits.observe(name, own, notice, leader != "")
 		}
 		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
 			plan = recoveryPlan{waits: !all.hasLeader()}
@@ -330,8 +327,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		}
 	}
 	r.steps = steps
-	n.planRestartAfterWaitLocked()
-	orders.EmptyStart = n.planEmptyStartLocked()
+	n.warnOfStuckStartLocked()
+	orders.Doubts = n.planDoubtsLocked()
 	for name, order := range n.accountOrdersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)

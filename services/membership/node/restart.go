@@ -15,9 +15,10 @@ import (
 const (
 	// restartForDamageText needs the permit of both other nodes.
 	restartForDamageText = "its nats-server must restart to set damaged files aside"
-	// restartAfterWaitText needs that permit too. Nothing is damaged in this case: see account_waits.go.
-	restartAfterWaitText = "its nats-server must restart to finish the start of a replica"
-	// restartAfterEmptyStartText needs it as well: see package emptystart.
+	// restartForDoubtsText needs that permit too: see package doubt. Its code is the released one of restartAfterEmptyStartText.
+	restartForDoubtsText = "its nats-server must restart to copy streams again"
+	// Earlier releases ask for the permit with these texts.
+	restartAfterWaitText       = "its nats-server must restart to finish the start of a replica"
 	restartAfterEmptyStartText = "its nats-server must restart to copy its interest streams again"
 	// restartToRecoverText needs no permit, because it may be that no node can serve until the restart has happened.
 	restartToRecoverText = "its nats-server must restart to recover a stream"
@@ -47,22 +48,25 @@ type restartReason struct {
 type restartNeed struct {
 	restartReason
 	needsPermit bool
-	endsWait    bool // it is for a replica that has started without a leader
 	overridden  bool // the operator allows the restart even if a node is silent
 }
 
 // text returns the fault with which a node requests this restart.
 func (need restartNeed) text() string {
 	switch {
-	case need.stream == storecheck.InterestStreams:
-		return restartAfterEmptyStartText
-	case need.endsWait:
-		return restartAfterWaitText
+	case need.stream == storecheck.StreamsInDoubt:
+		return restartForDoubtsText
 	case need.needsPermit:
 		return restartForDamageText
 	default:
 		return restartToRecoverText
 	}
+}
+
+// isRestartReason reports whether a server that stops for this reason does so only to carry out an order.
+func isRestartReason(reason string) bool {
+	isSuffix := func(text string) bool { return strings.HasSuffix(reason, text) }
+	return slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartForDoubtsText}, isSuffix)
 }
 
 // isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes.
@@ -88,7 +92,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		return restartRequest(restartToRecoverText)
 	}
 	n.recoveryRequestedAt = time.Time{}
-	for _, text := range []string{restartForDamageText, restartAfterWaitText, restartAfterEmptyStartText} {
+	for _, text := range []string{restartForDamageText, restartForDoubtsText} {
 		if len(n.restartNeeds(text)) == 0 {
 			continue
 		}

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os/exec"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -33,7 +32,8 @@ const (
 	// stopped. If they take longer, the other nodes must wait for the leases to expire.
 	releaseTimeout = 2 * time.Second
 
-	frozenText = "its nats-server was stopped: it was frozen"
+	frozenText          = "its nats-server was stopped: it was frozen"
+	enableJetStreamText = "its nats-server restarts: " + jetStreamDisabledText
 )
 
 // supervisor stops the local nats-server while it is harming the cluster, and starts it whenever it is down. This
@@ -81,7 +81,7 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 	switch {
 	case len(s.cfg.ServerCommand) == 0:
 	case !health.unreachableSince.IsZero():
-		if strings.HasSuffix(s.stopReason, restartToRecoverText) { // a stream is unavailable until the server is back
+		if s.isStoppedToRestart(now.Sub(health.unreachableSince)) {
 			request("start", checkInterval/2)
 		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
@@ -92,7 +92,7 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
 		// Restart without the peers' consent: if all disks were full, none can give it. This server runs no
 		// streams, so the restart harms nothing, and nothing else enables JetStream again.
-		s.stopReason = "its nats-server restarts: " + jetStreamDisabledText
+		s.stopReason = enableJetStreamText
 		request("stop", stopRetryInterval)
 	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():
 		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
@@ -112,6 +112,14 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
+}
+
+// isStoppedToRestart reports whether this node has stopped its server only to start it again, and not for a fault of the disk or
+// the clock that takes time to pass. Until the server is back, its streams with one replica are away, and a second failure costs
+// the quorum. A start that does not help is repeated at the usual pace.
+func (s *supervisor) isStoppedToRestart(downtime time.Duration) bool {
+	isRestart := isRestartReason(s.stopReason) || s.stopReason == frozenText || s.stopReason == enableJetStreamText
+	return isRestart && downtime < stopRetryInterval
 }
 
 // enoughFreeBytes is the free space that suffices for a restart on a disk of any size.

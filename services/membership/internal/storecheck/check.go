@@ -53,7 +53,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	if err != nil {
 		return nil, err
 	}
-	errs := []error{s.replaceNewReplicas(orders.EmptyStart, notices)}
+	errs := []error{s.replaceDoubtedReplicas(orders.Doubts, notices), s.rememberSkips(orders.Doubts)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)

@@ -22,7 +22,7 @@ const orderTimeout = 12 * time.Second
 // waits for the order with which that check also replaces the Raft log. The nodes give it only if they can do without
 // this replica.
 func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
-	if name == InterestStreams {
+	if meansStreamsInDoubt(name) {
 		return s.requestReplacement(ctx)
 	}
 	var marked DamageNotice
@@ -82,6 +82,9 @@ func (s *Store) Override(ctx context.Context, name string) error {
 // Clear removes the notice of a replica and its quarantined files. It fails while the server uses
 // damaged files, and does nothing if there is no notice.
 func (s *Store) Clear(ctx context.Context, name string) error {
+	if meansStreamsInDoubt(name) {
+		return s.clearSkips(ctx)
+	}
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		if n.State == StateInUse && r != nil {
 			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)

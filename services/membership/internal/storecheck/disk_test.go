@@ -19,7 +19,7 @@ func TestNothingIsRepairedAfterAnExchange(t *testing.T) {
 		t.Errorf("the watcher has judged the files: %+v", r)
 	}
 	f.open().Watch(t.Context(), func() bool { return true })
-	if r, _, err := ReadReport(f.open().report); r.Exchange == nil || r.EmptyStart != nil {
+	if r, _, err := ReadReport(f.open().report); r.Exchange == nil || r.Doubts != nil {
 		t.Errorf("the report is %+v (%v), want only the exchange", r, err)
 	}
 	f.must(records.Accept())

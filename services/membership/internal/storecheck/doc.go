@@ -31,5 +31,5 @@
 // has no samples, and a finding counts as damage only if it is certain. A check before the start reads a bounded amount. With
 // fewer than three replicas no file is moved. What a crash has left is mended at every level, and notices begin at level 10.
 //
-// The files empty_*.go look after the interest streams of a store that has begun empty: see [EmptyStart].
+// The files doubt*.go replace replicas whose files are intact, but which may lack messages: see [Doubts].
 package storecheck

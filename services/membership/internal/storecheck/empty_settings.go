@@ -26,15 +26,15 @@ func (s *Store) keepInterestSettings() error {
 	if exists(s.root) || !exists(former) {
 		return nil
 	}
-	var before EmptyStart
-	_ = readJSON(emptyStartPath(former), &before) // an earlier release has written none
+	var before Doubts
+	_ = readJSON(doubtsPath(former), &before) // an earlier release has written none
 	if before.KeptSettings && s.now().Sub(before.At) < repeatedRefillTime {
 		return nil
 	}
 	if err := os.Mkdir(s.root, 0o700); err != nil {
 		return err
 	}
-	e := &EmptyStart{At: s.now().UTC(), KeptSettings: true}
+	e := &Doubts{At: s.now().UTC(), KeptSettings: true}
 	accounts, _ := listDir(former) // what cannot be read is treated as on a new disk
 	for _, account := range accounts {
 		names, _ := listDir(filepath.Join(former, account, "streams"))
@@ -52,7 +52,7 @@ func (s *Store) keepInterestSettings() error {
 			e.Prepared = append(e.Prepared, id)
 		}
 	}
-	return s.saveEmptyStart(e)
+	return s.saveDoubts(e)
 }
 
 func isReplicatedInterestStream(streamDir string) bool {

@@ -87,7 +87,7 @@ type Report struct {
 	// started, with the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`
 
-	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
+	Doubts *Doubts `json:"empty_start,omitempty"`
 
 	// Exchange is set from an exchange of the store under the running server until an operator accepts it. Meanwhile the server
 	// stays stopped, and no replica may be repaired.

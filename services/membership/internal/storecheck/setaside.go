@@ -83,7 +83,7 @@ func (s *Store) freeDir(stream string, paths []movedPath) (string, error) {
 func (s *Store) asideDir(stream, name string) string { return filepath.Join(s.noticeDir(stream), name) }
 
 func (s *Store) originalsDir(stream string, found time.Time) string {
-	return filepath.Join(s.asideDir(stream, originalDir), found.Format("20060102T150405Z"))
+	return filepath.Join(s.asideDir(stream, originalDir), found.Format(dirTimeLayout))
 }
 
 // moveAside moves paths of a replica into a directory of its notice. What is in that directory stays: a path whose

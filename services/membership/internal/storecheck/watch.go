@@ -94,7 +94,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
 	publish := func(r Report) {
-		r.EmptyStart = s.readEmptyStart()
+		r.Doubts = s.readDoubts()
 		r = s.withDiskRefusal(r)
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
@@ -131,7 +131,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 func (s *Store) statInputs() (inputs [4]fileInfo) {
 	inputs[0], _ = stat(OrdersPath(s.report))
 	inputs[1], _ = stat(s.noticeDir(""))
-	inputs[2], _ = stat(emptyStartPath(s.root))
+	inputs[2], _ = stat(doubtsPath(s.root))
 	inputs[3], _ = stat(s.metaGroupFile())
 	return inputs
 }
@@ -167,7 +167,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		return newReport(notices, err)
 	}
 	orders := w.readOrders()
-	finishErr := w.finishEmptyStart(orders.EmptyStart)
+	doubtsErr := errors.Join(w.finishRepair(orders.Doubts), w.rememberSkips(orders.Doubts))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
@@ -176,7 +176,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			w.setNotice(notices, w.followGroup(n, w.replicas[name]))
 		}
 	}
-	errs := append(w.followOrders(orders, notices), finishErr)
+	errs := append(w.followOrders(orders, notices), doubtsErr)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskRefusal() == nil && w.findReplicas() == nil {
 		var again []*replica

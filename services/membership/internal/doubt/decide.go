@@ -1,4 +1,4 @@
-package emptystart
+package doubt
 
 import (
 	"fmt"
@@ -13,6 +13,10 @@ const (
 	verdictTimeout = time.Minute
 	// maxWait is how long the gate waits while the other nodes serve, whatever programs do to their streams.
 	maxWait = 5 * time.Minute
+	// peerTimeout is how long the gate waits for a short replica while another node is away. That node may have to be replaced.
+	peerTimeout = 30 * time.Second
+	// MaxRestartsPerDay limits the repairs of short replicas. A restart is an absence, and so can leave another replica short.
+	MaxRestartsPerDay = 3
 
 	statusCommand    = "unibusctl cluster status"
 	deepCheckCommand = "unibusctl cluster check --deep"
@@ -20,24 +24,27 @@ const (
 
 // Facts is what a node knows when it decides.
 type Facts struct {
-	Node     string
-	IsListed bool
-	Verdicts map[Verdict]int // the number of suspects that have each, apart from Whole
-	Waited   time.Duration   // for how long both other nodes have served, during this run of the server
-	Compared time.Duration   // the part of that time for which the suspects have been listed
+	Node         string
+	IsEmptyStart bool
+	IsListed     bool
+	Verdicts     map[Verdict]int // the number of suspects that have each, apart from Whole
+	Waited       time.Duration   // for how long both other nodes have served, during this repair and this run of the server
+	Compared     time.Duration   // the part of that time for which the suspects have been listed
 
 	PeersServe   bool
-	HasEmptyPeer bool // another node has doubts of its own, or has begun empty since this one did
-	HasOlderPeer bool // another node does not say whether it has
+	PeersAway    time.Duration // for how long they have not
+	HasEmptyPeer bool          // another node has doubts from an empty start, or has begun empty during that of this one
+	HasOlderPeer bool          // another node does not say whether it has
 
 	IsRequested         bool // an operator wants the replacement, and restarts the server
-	HasRestarted        bool
+	HasRestarted        bool // for this empty start
+	RestartsInLastDay   int
 	CanRestart          bool
 	HasOnlyCopyInMemory bool
 	HasSpace            bool // for a second copy of the replicas
 }
 
-// Status is what a node says about its empty start. It names no stream, because /healthz is public.
+// Status is what a node says about its replicas in doubt. It names no stream, because /healthz is public.
 type Status struct {
 	What  string `json:"what"`
 	Next  string `json:"next"`
@@ -48,40 +55,42 @@ type Status struct {
 
 // Decision is what a node does next.
 type Decision struct {
-	Status   *Status // nil if the empty start is over
+	Status   *Status // nil if no replica is in doubt
 	Replaces bool    // the next start of the server replaces the replicas with the verdict Replace
 	Restarts bool    // the node asks for the permit to restart its server
 }
 
+// RefillCommand returns the command that makes a node replace its replicas in doubt, and ends its warnings about consumers.
+func RefillCommand(node string) string { return refillCommand(node, storecheck.StreamsInDoubt) }
+
+func refillCommand(node, streams string) string {
+	return bus.Command("unibusctl cluster refill %s --stream %s", node, streams)
+}
+
 // Decide returns what a node does. It does no I/O.
 func Decide(f Facts) Decision {
-	suspects := 0
-	for _, count := range f.Verdicts {
-		suspects += count
-	}
 	status := func(why, next string, waits bool) *Status {
-		what := fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages; %s", suspects, why)
-		if suspects == 0 {
-			what = "it began with an empty store; " + why
-		}
-		return &Status{What: what, Next: next, Waits: waits, IsWarning: suspects > 0}
+		return &Status{What: f.cause() + "; " + why, Next: next, Waits: waits, IsWarning: f.suspects() > 0}
 	}
 	wait := func(why string) *Status { return status(why, statusCommand, f.Waited < maxWait) }
-	refill := bus.Command("unibusctl cluster refill %s --stream %s", f.Node, storecheck.InterestStreams)
+	refill := RefillCommand(f.Node)
+	if f.IsEmptyStart {
+		refill = refillCommand(f.Node, storecheck.InterestStreams)
+	}
 	isReplaceable := f.Verdicts[Replace] > 0
 	mayGetVerdicts := f.Verdicts[Undecided]+f.Verdicts[Disputed] > 0 && f.Compared < verdictTimeout
 	switch {
 	case !f.IsListed:
 		return Decision{Status: wait("its server makes the streams and consumers")}
-	case suspects == 0:
+	case f.suspects() == 0:
 		return Decision{}
 	case !f.PeersServe:
-		return Decision{Status: wait("it waits until both other nodes serve")}
+		return Decision{Status: status("it waits until both other nodes serve", statusCommand, f.IsEmptyStart || f.PeersAway < peerTimeout)}
 	case mayGetVerdicts:
 		return Decision{Status: wait("it compares them")}
 	case isReplaceable && f.IsRequested:
 		return Decision{Status: status("the next start of its server copies them again", refill, true), Replaces: true}
-	case f.HasEmptyPeer && f.Verdicts[Replace]+f.Verdicts[Disputed] > 0:
+	case f.IsEmptyStart && f.HasEmptyPeer && f.Verdicts[Replace]+f.Verdicts[Disputed] > 0:
 		// No program can cause this, and a restart of the third node would leave only short replicas to lead.
 		return Decision{Status: status("another node began empty too", refill, true)}
 	case isReplaceable && f.obstacle() != "":
@@ -92,11 +101,34 @@ func Decide(f Facts) Decision {
 		return Decision{Status: wait("it copies them")}
 	case f.Verdicts[Undecided] > 0:
 		return Decision{Status: status("their replicas cannot be compared yet", deepCheckCommand, f.Waited < maxWait)}
-	case f.Verdicts[Disputed] > 0:
+	case f.Verdicts[Disputed] > 0 && f.IsEmptyStart:
 		return Decision{Status: status("the replicas of the other nodes may lack some too", deepCheckCommand, false)}
+	case f.Verdicts[Disputed] > 0:
+		return Decision{Status: status("the replicas of the other nodes may lack some too", refill, false)}
+	case f.Verdicts[Rewinds] > 0:
+		return Decision{Status: status("a new copy would make a consumer with one replica repeat its messages", refill, false)}
 	}
 	const why = "they are in memory or have two replicas, so this lasts until their older messages are consumed"
 	return Decision{Status: status(why, deepCheckCommand, false)}
+}
+
+func (f Facts) suspects() (sum int) {
+	for _, count := range f.Verdicts {
+		sum += count
+	}
+	return sum
+}
+
+func (f Facts) cause() string {
+	switch {
+	case f.IsEmptyStart && f.suspects() == 0:
+		return "it began with an empty store"
+	case f.IsEmptyStart:
+		return fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages", f.suspects())
+	case f.suspects() == 0:
+		return "it has set short replicas aside"
+	}
+	return fmt.Sprintf("%d of its replicas may lack messages", f.suspects())
 }
 
 // obstacle returns why the server must not restart by itself, or "".
@@ -104,6 +136,8 @@ func (f Facts) obstacle() string {
 	switch {
 	case f.HasRestarted:
 		return "its server has already restarted for that"
+	case f.RestartsInLastDay >= MaxRestartsPerDay:
+		return fmt.Sprintf("its server has already restarted for that %d times in a day", f.RestartsInLastDay)
 	case f.HasOlderPeer:
 		return "another node runs an earlier release"
 	case f.HasOnlyCopyInMemory:

@@ -1,4 +1,4 @@
-package emptystart
+package doubt
 
 import (
 	"maps"
@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"unibus.internal/services/membership/internal/storecheck"
 )
 
 // A catch-up is not over while the server makes what it has collected, and constant changes do not hide its end.
@@ -31,18 +33,20 @@ func TestTrackerListsOnce(t *testing.T) {
 	began := time.Unix(1000, 0)
 	now := began
 	old, young := Stream{Created: began.Add(-time.Second)}, Stream{Created: began.Add(time.Second)}
+	limits := old
+	old.Config.Retention, young.Config.Retention = "interest", "interest"
 	var tracker Tracker
 	read := func(streams map[string]Stream, isComplete bool, want string) {
 		t.Helper()
 		now = now.Add(6 * time.Second)
-		tracker.update(streams, isComplete, began, now)
+		tracker.update(streams, isComplete, storecheck.Doubts{At: began}, now)
 		if got := strings.Join(slices.Sorted(maps.Keys(tracker.Suspects)), " "); got != want {
 			t.Fatalf("suspects %q, want %q", got, want)
 		}
 	}
 	read(map[string]Stream{"a": old}, false, "a")
 	old.State.LastSeq = 5
-	read(map[string]Stream{"a": old, "b": old, "c": old, "young": young}, true, "a b c")
+	read(map[string]Stream{"a": old, "b": old, "c": old, "young": young, "limits": limits}, true, "a b c")
 	for range 3 {
 		read(nil, false, "a b c")
 	}
@@ -52,5 +56,23 @@ func TestTrackerListsOnce(t *testing.T) {
 	read(later, true, "a")
 	if got := tracker.Suspects["a"].LastDoubted; got != 5 {
 		t.Errorf("messages up to %d are in doubt, want 5", got)
+	}
+}
+
+// A short replica stays in doubt across a restart of its server. One that was replaced is a prepared copy.
+func TestShortReplicaOutlastsARestart(t *testing.T) {
+	streams := map[string]Stream{}
+	var tracker Tracker
+	for _, name := range []string{"kept", "replaced"} {
+		s := Stream{Name: name}
+		s.Config.Replicas, s.Config.Storage = 3, "file"
+		streams[name] = s
+		tracker.MarkShort(s, SeqRange{1, 8}, start)
+	}
+	tracker.Restart()
+	tracker.Relist([]string{"replaced"})
+	tracker.update(streams, true, storecheck.Doubts{IsFinished: true, Prepared: []string{"replaced"}}, start)
+	if kept, replaced := tracker.Suspects["kept"], tracker.Suspects["replaced"]; kept.LastDoubted != 8 || kept.IsPrepared || !replaced.IsPrepared {
+		t.Errorf("%+v", tracker.Suspects)
 	}
 }

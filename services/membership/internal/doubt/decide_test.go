@@ -1,4 +1,4 @@
-package emptystart
+package doubt
 
 import (
 	"strings"
@@ -10,6 +10,9 @@ import (
 func TestDecide(t *testing.T) {
 	only := func(v Verdict, waited time.Duration) func(*Facts) {
 		return func(f *Facts) { f.Verdicts, f.Waited, f.Compared = map[Verdict]int{v: 1}, waited, waited }
+	}
+	short := func(change func(*Facts)) func(*Facts) {
+		return func(f *Facts) { f.IsEmptyStart = false; change(f) }
 	}
 	for name, c := range map[string]struct {
 		change func(*Facts)
@@ -38,8 +41,18 @@ func TestDecide(t *testing.T) {
 		"undecided for ever":    {only(Undecided, 5*time.Minute), "warns"},
 		"disputed for ever":     {only(Disputed, 5*time.Minute), "warns"},
 		"irreplaceable":         {only(Irreplaceable, 0), "warns"},
+
+		"short":                            {short(func(*Facts) {}), "replaces restarts waits warns"},
+		"short, the last restart of a day": {short(func(f *Facts) { f.RestartsInLastDay = 2 }), "replaces restarts waits warns"},
+		"short, one too many":              {short(func(f *Facts) { f.RestartsInLastDay = 3 }), "warns refill"},
+		"short, requested":                 {short(func(f *Facts) { f.RestartsInLastDay, f.IsRequested = 3, true }), "replaces waits warns refill"},
+		"short, a memory stream":           {short(func(f *Facts) { f.HasOnlyCopyInMemory = true }), "warns refill"},
+		"short, a peer restarts":           {short(func(f *Facts) { f.PeersServe = false }), "waits warns"},
+		"short, a peer is gone":            {short(func(f *Facts) { f.PeersServe, f.PeersAway = false, time.Minute }), "warns"},
+		"short, disputed":                  {short(only(Disputed, time.Minute)), "warns refill"},
+		"short, a lone consumer":           {short(only(Rewinds, 0)), "warns refill"},
 	} {
-		f := Facts{Node: "n3", IsListed: true, Verdicts: map[Verdict]int{Replace: 2}, PeersServe: true, CanRestart: true, HasSpace: true}
+		f := Facts{Node: "n3", IsEmptyStart: true, IsListed: true, Verdicts: map[Verdict]int{Replace: 2}, PeersServe: true, CanRestart: true, HasSpace: true}
 		c.change(&f)
 		d := Decide(f)
 		var got []string
@@ -54,6 +67,7 @@ func TestDecide(t *testing.T) {
 			add(s.Waits, "waits")
 			add(s.IsWarning, "warns")
 			add(s.Next == "unibusctl cluster refill n3 --stream _interest_", "command")
+			add(s.Next == "unibusctl cluster refill n3 --stream _in_doubt_", "refill")
 		}
 		if strings.Join(got, " ") != c.want || (d.Status == nil) != (c.want == "") {
 			t.Errorf("%s: %v (%+v), want %q", name, got, d.Status, c.want)

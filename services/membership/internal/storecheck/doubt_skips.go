@@ -1,0 +1,68 @@
+package storecheck
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// This file remembers which consumers a short replica has led, so that the warning outlasts a restart of the node.
+
+// MaxSkips is how many consumers a store remembers. The log of the membership service has all.
+const MaxSkips = 50
+
+// Skip says that a consumer has passed messages while a replica that lacked some of them led it.
+type Skip struct {
+	Stream   string    `json:"stream"` // its ID
+	Consumer string    `json:"consumer"`
+	First    uint64    `json:"first"`
+	Last     uint64    `json:"last"`
+	Found    time.Time `json:"found"`
+}
+
+// AddSkip returns skips with a new one, or with a wider range for its consumer. It does not modify skips.
+func AddSkip(skips []Skip, skip Skip) []Skip {
+	skips = slices.Clone(skips)
+	i := slices.IndexFunc(skips, func(s Skip) bool { return s.Stream == skip.Stream && s.Consumer == skip.Consumer })
+	switch {
+	case i < 0 && len(skips) < MaxSkips:
+		skips = append(skips, skip)
+	case i >= 0 && (skip.First < skips[i].First || skip.Last > skips[i].Last):
+		skip.First = min(skip.First, skips[i].First)
+		skip.Last = max(skip.Last, skips[i].Last)
+		skips[i] = skip
+	}
+	return skips
+}
+
+// SkipsWith returns the remembered skips together with those of others that no operator has cleared.
+func (d *Doubts) SkipsWith(others []Skip) []Skip {
+	skips := d.Skips
+	for _, skip := range others {
+		if skip.Found.After(d.SkipsClearedAt) {
+			skips = AddSkip(skips, skip)
+		}
+	}
+	return skips
+}
+
+func (s *Store) rememberSkips(order *DoubtOrder) error {
+	if order == nil {
+		return nil
+	}
+	d := s.readDoubts().OrNone()
+	skips := d.SkipsWith(order.Skips)
+	if slices.Equal(skips, d.Skips) {
+		return nil
+	}
+	d.Skips = skips
+	return s.saveDoubts(&d)
+}
+
+// clearSkips is Clear for StreamsInDoubt.
+func (s *Store) clearSkips(ctx context.Context) error {
+	return s.updateDoubts(ctx, func(d *Doubts) {
+		d.Skips = nil
+		d.SkipsClearedAt = s.now().UTC()
+	})
+}

@@ -1,0 +1,82 @@
+package storecheck
+
+import (
+	"cmp"
+	"errors"
+	"path/filepath"
+	"time"
+)
+
+// This file remembers that the server has begun with an empty store, and what has been done about the replicas that are in doubt
+// for that or any other reason.
+
+// Doubts is what a store remembers about its replicas that may lack messages. Its file and JSON have the name of the first cause
+// that was known, the empty start.
+type Doubts struct {
+	At         time.Time `json:"at,omitzero"`        // when the store was last empty; zero until the server has made it, or if unknown
+	IsFinished bool      `json:"finished,omitempty"` // no doubt is left from that start
+
+	// Prepared has the streams whose replica has had its settings and consumers from its first message on, or is otherwise known to
+	// be whole. It is emptied when the nodes have compared them.
+	Prepared     []string `json:"prepared,omitempty"`
+	KeptSettings bool     `json:"kept_settings,omitempty"` // see keepInterestSettings
+
+	Replacements int               `json:"replacements,omitempty"` // how many orders have been carried out
+	ReplacedAt   []time.Time       `json:"replaced_at,omitempty"`  // when, in the day before the newest of them
+	Replacing    map[string]string `json:"replacing,omitempty"`    // the order that a check was carrying out when it was interrupted
+	RequestedAt  time.Time         `json:"requested_at,omitzero"`  // when an operator last asked for a replacement
+	SetAsideAt   time.Time         `json:"set_aside_at,omitzero"`  // names the directory of short replicas, until they are whole
+
+	Skips          []Skip    `json:"skips,omitempty"`
+	SkipsClearedAt time.Time `json:"skips_cleared_at,omitzero"`
+}
+
+// IsEmptyStart reports whether replicas may still lack messages because the store has begun empty. d may be nil.
+func (d *Doubts) IsEmptyStart() bool { return d != nil && !d.IsFinished }
+
+// IsRepairing reports whether the store waits for an order that ends a repair. d may be nil.
+func (d *Doubts) IsRepairing() bool { return d.IsEmptyStart() || (d != nil && !d.SetAsideAt.IsZero()) }
+
+// OrNone returns a copy of d, or for nil the Doubts of a store that has none.
+func (d *Doubts) OrNone() Doubts {
+	if d == nil {
+		return Doubts{IsFinished: true}
+	}
+	return *d
+}
+
+func doubtsPath(root string) string { return filepath.Join(root, stateDirName, "empty-start.json") }
+
+func (s *Store) metaGroupFile() string { return filepath.Join(s.raftRoot(), MetaGroup, "meta.inf") }
+
+// readDoubts returns nil for a store that an earlier release has begun. A file that cannot be read counts as a new start.
+func (s *Store) readDoubts() *Doubts {
+	var d Doubts
+	if readJSON(doubtsPath(s.root), &d) == nil {
+		return &d
+	}
+	wasChecked := exists(s.ledgerDir()) || exists(s.accountLedgerDir())
+	if wasChecked && !exists(doubtsPath(s.root)) {
+		return nil
+	}
+	return &Doubts{}
+}
+
+func (s *Store) saveDoubts(d *Doubts) error {
+	if err := s.mkdir(s.stateDir); err != nil {
+		return err
+	}
+	return errors.Join(writeJSON(doubtsPath(s.root), d, 0o600, true), syncDir(s.stateDir))
+}
+
+// noteEmptyStart records that the store is new. It must come before the first ledger is written.
+func (s *Store) noteEmptyStart() error {
+	d := s.readDoubts()
+	if !d.IsEmptyStart() || !d.At.IsZero() {
+		return nil
+	}
+	var meta raftGroupMeta
+	_ = readJSON(s.metaGroupFile(), &meta) // the server may not have made it yet
+	d.At = cmp.Or(meta.Created, s.now()).UTC()
+	return s.saveDoubts(d)
+}

@@ -1,0 +1,174 @@
+package storecheck
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+// newInterestFixture returns a new store with an interest stream, and the order that replaces its replica.
+func newInterestFixture(t *testing.T) (*fixture, *DoubtOrder) {
+	f := newAccountFixture(t, `,"retention":"interest"`)
+	f.write(f.stream("meta.sum"), []byte(settingsChecksum(testStream, f.read(f.stream("meta.inf")))))
+	f.write(f.stream("obs/all/meta.inf"), []byte("{}"))
+	f.write(f.stream("obs/all/meta.sum"), []byte(settingsChecksum(testStream+"/all", []byte("{}"))))
+	f.check()
+	return f, &DoubtOrder{At: f.now, Given: f.now, Replace: map[string]string{f.id(): testGroup}}
+}
+
+func (f *fixture) orderRepair(order *DoubtOrder) {
+	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Doubts: order}))
+}
+
+func (f *fixture) skipped(name string) string {
+	return filepath.Join(f.open().doubtedDir(f.open().readDoubts()), "1", idPath(f.id()), name)
+}
+
+// A store that an earlier release has checked is no empty start, or an upgrade would restart every node twice.
+func TestOnlyANewStoreIsAnEmptyStart(t *testing.T) {
+	f, _ := newInterestFixture(t)
+	began := f.now
+	f.watch(newWatcher(f.open()))
+	if e := f.open().readDoubts(); !e.IsEmptyStart() || !e.At.Equal(began) {
+		t.Errorf("a new store: %+v", e)
+	}
+	f.remove(doubtsPath(f.open().root))
+	f.check()
+	if e := f.open().readDoubts(); e != nil {
+		t.Errorf("an upgraded store: %+v", e)
+	}
+}
+
+// The order sets messages and log aside once, also after an interruption. Only the order that says so deletes them.
+func TestNewReplicaIsSetAside(t *testing.T) {
+	for _, isInterrupted := range []bool{false, true} {
+		f, order := newInterestFixture(t)
+		if isInterrupted {
+			f.must(f.open().saveDoubts(&Doubts{At: f.now, Replacements: 1, Replacing: order.Replace}))
+			f.must(os.MkdirAll(f.skipped(""), 0o700))
+			f.must(os.Rename(f.stream("msgs"), f.skipped("msgs")))
+		} else {
+			f.orderRepair(order)
+		}
+		if n := f.check(); n.State != "" || !slices.Contains(f.open().readDoubts().Prepared, f.id()) {
+			t.Errorf("notice %+v, start %+v", n, f.open().readDoubts())
+		}
+		for path, want := range map[string]bool{
+			f.stream("msgs"): false, f.raft("snapshots"): false, f.raft("msgs"): false, f.skipped("msgs/1.blk"): true,
+			f.stream("meta.inf"): true, f.stream("obs/all/meta.inf"): true, f.raft("tav.idx"): true,
+		} {
+			if exists(path) != want {
+				t.Errorf("%s exists: %v", path, !want)
+			}
+		}
+		f.block(1, 1, 10)
+		if f.check(); !exists(f.stream("msgs/1.blk")) {
+			t.Error("the order was carried out twice")
+		}
+		dropsFiles, kept := !isInterrupted, f.skipped("msgs")
+		f.orderRepair(&DoubtOrder{At: order.At, Replacements: 1, Finish: true, DropsFiles: dropsFiles})
+		f.watch(newWatcher(f.open()))
+		if f.open().readDoubts().IsEmptyStart() || exists(kept) == dropsFiles {
+			t.Errorf("after the end: %+v, files: %v", f.open().readDoubts(), exists(kept))
+		}
+	}
+}
+
+// An order moves nothing once the facts behind it may have changed.
+func TestOutdatedOrderLeavesNewReplica(t *testing.T) {
+	for name, change := range map[string]func(*fixture, *DoubtOrder){
+		"a long outage": func(f *fixture, _ *DoubtOrder) { f.now = f.now.Add(3 * time.Minute) },
+		"another disk":  func(_ *fixture, o *DoubtOrder) { o.At = o.At.Add(-time.Second) },
+		"a new stream":  func(f *fixture, o *DoubtOrder) { o.Replace[f.id()] = "S-R3F-earlier" },
+		"one replica": func(f *fixture, _ *DoubtOrder) {
+			f.write(f.stream("meta.inf"), []byte(`{"num_replicas":1,"retention":"interest"}`))
+		},
+		"the chosen copy": func(f *fixture, _ *DoubtOrder) {
+			f.must(f.open().saveNotice(DamageNotice{Stream: f.id(), State: StateRestored, Chosen: true}))
+		},
+	} {
+		f, order := newInterestFixture(t)
+		change(f, order)
+		f.orderRepair(order)
+		if f.check(); !exists(f.stream("msgs/1.blk")) || len(f.open().readDoubts().Prepared) > 0 {
+			t.Errorf("%s: the replica was replaced", name)
+		}
+	}
+}
+
+// A refill keeps the settings of an interest stream with those of all its consumers, or nothing.
+func TestRefillKeepsInterestSettings(t *testing.T) {
+	refill := func(f *fixture) {
+		f.must(os.Rename(f.open().root, filepath.Join(f.dir, "damaged")))
+		f.check()
+		f.must(os.RemoveAll(filepath.Join(f.dir, "damaged")))
+	}
+	for name, c := range map[string]struct {
+		before func(*fixture)
+		isKept bool
+	}{
+		"intact":             {func(*fixture) {}, true},
+		"a damaged consumer": {func(f *fixture) { f.edit(f.stream("obs/all/meta.inf"), flipBit) }, false},
+		"a damaged stream":   {func(f *fixture) { f.edit(f.stream("meta.sum"), flipBit) }, false},
+		"again at once":      {refill, false},
+		"again later":        {func(f *fixture) { refill(f); f.now = f.now.Add(time.Hour) }, true},
+	} {
+		f, _ := newInterestFixture(t)
+		c.before(f)
+		refill(f)
+		e := f.open().readDoubts()
+		kept := []bool{exists(f.stream("meta.inf")), exists(f.stream("obs/all/meta.inf")), slices.Contains(e.Prepared, f.id())}
+		if slices.Contains(kept, !c.isKept) || exists(f.stream("msgs")) || !e.IsEmptyStart() {
+			t.Errorf("%s: kept %v, %+v", name, kept, e)
+		}
+	}
+}
+
+// A short replica of a room is replaced like that of an account, also in a store that an earlier release has begun. The store counts
+// the replacements of a day, and deletes the files when the nodes say so.
+func TestShortReplicaIsSetAside(t *testing.T) {
+	f := newFixture(t, `,"max_bytes":1000000`)
+	f.check()
+	f.remove(doubtsPath(f.open().root))
+	for i, after := range []time.Duration{0, time.Hour, 23*time.Hour + time.Minute} {
+		f.now = f.now.Add(after)
+		f.orderRepair(&DoubtOrder{Replacements: i, Given: f.now, Replace: map[string]string{f.id(): testGroup}})
+		f.check()
+		d := f.open().readDoubts()
+		kept := f.open().doubtedDir(d)
+		if exists(f.stream("msgs")) || !exists(f.stream("meta.inf")) || !d.IsRepairing() || d.IsEmptyStart() || !exists(kept) {
+			t.Fatalf("replacement %d: %+v", i+1, d)
+		}
+		if got, want := len(d.ReplacementsInLastDay(f.now)), min(i+1, 2); got != want {
+			t.Errorf("replacement %d: %d in the last day, want %d", i+1, got, want)
+		}
+		f.block(1, 1, 10)
+		f.orderRepair(&DoubtOrder{Replacements: i + 1, Finish: true, DropsFiles: true})
+		f.watch(newWatcher(f.open()))
+		if d = f.open().readDoubts(); d.IsRepairing() || len(d.Prepared) > 0 || exists(kept) {
+			t.Fatalf("after replacement %d: %+v", i+1, d)
+		}
+	}
+}
+
+// The store remembers the consumers that may have skipped messages until an operator clears them. An old order brings none back.
+func TestSkipsStayUntilTheyAreCleared(t *testing.T) {
+	f, _ := newInterestFixture(t)
+	skip := Skip{Stream: f.id(), Consumer: "all", First: 3, Last: 8, Found: f.now.UTC()}
+	want := func(when string, order *DoubtOrder, count int) {
+		t.Helper()
+		f.orderRepair(order)
+		f.watch(newWatcher(f.open()))
+		if skips := f.open().readDoubts().Skips; len(skips) != count {
+			t.Errorf("%s: %+v", when, skips)
+		}
+	}
+	want("ordered", &DoubtOrder{Skips: []Skip{skip}}, 1)
+	want("after a restart of the node", &DoubtOrder{}, 1)
+	f.must(f.open().Clear(t.Context(), StreamsInDoubt))
+	want("cleared", &DoubtOrder{Skips: []Skip{skip}}, 0)
+	skip.Found = f.now.Add(time.Second)
+	want("found again", &DoubtOrder{Skips: []Skip{skip}}, 1)
+}

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/internal/doubt"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+// This file tells operators about the replicas in doubt, and about the consumers that they have led.
+
+// doubtWarningsLocked returns the state of the repair, followed by the streams and consumers concerned.
+func (n *Node) doubtWarningsLocked() (warnings []bus.NodeFault) {
+	result := n.doubtsLocked()
+	if s := result.Status; s != nil && s.IsWarning {
+		warnings = append(warnings, bus.NodeFault{What: s.What, Next: s.Next})
+	}
+	return append(warnings, result.warnings...)
+}
+
+// shortWarningsLocked names the replicas whose counts have shown a loss.
+func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]doubt.Standing, status *doubt.Status) (warnings []bus.NodeFault) {
+	for _, id := range slices.Sorted(maps.Keys(run.Suspects)) {
+		s := run.Suspects[id]
+		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == id && d.Node == n.cfg.Node })
+		if !s.IsShort() || len(standings[id].Peers) == 0 || hasWarning {
+			continue
+		}
+		w := bus.NodeFault{What: "its replica of " + id + " differs from the others: " + standings[id].String(), Next: status.Next}
+		if s.Config.Replicas < stream.Replicas {
+			w = bus.NodeFault{What: "its replica of " + id + " differs from the other: " + standings[id].String(), Next: accountsHelpCommand}
+		}
+		warnings = append(warnings, w)
+	}
+	return limitWarnings(warnings)
+}
+
+func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFault) {
+	for _, s := range skips {
+		warnings = append(warnings, bus.NodeFault{
+			What: fmt.Sprintf("consumer %s of %s may have skipped messages from %d to %d, because a short replica led it",
+				s.Consumer, s.Stream, s.First, s.Last),
+			Next: "check its program's work; then, to end this warning: " + doubt.RefillCommand(node),
+		})
+	}
+	return warnings
+}
+
+// noteSkips remembers the consumers that a short replica has led past messages that it may lack.
+func (n *Node) noteSkips(run *doubtRun, now time.Time) {
+	isCleared := func(s storecheck.Skip) bool { return !s.Found.After(run.store.SkipsClearedAt) }
+	run.skips = slices.DeleteFunc(slices.Clone(run.skips), isCleared)
+	for _, s := range run.Suspects {
+		for _, skip := range run.leads.NewSkips(s, now) {
+			n.cfg.Log.Error("a consumer may have skipped messages, because a short replica led it",
+				"stream", skip.Stream, "consumer", skip.Consumer, "first", skip.First, "last", skip.Last)
+			run.skips = storecheck.AddSkip(run.skips, skip)
+		}
+	}
+}
+
+func (n *Node) logDoubts(was, is *doubt.Status) {
+	wasWarning := was != nil && was.IsWarning
+	switch {
+	case is == nil && wasWarning:
+		n.cfg.Log.Info("this node's replicas are whole")
+	case is != nil && is.IsWarning && (!wasWarning || *was != *is):
+		n.cfg.Log.Warn("this node's replicas may lack messages", "state", is.What, "next", is.Next)
+	}
+}
+
+// isRepairedByNodeLocked reports whether a difference is that of a short room whose node repairs it, and so needs no operator.
+func (n *Node) isRepairedByNodeLocked(d replica.Difference) bool {
+	if d.Node == n.cfg.Node {
+		return n.doubts.isRepairing() && slices.Contains(n.doubts.doubted, d.Stream)
+	}
+	report := n.recovery.peers[d.Node]
+	return report.IsRepairing && slices.Contains(report.Doubted, d.Stream)
+}

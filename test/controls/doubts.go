@@ -1,0 +1,92 @@
+package controls
+
+const doubtDir = "services/membership/internal/doubt"
+
+// doubtControls has the controls for short replicas, and for a node that begins with an empty store.
+var doubtControls = []Control{
+	{
+		"empty-start-restart-once", "a node restarts again and again for one empty start",
+		[]Edit{{doubtDir + "/decide.go", "case f.HasRestarted:", "case false:"}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"empty-start-memory", "the restart after an empty start destroys a memory stream",
+		[]Edit{{doubtDir + "/decide.go", "case f.HasOnlyCopyInMemory:", "case false:"}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"empty-start-peers-serve", "a node discards replicas while another is down",
+		[]Edit{{doubtDir + "/decide.go", "case !f.PeersServe:", "case false:"}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"empty-start-second-node", "two empty nodes copy from each other",
+		[]Edit{{doubtDir + "/decide.go", " && f.HasEmptyPeer && ", " && false && "}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"empty-start-deadline", "a program keeps the gate closed after an empty start",
+		[]Edit{{doubtDir + "/decide.go", "statusCommand, f.Waited < maxWait", "statusCommand, true"}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"empty-start-last-copy", "a replica is replaced from a leader that has fewer messages",
+		[]Edit{{doubtDir + "/judge.go", " || s.Peers[i].HasFewer >= Likely", ""}},
+		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
+	},
+	{
+		"empty-start-busy", "a busy replica counts as whole because its counts show nothing",
+		[]Edit{{doubtDir + "/judge.go", "isConsumed || isEqual", "isConsumed || isEqual || c.Own.isCurrent()"}},
+		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
+	},
+	{
+		"empty-start-old-order", "an order from before an outage discards replicas",
+		[]Edit{{storeCheck + "/doubt_repair.go", " && now.Sub(o.Given).Abs() < DoubtOrderTTL", ""}},
+		[]Test{{Dir: storeCheck, Name: "TestOutdatedOrderLeavesNewReplica"}},
+	},
+	{
+		"empty-start-settings", "a refill keeps damaged settings",
+		[]Edit{{storeCheck + "/empty_settings.go", "string(checksum) != settingsChecksum(hashKey, settings)", "false"}},
+		[]Test{{Dir: storeCheck, Name: "TestRefillKeepsInterestSettings"}},
+	},
+	{
+		"empty-start-gate", "the next node restarts while a new one may lack messages",
+		[]Edit{{ctlDir + "/rollout/gate_doubts.go", "case n.Doubts.Waits, isStrict:", "case isStrict:"}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestGateWaitsForAnEmptyStart"}},
+	},
+	{
+		"empty-start-loss", "consumers skip confirmed messages after a new disk",
+		[]Edit{{doubtDir + "/tracker.go", "if mayHaveSkipped || ", "if false && mayHaveSkipped || "}},
+		[]Test{{Dir: accountsDir, Name: "TestNewDiskLosesNoMessage", WantMessage: "has skipped the confirmed messages"}},
+	},
+	{
+		"empty-start-refill", "a refill makes short replicas first",
+		[]Edit{{storeCheck + "/empty_settings.go", "if exists(s.root) || !exists(former) {", "if true {"}},
+		[]Test{{Dir: accountsDir, Name: "TestRefillSkipsNoMessageOfInterestStreams", WantMessage: "more restarts"}},
+	},
+	{
+		"short-restarts-of-a-day", "a node restarts again and again while programs change their streams",
+		[]Edit{{doubtDir + "/decide.go", "case f.RestartsInLastDay >= MaxRestartsPerDay:", "case false:"}},
+		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
+	},
+	{
+		"short-peers-agree", "a short replica is replaced although the other two differ",
+		[]Edit{{doubtDir + "/judge.go", "return peersAgree && s.all(", "return s.all("}},
+		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
+	},
+	{
+		"short-later-witness", "a replica is found short because another was counted earlier",
+		[]Edit{{doubtDir + "/evidence.go", "return !r.To.Add(delay).After(later.From) && isEarlierInLog && r.LastSeq <= later.LastSeq", "return isEarlierInLog || true"}},
+		[]Test{{Dir: doubtDir, Name: "TestLacks"}},
+	},
+	{
+		"short-loss", "consumers skip confirmed messages after a change of settings that a node has missed",
+		[]Edit{{doubtDir + "/standing.go", "return hasTwoWitnesses || hasLastingWitness", "return false && (hasTwoWitnesses || hasLastingWitness)"}},
+		[]Test{{Dir: accountsDir, Name: "TestShortReplicasAreRepairedBehindTheGate", WantMessage: "of its replicas may lack messages"}},
+	},
+	{
+		"short-room", "a room's limit rises while a node goes on dropping messages by the former one",
+		[]Edit{{"bus/history/raise.go", "if got.Discard != jetstream.DiscardOld {", "if true {"}},
+		[]Test{{Dir: accountsDir, Name: "TestRoomKeepsItsLimitsWhileANodeIsAway", WantMessage: "the limit was raised"}},
+	},
+}
