@@ -64,10 +64,12 @@ func (h Health) DescribeIncomplete() string {
 	switch {
 	case own.Copying != nil:
 		return describeCopy(h.Node, *own.Copying)
-	case h.EmptyStart != nil && h.EmptyStart.Waits:
-		return h.DescribeEmptyStart()
+	case h.Doubts != nil && h.Doubts.Waits:
+		return h.DescribeDoubts()
 	case own.Starting:
 		return h.Node + " has just started, and is checking its replicas"
+	case h.IsComparing:
+		return h.Node + " compares its replicas with those of the other nodes"
 	}
 	return ""
 }

@@ -48,8 +48,10 @@ type Health struct {
 	UnavailableStreams int `json:"unavailable_streams,omitempty"`
 	// NoAuthService says that the node knows of no auth service with a lease in the whole cluster.
 	NoAuthService bool `json:"no_auth_service,omitempty"`
-	// EmptyStart is set until a node that has begun with an empty store knows that its interest streams are whole.
-	EmptyStart *EmptyStart `json:"empty_start,omitempty"`
+	// Doubts is set while replicas of the node may lack messages. Its JSON has the name of the first known cause.
+	Doubts *Doubts `json:"empty_start,omitempty"`
+	// IsComparing says that a node has been away, and that this one has not compared all its replicas since.
+	IsComparing bool `json:"comparing,omitempty"`
 
 	// Releases up to level 10 send none of these.
 	Reason   string            `json:"reason,omitempty"` // the code of Error

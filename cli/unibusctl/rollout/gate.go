@@ -67,7 +67,7 @@ func (g *healthGate) checkNodes(ctx context.Context, except string) (gateCheck, 
 			return gateCheck{why: fmt.Sprintf("%s is not ready: %s", name, n.Error), isDown: n.IsDown()}, nil
 		}
 	}
-	why, warning := judgeEmptyStarts(health, except, g.WaitsForAccounts)
+	why, warning := judgeDoubts(health, except, g.WaitsForAccounts)
 	if why != "" {
 		return gateCheck{why: why}, nil
 	}
@@ -157,14 +157,15 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 	return err
 }
 
-// waitForGate waits until the cluster passes checkNodes, checkReplicas and the checks of `unibusctl doctor`, ignoring the node named
-// by except. The last may fail at first, because a killed service keeps its lease for a few seconds and changes wait for that lease.
+// waitForGate waits until the cluster passes checkNodes, checkReplicas, checkComparisons and the checks of `unibusctl doctor`,
+// ignoring the node named by except. The last may fail at first, because a killed service keeps its lease for a few seconds and changes wait for that lease.
 // It prints and returns the warnings about replicas that may not be current.
 func (g *healthGate) waitForGate(ctx context.Context, except string) (warnings []string, err error) {
 	ctx, cancel := g.withLimit(ctx, cmp.Or(g.StallTimeout, gateTimeout))
 	defer cancel()
 	wait := newAccountsWait(g.Now(), g.Options)
 	var last gateCheck // the last one that the time limit has not cut short
+	var comparison comparisonWait
 	var log WaitLog
 	for {
 		c, err := g.checkNodes(ctx, except)
@@ -175,6 +176,9 @@ func (g *healthGate) waitForGate(ctx context.Context, except string) (warnings [
 			last = c
 		}
 		if c, err = g.checkReplicas(ctx, c, wait, except); err != nil {
+			return nil, err
+		}
+		if c, err = g.checkComparisons(ctx, c, &comparison, except); err != nil {
 			return nil, err
 		}
 		if c.why == "" {

@@ -98,7 +98,7 @@ func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error
 	if err != nil {
 		return err
 	}
-	why, _ := judgeEmptyStarts(health, "", false)
+	why, _ := judgeDoubts(health, "", false)
 	for _, n := range health {
 		if n.DamagedReplicas > 0 {
 			why = "damage was found on " + n.Name()

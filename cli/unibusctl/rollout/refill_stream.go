@@ -41,8 +41,8 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	}
 	ctx, cancel := o.withLimit(ctx, refillStreamTimeout)
 	defer cancel()
-	if name == interestStreams {
-		return g.refillInterestStreams(ctx, h)
+	if name == streamsInDoubt || name == interestStreams {
+		return g.refillDoubted(ctx, h, name)
 	}
 	if _, isApp := nodes.ParseAppStream(name); isApp {
 		if err := g.requireAppNotices(ctx); err != nil {
