@@ -125,7 +125,12 @@ func (s *newDiskSite) wantAllWhole() {
 // wantStepDown hands a stream or consumer to n3, and waits until n3 has passed it on.
 func (s *newDiskSite) wantStepDown(kind, name string) {
 	s.t.Helper()
-	nc := s.connectShop(2)
+	s.wantStepDownSeenFrom(2, kind, name)
+}
+
+func (s *newDiskSite) wantStepDownSeenFrom(node int, kind, name string) {
+	s.t.Helper()
+	nc := s.connectShop(node)
 	elections, err := nc.SubscribeSync("$JS.EVENT.ADVISORY." + kind + ".LEADER_ELECTED." + name)
 	noError(s.t, err)
 	wantNext := func(ctx context.Context, isN3 bool) error {
