@@ -138,7 +138,7 @@ func (c reportCluster) readReplica(ctx context.Context, server int, stream strin
 	if err != nil {
 		return replicaState{}, err
 	}
-	defer response.Body.Close()
+	defer func() { _ = response.Body.Close() }()
 	var jsz struct {
 		Accounts []struct {
 			Streams []struct {

@@ -118,8 +118,10 @@ func (c reportCluster) makeShortReplica(change change, away absence) (stream str
 // enforceMsgLimit (filestore.go) uses the limit that it has so far.
 func TestFollowerAppliesMessagesUnderOldSettings(t *testing.T) {
 	tier.Long(t)
-	for changeName, change := range map[string]change{"raised limit": raisedLimit, "added consumer": addedConsumer, "widened filter": widenedFilter} {
-		for absenceName, away := range map[string]absence{"paused": paused, "restarted": restarted} {
+	changes := map[string]change{"raised limit": raisedLimit, "added consumer": addedConsumer, "widened filter": widenedFilter}
+	absences := map[string]absence{"paused": paused, "restarted": restarted}
+	for changeName, change := range changes {
+		for absenceName, away := range absences {
 			t.Run(changeName+", "+absenceName, func(t *testing.T) {
 				c := startReportCluster(t)
 				stream := c.makeShortReplica(change, away)
