@@ -25,7 +25,7 @@ func TestFleetReplacesNodes(t *testing.T) {
 
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release10)
+	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release10b)
 }
 
 func TestFleetBackups(t *testing.T) {
