@@ -16,3 +16,8 @@ func TestFleetKeepsItsKeys(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=keys")
 }
+
+func TestFleetRecoversWithFilesOfRelease(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release10b)
+}
