@@ -9,8 +9,9 @@
 // reveal it.
 //
 // [Read] reads all replicas in parallel. It returns the messages that at least one of
-// them has, and reports the losses of each. [ReadLastPerSubject] and [ReadRange] read a part of a
-// stream in the same way, without reporting losses. [Compare] reads no messages. It
+// them has, and reports the losses of each. [Check] only compares them. [ReadLastPerSubject]
+// and [ReadRange] read a part of a stream in the same way, without reporting losses.
+// [Compare] reads no messages. It
 // compares the counts that the servers report, and finds a replica that has lost
 // messages or a whole stream. It cannot find a flipped bit, which changes no count.
 package replica

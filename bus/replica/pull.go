@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,7 +15,7 @@ import (
 )
 
 // A push consumer sends up to 32 MiB ahead. On a slow link the heartbeats, pings and responses of the whole connection wait behind
-// that, and time out. So rooms, which can be large, are pulled in batches whose size follows the speed of the link.
+// that, and time out. So rooms, which can be large, are pulled, in batches whose size follows the speed of the link.
 
 const (
 	// batchDuration is how long a batch should take to arrive: many round trips, and well below stream.APITimeout.
@@ -27,8 +28,8 @@ const (
 
 	// silenceTimeout is how long a server may send nothing, although it ends each pull after stream.Heartbeat.
 	silenceTimeout = 3 * stream.Heartbeat
-	// keepAliveInterval is the time between the empty pulls that keep a consumer while nobody takes its messages.
-	keepAliveInterval = stallTimeout / 4
+	// keepAlivesPerThreshold is how many empty pulls keep a consumer in each inactive threshold, while nobody takes its messages.
+	keepAlivesPerThreshold = 4
 	// lostTimeout replaces idleTimeout while a replica counts further messages. It has lost them, or is only busy.
 	lostTimeout = 4 * idleTimeout
 )
@@ -42,15 +43,16 @@ type puller struct {
 }
 
 // newPuller creates a consumer, which the servers place on any replica.
-func newPuller(ctx context.Context, nc *nats.Conn, name string, from uint64, headersOnly bool) (*puller, error) {
+func newPuller(ctx context.Context, nc *nats.Conn, name string, start nats.ConsumerConfig) (*puller, error) {
 	js, err := nc.JetStream()
 	if err != nil {
 		return nil, err
 	}
-	consumer, err := js.AddConsumer(name, &nats.ConsumerConfig{
-		DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: headersOnly,
-		AckPolicy: nats.AckNonePolicy, Replicas: 1, MemoryStorage: true, InactiveThreshold: stallTimeout,
-	}, nats.Context(ctx))
+	start.AckPolicy = nats.AckNonePolicy
+	start.Replicas = 1
+	start.MemoryStorage = true
+	start.InactiveThreshold = cmp.Or(start.InactiveThreshold, stallTimeout)
+	consumer, err := js.AddConsumer(name, &start, nats.Context(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +76,7 @@ func (p *puller) deleteConsumer() { _ = p.nc.PublishRequest(p.subject("DELETE"),
 // startSource pulls one batch ahead of the source's reader, until the source is stopped.
 func (p *puller) startSource(ctx context.Context) *replicaSource {
 	ctx, cancel := context.WithCancel(ctx)
-	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly, stop: func() { cancel(); p.deleteConsumer() }}
+	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
 	src.head.Pending = p.pending
 	batches := make(chan []stream.Message)
 	var end error // set before batches is closed
@@ -82,6 +84,12 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 		defer close(batches)
 		end = p.sendBatches(ctx, batches)
 	}()
+	src.stop = func() {
+		cancel()
+		for range batches { // waits for the end of the subscription, because a login may have only a few
+		}
+		p.deleteConsumer()
+	}
 	var batch []stream.Message
 	src.next = func() (stream.Message, error, bool) {
 		if len(batch) == 0 {
@@ -137,7 +145,7 @@ func (p *puller) handOver(ctx context.Context, batch []stream.Message, batches c
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(keepAliveInterval):
+		case <-time.After(p.consumer.Config.InactiveThreshold / keepAlivesPerThreshold):
 			_, _ = p.pull(ctx, 1, 1) // no message fits into a byte, and the next pull finds a lasting fault
 		}
 	}
@@ -217,10 +225,16 @@ func (p *puller) receive(ctx context.Context, inbox <-chan *nats.Msg) (*nats.Msg
 			return nil, context.Cause(ctx)
 		case <-time.After(silenceTimeout):
 		}
-		if hasPinged || p.nc.FlushTimeout(stallTimeout) != nil {
+		if hasPinged || p.ping(ctx) != nil {
 			return nil, fmt.Errorf("%s sends nothing: %w", p.node(), nats.ErrTimeout)
 		}
 	}
+}
+
+func (p *puller) ping(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	return p.nc.FlushWithContext(ctx)
 }
 
 func (p *puller) toMessage(msg *nats.Msg) (stream.Message, error) {

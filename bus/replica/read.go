@@ -22,6 +22,8 @@ const (
 	// stallTimeout is how long a read may go without progress before it fails. It is long enough for two leader elections.
 	stallTimeout  = 20 * time.Second
 	retryInterval = 250 * time.Millisecond
+	// reopenTimeout is how long a read reopens replicas that fail again before they deliver a message.
+	reopenTimeout = 3 * stallTimeout
 	// thirdReplicaTimeout is how long a read waits for a third replica while two are available. On a busy machine a healthy
 	// replica can take longer.
 	thirdReplicaTimeout = 3 * time.Second
@@ -36,13 +38,15 @@ const (
 	// maxGaps is the maximum length of Comparison.Gaps. It exceeds the number of gaps that deleting a room's messages can
 	// cause.
 	maxGaps = 1 << 16
+	// progressMessages is the number of messages between two calls of CheckOptions.OnProgress.
+	progressMessages = 10_000
 )
 
 // Comparison is the result of comparing the replicas of a stream with Read.
 type Comparison struct {
 	Stream string `json:"stream"`
 	stream.Extent
-	Nodes       []string     `json:"nodes"`   // nodes whose replicas were read to the end
+	Nodes       []string     `json:"nodes"`   // nodes whose replicas were read from the start to the end
 	Missing     []string     `json:"missing"` // the other nodes that should have a replica. Slow ones too, so this proves no loss
 	Differences []Difference `json:"differences"`
 
@@ -51,6 +55,14 @@ type Comparison struct {
 	Gaps [][2]uint64 `json:"-"`
 	// Lost is set by the caller: a description of the unexplained gaps, or "".
 	Lost string `json:"lost,omitempty"`
+
+	differing part // contains all Differences
+}
+
+// part is a range of a stream, including both ends. The zero value is the whole stream.
+type part struct {
+	from uint64
+	to   uint64 // 0: the end
 }
 
 // Read calls each with the messages of a stream, oldest first, up to the newest one at the time of the call. It compares
@@ -66,16 +78,47 @@ type Comparison struct {
 // explains it. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
 // the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
-	out := Comparison{Stream: name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
-	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true}
-	r.isRoomCopy = each != nil && strings.HasPrefix(name, bus.RoomStream(""))
-	r.sharesPayloads = r.isRoomCopy
+	isRoomCopy := each != nil && strings.HasPrefix(name, bus.RoomStream(""))
+	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true, mayPull: isRoomCopy, sharesPayloads: isRoomCopy}
+	return r.compare(ctx, part{})
+}
+
+// CheckOptions are the options of [Check].
+type CheckOptions struct {
+	// MayPull says that the connection may publish on $JS.API.CONSUMER.MSG.NEXT. Check then follows the speed of the link. Otherwise
+	// it creates a consumer for every 2 MiB of each replica's headers.
+	MayPull bool
+	// OnProgress, if not nil, is called from time to time with the number of messages that were compared since its last call.
+	OnProgress func(messages int)
+}
+
+// Check is [Read] without a callback: it only compares. It needs no deadline, because it fails when it stops advancing.
+func Check(ctx context.Context, nc *nats.Conn, name string, o CheckOptions) (Comparison, error) {
+	return newChecker(nc, name, o).compare(ctx, part{})
+}
+
+// Recheck returns what another [Check] of the same stream would, and saves the time for the part in which all replicas have agreed.
+func Recheck(ctx context.Context, nc *nats.Conn, first Comparison, o CheckOptions) (Comparison, error) {
+	if len(first.Missing) > 0 {
+		return Check(ctx, nc, first.Stream, o)
+	}
+	second, err := newChecker(nc, first.Stream, o).compare(ctx, first.differing)
+	second.Extent = first.Extent
+	second.Gaps = first.Gaps
+	return second, err
+}
+
+func newChecker(nc *nats.Conn, name string, o CheckOptions) *replicaReader {
+	return &replicaReader{nc: nc, name: name, compareAll: true, mayPull: o.MayPull, onProgress: o.OnProgress}
+}
+
+func (r *replicaReader) compare(ctx context.Context, only part) (Comparison, error) {
+	out := Comparison{Stream: r.name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
 	if err := r.loadStreamInfo(ctx); err != nil {
 		return out, err
 	}
 	out.LastSeq = r.lastSeq
-	found, err := r.readAll(ctx, 1, 0)
-	unexplained := r.unexplained
+	found, err := r.readAll(ctx, max(only.from, 1), only.to)
 	out.Messages = r.messages
 	out.FirstSeq = r.firstSeq
 	out.LastSeq = max(out.LastSeq, r.newestSeq)
@@ -84,33 +127,70 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	}
 	r.addGapBefore(out.LastSeq + 1)
 	out.Gaps = r.gaps
-	for _, node := range slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline))) {
-		if r.sources[node] != nil {
-			out.Nodes = append(out.Nodes, node)
-		} else {
-			out.Missing = append(out.Missing, node)
-		}
-	}
-	r.close()
+	out.Nodes = slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline)))
+	out.keepNodes(r.endPass())
 	if err != nil {
 		return out, err
 	}
-	// Compare the differing part again before a node is reported.
 	r.callback = nil
-	r.isRoomCopy = false
 	r.sharesPayloads = false
+	for len(found) > 0 {
+		unrecorded := firstUnrecorded(found)
+		if err := r.confirm(ctx, found, &out); err != nil || unrecorded == 0 {
+			return out, err
+		}
+		if len(out.Differences) > 0 {
+			out.differing = part{from: min(out.differing.from, unrecorded)}
+			return out, nil
+		}
+		// The differences that were recorded have passed. They may have crowded out one that lasts.
+		found, err = r.readPass(ctx, unrecorded, cmp.Or(only.to, out.LastSeq))
+		out.keepNodes(r.endPass())
+		if err != nil {
+			return out, err
+		}
+	}
+	return out, nil
+}
+
+// keepNodes moves all nodes but those that were read from c.Nodes to c.Missing.
+func (c *Comparison) keepNodes(read []string) {
+	kept := []string{}
+	for _, node := range c.Nodes {
+		if slices.Contains(read, node) {
+			kept = append(kept, node)
+		} else {
+			c.Missing = append(c.Missing, node)
+		}
+	}
+	c.Nodes = kept
+	slices.Sort(c.Missing)
+}
+
+// endPass closes the replicas, and returns the nodes of those that were read without leaving out a part.
+func (r *replicaReader) endPass() []string {
+	read := slices.DeleteFunc(slices.Collect(maps.Keys(r.sources)), func(node string) bool { return r.skipped[node] })
+	r.close()
+	r.skipped = nil
+	return read
+}
+
+// confirm compares the differing part again before a node is reported, and notes in out the differences that last. A node that
+// cannot be read again becomes missing.
+func (r *replicaReader) confirm(ctx context.Context, found map[finding][]uint64, out *Comparison) error {
+	var unexplained map[finding]bool // none without a confirmation, because healthy replicas of a busy stream differ in a single pass
+	var read []string
 	period, isConfirmed := stallTimeout, false
-	for begun := time.Now(); len(found) > 0 && time.Since(begun) < period; {
+	for begun := time.Now(); time.Since(begun) < period; {
 		from, to := findingRange(found)
 		r.refreshLagging(ctx)
 		r.unexplained = nil
 		again, err := r.readPass(ctx, from, to)
-		compared := len(r.sources)
-		r.close()
+		read = r.endPass()
 		if err != nil {
-			return out, err
+			return err
 		}
-		if compared >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
+		if len(read) >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
 			found = commonFindings(found, again)
 			unexplained = r.unexplained
 			period, isConfirmed = confirmPeriod, true
@@ -119,14 +199,15 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 			break
 		}
 		if err := stream.Pause(ctx, 2*retryInterval); err != nil {
-			return out, r.unavailable(err)
+			return r.unavailable(err)
 		}
 	}
-	if !isConfirmed { // healthy replicas of a busy stream differ in a single pass
-		unexplained = nil
+	if !isConfirmed {
+		out.keepNodes(read)
 	}
-	out.Differences = toDifferences(name, found, unexplained)
-	return out, nil
+	out.Differences = toDifferences(r.name, found, unexplained)
+	out.differing.from, out.differing.to = findingRange(found)
+	return nil
 }
 
 // ReadLastPerSubject calls each with the newest message of every subject that matches filter, in
@@ -196,6 +277,9 @@ type replicaReader struct {
 	filter   string // read only the newest message of each matching subject; "": read everything
 	callback func(stream.Message) error
 
+	mayPull    bool // the login may use pull consumers
+	onProgress func(messages int)
+
 	compareAll bool // all replicas are compared, so a failed one is reopened
 	leaderless bool
 	nodes      []string      // running nodes with a replica: the leader first, or without a leader the one with the newest message
@@ -207,14 +291,15 @@ type replicaReader struct {
 	lagging    []string      // nodes that the leader has reported as not current in each of its responses
 
 	consumerLimits jetstream.StreamConsumerLimits
-	isRoomCopy     bool // all payloads of a room are read
-	sharesPayloads bool // only one replica sends them
+	sharesPayloads bool // only one replica sends the payloads
 
 	unexplained map[finding]bool // the findings that lag does not explain
 	hasSeenLive bool             // a message that has not expired was read
 
 	sources                       map[string]*replicaSource // open replicas by node
-	reopened                      int                       // number of times that failed replicas were reopened
+	skipped                       map[string]bool           // nodes whose replica was not open when a message was merged
+	reopened                      int                       // number of times that failed replicas were reopened since the last message
+	firstReopenedAt               time.Time                 // time of the first of them
 	messages, firstSeq, newestSeq uint64                    // statistics of the messages passed to the callback
 	gaps                          [][2]uint64
 }
@@ -264,11 +349,11 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 			}
 			err = errors.New("its leader reaches no other replica")
 		}
-		if time.Now().After(deadline) {
+		if time.Now().After(deadline) || r.nc.IsClosed() {
 			return r.unavailable(err)
 		}
 		if ended := stream.Pause(ctx, retryInterval); ended != nil {
-			return r.unavailable(errors.Join(err, ended))
+			return r.unavailable(fmt.Errorf("%w: %w", err, ended))
 		}
 	}
 }
@@ -368,6 +453,8 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 			}
 			continue
 		}
+		r.markSkipped(r.nodes)
+		r.markSkipped(r.offline)
 		m := r.mergeAt(next, found)
 		if r.callback != nil {
 			if err := r.callback(m); err != nil {
@@ -375,7 +462,21 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 			}
 		}
 		r.countMessage(m)
+		r.reopened = 0
 		from = next + 1
+	}
+}
+
+// markSkipped notes those of nodes whose replica is not open. If it is opened later, it still has not been compared in full.
+func (r *replicaReader) markSkipped(nodes []string) {
+	for _, node := range nodes {
+		if r.sources[node] != nil {
+			continue
+		}
+		if r.skipped == nil {
+			r.skipped = map[string]bool{}
+		}
+		r.skipped[node] = true
 	}
 }
 
@@ -386,13 +487,10 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 		low := uint64(0)
 		broken := error(nil)
 		for _, node := range r.nodes {
-			src := r.sources[node]
-			if src == nil {
+			if r.sources[node] == nil {
 				continue
 			}
-			if err := r.peekNextMessage(src, to); err != nil {
-				src.stop()
-				delete(r.sources, node)
+			if src, err := r.peekOrDrop(ctx, node, from, to); err != nil {
 				broken = err
 			} else if src.hasHead && (low == 0 || src.head.Sequence < low) {
 				low = src.head.Sequence
@@ -403,11 +501,36 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 			return low, nil
 		case ctx.Err() != nil:
 			return 0, r.unavailable(ctx.Err())
+		case r.nc.IsClosed():
+			return 0, r.unavailable(nats.ErrConnectionClosed)
+		case r.reopened > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout:
+			return 0, r.unavailable(fmt.Errorf("no progress at sequence %d: %w", from, broken))
 		case len(r.sources) < 2, r.compareAll && r.reopened < maxLeaderRetries:
-			r.reopened++
-			if err := r.openSources(ctx, from); err != nil {
-				return 0, errors.Join(err, broken)
+			if r.reopened++; r.reopened == 1 {
+				r.firstReopenedAt = time.Now()
 			}
+			if err := r.openSources(ctx, from); err != nil {
+				return 0, fmt.Errorf("%w; before that: %w", err, broken)
+			}
+		}
+	}
+}
+
+// peekOrDrop calls peekNextMessage for the open replica of a node, and closes the replica if that fails.
+func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to uint64) (*replicaSource, error) {
+	for {
+		src := r.sources[node]
+		err := r.peekNextMessage(src, to)
+		if err == nil {
+			return src, nil
+		}
+		src.stop()
+		delete(r.sources, node)
+		if errors.Is(err, stream.ErrWindowEnded) {
+			err = r.openNextWindow(ctx, from, node)
+		}
+		if err != nil {
+			return nil, err
 		}
 	}
 }
@@ -426,6 +549,9 @@ func (r *replicaReader) countMessage(m stream.Message) {
 		r.firstSeq = m.Sequence
 	}
 	r.newestSeq = max(r.newestSeq, m.Sequence)
+	if r.onProgress != nil && r.messages%progressMessages == 0 {
+		r.onProgress(progressMessages)
+	}
 }
 
 // barrierSubjectPrefix is the subject prefix of barriers, the short-lived messages that services write to confirm that
@@ -505,6 +631,19 @@ func findingRange(found map[finding][]uint64) (from, to uint64) {
 		to = max(to, seqs[len(seqs)-1])
 	}
 	return from, to
+}
+
+// firstUnrecorded returns the first sequence from which found may lack differences because of maxSequences, or 0 if it has all.
+func firstUnrecorded(found map[finding][]uint64) (first uint64) {
+	for _, seqs := range found {
+		if len(seqs) < maxSequences {
+			continue
+		}
+		if next := seqs[maxSequences-1] + 1; first == 0 || next < first {
+			first = next
+		}
+	}
+	return first
 }
 
 // commonFindings returns the differences that a and b have in common.

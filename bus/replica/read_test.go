@@ -106,3 +106,36 @@ func TestMessagesStoredAfterReadStarts(t *testing.T) {
 		}
 	}
 }
+
+// TestReplicaThatMissedAPartIsMissing: a replica that was opened again after others had gone on is not one that was compared.
+func TestReplicaThatMissedAPartIsMissing(t *testing.T) {
+	open := &replicaSource{stop: func() {}}
+	r := replicaReader{nodes: []string{"n1", "n2", "n3"}, sources: map[string]*replicaSource{"n1": open, "n3": open}}
+	r.markSkipped(r.nodes)
+	r.sources["n2"] = open
+	r.markSkipped(r.nodes)
+	out := Comparison{Nodes: r.nodes}
+	out.keepNodes(r.endPass())
+	if !slices.Equal(out.Nodes, []string{"n1", "n3"}) || !slices.Equal(out.Missing, []string{"n2"}) {
+		t.Errorf("%+v", out)
+	}
+}
+
+// TestFullListOfDifferencesIsContinued: if a list of differences is full, the comparison must go on after its last sequence.
+func TestFullListOfDifferencesIsContinued(t *testing.T) {
+	full := func(first uint64) (seqs []uint64) {
+		for n := range uint64(maxSequences) {
+			seqs = append(seqs, first+n)
+		}
+		return seqs
+	}
+	found := map[finding][]uint64{{node: "n1"}: {3, 4}}
+	if got := firstUnrecorded(found); got != 0 {
+		t.Errorf("a short list is continued at %d", got)
+	}
+	found[finding{node: "n2"}] = full(501)
+	found[finding{node: "n3"}] = full(11)
+	if got := firstUnrecorded(found); got != 100_011 {
+		t.Errorf("the lists are continued at %d", got)
+	}
+}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -39,22 +38,23 @@ func (s *replicaSource) isAt(seq uint64) bool { return s.hasHead && s.head.Seque
 // openSources opens a reader, starting at sequence from, on each replica that has none yet. Once two are open, it waits
 // only thirdReplicaTimeout for the third.
 func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
-	open := r.openPushed
-	if r.isRoomCopy {
-		open = r.openPulled
-	}
 	for began := time.Now(); ; {
-		err := open(ctx, from)
+		var err error
+		if r.mayPull {
+			err = r.openPulled(ctx, from)
+		} else {
+			err = r.openPushed(ctx, from, r.missingNodes())
+		}
 		missing := r.missingNodes()
 		if len(missing) == 0 || (len(r.sources) > 1 && time.Since(began)+retryInterval > thirdReplicaTimeout) {
 			return nil
 		}
 		err = cmp.Or(err, fmt.Errorf("the replica on %s cannot be read", missing[0]))
-		if time.Since(began) > stallTimeout {
+		if time.Since(began) > stallTimeout || r.nc.IsClosed() {
 			return r.unavailable(fmt.Errorf("two replicas are needed to compare: %w", err))
 		}
 		if ended := stream.Pause(ctx, retryInterval); ended != nil {
-			return r.unavailable(errors.Join(err, ended))
+			return r.unavailable(fmt.Errorf("%w: %w", err, ended))
 		}
 	}
 }
@@ -77,13 +77,29 @@ func openAtOnce[T any](ctx context.Context, n int, open func(ctx context.Context
 	return slices.DeleteFunc(opened, func(t *T) bool { return t == nil }), cmp.Or(failed...)
 }
 
-// openPulled tries to open the missing replicas through pull consumers, which only the key for rooms may use.
+// consumerConfig returns the settings that pull and push consumers share. An InactiveThreshold of 0 leaves the choice to them.
+func (r *replicaReader) consumerConfig(from uint64) nats.ConsumerConfig {
+	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
+	if r.filter != "" {
+		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
+	}
+	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
+	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then refuse a consumer without acks
+		start.MaxAckPending = -1
+	}
+	return start
+}
+
+// openPulled tries to open the missing replicas through pull consumers.
 func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 	for range maxPlacementRounds {
 		lacksPayloads := r.payloadSource() == nil
 		pullers, err := openAtOnce(ctx, attemptsPerNode*len(r.missingNodes()), func(ctx context.Context, i int) (*puller, error) {
-			sendsPayloads := !r.sharesPayloads || (lacksPayloads && i == 0)
-			return newPuller(ctx, r.nc, r.name, from, !sendsPayloads)
+			start := r.consumerConfig(from)
+			if r.sharesPayloads {
+				start.HeadersOnly = !lacksPayloads || i > 0
+			}
+			return newPuller(ctx, r.nc, r.name, start)
 		})
 		for _, p := range pullers {
 			if slices.Contains(r.missingNodes(), p.node()) {
@@ -97,43 +113,6 @@ func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 		}
 	}
 	return nil
-}
-
-// openPushed tries to open the missing replicas through push consumers.
-func (r *replicaReader) openPushed(ctx context.Context, from uint64) error {
-	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
-	if r.filter != "" {
-		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
-	}
-	start.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
-	if r.consumerLimits.MaxAckPending > 0 { // the server would apply the stream's limit, and then refuse a consumer without acks
-		start.MaxAckPending = -1
-	}
-	missing := r.missingNodes()
-	readers, err := openAtOnce(ctx, len(missing), func(ctx context.Context, i int) (*stream.Reader, error) {
-		return stream.Open(ctx, r.nc, r.name, missing[i], start)
-	})
-	for _, reader := range readers {
-		if r.sources[reader.Node] == nil {
-			r.sources[reader.Node] = newSource(ctx, reader)
-		} else {
-			reader.Close()
-		}
-	}
-	return err
-}
-
-func newSource(ctx context.Context, reader *stream.Reader) *replicaSource {
-	next, stop := iter.Pull2(reader.Messages(ctx))
-	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
-	src.head.Pending = reader.Pending
-	reader.Idle = func(waited time.Duration) error {
-		if waited > idleTimeout {
-			return errIdle
-		}
-		return nil
-	}
-	return src
 }
 
 // errIdle ends the reading of a replica that has no more messages.

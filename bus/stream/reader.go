@@ -55,6 +55,9 @@ func (m Message) Record(prefix string) Record {
 // ErrForeign is returned by a Reader that receives a message that did not come from its JetStream consumer.
 var ErrForeign = errors.New("received a message that did not come from the stream")
 
+// ErrWindowEnded ends a Reader that has [Reader.EndsWithWindow] set. A new Reader can go on with the next message.
+var ErrWindowEnded = errors.New("the consumer has sent its first window")
+
 // Reader reads one stream in order through a JetStream consumer. It is not safe for concurrent use, and must be closed
 // after use.
 type Reader struct {
@@ -66,11 +69,15 @@ type Reader struct {
 	// Silence is the timeout after which Messages ends if the consumer sends neither
 	// a message nor a heartbeat.
 	Silence time.Duration
+	// EndsWithWindow keeps the server from sending more than its first window of 2 MiB, after which Messages ends with
+	// ErrWindowEnded. Otherwise each response to flow control doubles the window, up to 32 MiB.
+	EndsWithWindow bool
 
 	nc             *nats.Conn
 	sub            *nats.Subscription
 	headers        chan *nats.Msg // receives the messages of sub if they come without payloads; else nil
 	consumerSeq    uint64         // consumer sequence of the last message
+	isWindowFull   bool           // flow control was not answered, because of EndsWithWindow
 	deleteConsumer func()
 }
 
@@ -150,7 +157,7 @@ func (r *Reader) subscribe(consumer nats.ConsumerConfig) (err error) {
 	return r.sub.SetPendingLimits(maxPendingMessages, maxPendingBytes)
 }
 
-// receive returns what the consumer sends next. It waits for at most r.Silence.
+// receive returns what the consumer sends next. It waits for r.Silence, and without payloads once more after a ping.
 func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 	if r.headers == nil {
 		return r.sub.NextMsg(r.Silence)
@@ -158,14 +165,26 @@ func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 	if len(r.headers) > 0 { // saves a timer
 		return <-r.headers, nil
 	}
-	select {
-	case msg := <-r.headers:
-		return msg, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-time.After(r.Silence):
-		return nil, nats.ErrTimeout
+	for hasPinged := false; ; hasPinged = true {
+		select {
+		case msg := <-r.headers:
+			return msg, nil
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(r.Silence):
+		}
+		// On a slow link, the messages may wait behind those of other consumers. The response to a ping waits there too.
+		if hasPinged || r.ping(ctx) != nil {
+			return nil, nats.ErrTimeout
+		}
 	}
+}
+
+func (r *Reader) ping(ctx context.Context) error {
+	const pingTimeout = 20 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	return r.nc.FlushWithContext(ctx)
 }
 
 // Buffered returns the number of messages that have arrived and that nobody has read
@@ -190,6 +209,10 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 		stop := context.AfterFunc(ctx, func() { _ = r.sub.Unsubscribe() }) // cheaper than a context for each message
 		defer stop()
 		for waiting := time.Now(); ; {
+			if r.isWindowFull && r.Buffered() == 0 {
+				yield(Message{}, ErrWindowEnded)
+				return
+			}
 			msg, err := r.receive(ctx)
 			switch {
 			case ctx.Err() != nil:
@@ -270,6 +293,12 @@ func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 	if status != "100" {
 		return fmt.Errorf("consumer ended with status %s %s", status, msg.Header.Get("Description"))
+	}
+	if msg.Reply != "" && r.EndsWithWindow {
+		r.isWindowFull = true
+	}
+	if r.isWindowFull {
+		return nil
 	}
 	if msg.Reply != "" {
 		return msg.Respond(nil)
