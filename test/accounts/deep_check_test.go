@@ -28,6 +28,14 @@ type deepReport struct {
 	Line        string
 	NotJudged   []string        `json:"not_judged"`
 	AppReplicas []appComparison `json:"app_replicas"`
+	Unread      []struct{ Stream, Why string }
+}
+
+func (r deepReport) unreadStreams() (names []string) {
+	for _, u := range r.Unread {
+		names = append(names, u.Stream)
+	}
+	return names
 }
 
 type appComparison struct {
@@ -279,7 +287,7 @@ func finishJobs(consumer jetstream.Consumer, most int) {
 }
 
 // The deep check needs no place in a full account. If the servers themselves have no connection left for it, as with a configuration
-// of level 9, the account is compared by its counts, and that is no failure.
+// of level 9, the account is compared by its counts, and the result is unknown.
 func TestDeepCheckOfAFullAccount(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -293,11 +301,11 @@ func TestDeepCheckOfAFullAccount(t *testing.T) {
 	removeBackstop(t, w.World, 24, 2)
 	cluster.WaitReady(t, 2*time.Minute, "every server to know that the account is full", func() error {
 		r := w.checkDeep()
-		if r.Code != 0 {
-			t.Fatalf("%+v", r)
-		}
 		if got := r.of("ORDERS"); got.Compared != "counts" || !strings.Contains(got.Why, "no connection left") {
 			return fmt.Errorf("%+v", got)
+		}
+		if r.Code != 3 || !strings.HasPrefix(r.Line, "UNKNOWN: not read: shop/ORDERS; ") {
+			t.Errorf("%+v", r)
 		}
 		return nil
 	})

@@ -4,8 +4,18 @@ package controls
 var appRepairControls = []Control{
 	{
 		"app-deep-check", "the deep check says OK although a replica in an account is damaged",
-		[]Edit{{ctlDir + "/cluster.go", "apps := reach.CompareAppReplicas(ctx)", "apps := []nodes.AppComparison{}"}},
+		[]Edit{{ctlDir + "/cluster_check_deep.go", "apps = reach.CompareAppReplicas(ctx)", ""}},
 		[]Test{{Dir: accountsDir, Name: "TestDeepCheckFindsDamageInAccounts", WantMessage: "before the damage"}},
+	},
+	{
+		"app-deep-unread", "the deep check says OK about a stream that it could not read",
+		[]Edit{{ctlDir + "/nodes/unread.go", " || c.ReadFailed ", " "}},
+		[]Test{{Dir: ctlDir + "/nodes", Name: "TestUnreadStreamIsUnknown"}},
+	},
+	{
+		"app-refill-unread", "a refill takes the counts of a stream that it could not read for a comparison",
+		[]Edit{{ctlDir + "/rollout/refill_accounts.go", " && !c.ReadFailed", ""}},
+		[]Test{{Dir: ctlDir + "/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
 	},
 	{
 		"app-deep-reader", "the deep check puts a consumer on an interest stream",

@@ -79,12 +79,25 @@ func (s replicaSet) isSameStreamAs(o replicaSet) bool {
 	return maps.EqualFunc(s, o, func(a, b appstream.Replica) bool { return a.Created.Equal(b.Created) })
 }
 
-// compareCounts returns the results of the streams that still exist.
-func (c appComparer) compareCounts(ctx context.Context, login accountLogin, account bus.AppAccount, streams []*appStream) (out []AppComparison) {
+// replaces reports whether a program has deleted the stream of an earlier sample, and created s under its name.
+func (s replicaSet) replaces(earlier replicaSet) bool {
+	for _, now := range s {
+		for _, then := range earlier {
+			if !now.Created.After(then.Created) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// compareCounts completes the results of the streams by their counts.
+func (c appComparer) compareCounts(ctx context.Context, login accountLogin, account bus.AppAccount, streams []*appStream) {
 	samples := c.sampleCounts(ctx, account, streams)
 	for _, s := range streams {
 		own := samples[s.name]
 		if len(own) > 0 && len(own[len(own)-1]) == 0 {
+			s.isDeleted = true
 			continue
 		}
 		var doubts countDoubts
@@ -92,9 +105,8 @@ func (c appComparer) compareCounts(ctx context.Context, login accountLogin, acco
 			after, _ := login.streamInfo(ctx, s.name) // without it no difference is certain
 			doubts = newCountDoubts(s.info, after)
 		}
-		out = append(out, judgeCounts(s.result, own, doubts))
+		s.result = judgeCounts(s.result, own, doubts)
 	}
-	return out
 }
 
 // sampleCounts asks the servers about the streams until the replicas of each have agreed once, or for countPeriod. It returns the
@@ -149,8 +161,10 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 	case agreed >= 0 && samples[agreed].isEmptyEverywhere():
 		result.Compared = ByMessages
 		result.Why = ""
+		result.ReadFailed = false
 	case agreed >= 0:
 		result.Compared = ByCounts
+	case len(samples) < minSamples && result.ReadFailed: // the error of the read says more
 	case len(samples) < minSamples:
 		result.Why = "the servers did not report it in time"
 	case slices.ContainsFunc(samples, func(s replicaSet) bool { return !s.isSameStreamAs(samples[0]) }):
@@ -168,6 +182,9 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 		compared := samples[max(agreed, 0)]
 		result.Nodes = compared.nodes()
 		result.Replicas = compared.wantedReplicas()
+	}
+	if result.Compared == ByCounts && len(result.Nodes) < result.Replicas {
+		result.Why = "only the replicas on " + strings.Join(result.Nodes, " and ") + " were reported"
 	}
 	return result
 }

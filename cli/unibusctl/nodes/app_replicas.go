@@ -3,6 +3,7 @@ package nodes
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -41,6 +42,10 @@ type AppComparison struct {
 	Lost        string               `json:"lost,omitempty"` // what the node with the only replica has found: see KnownLosses
 
 	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty"`
+
+	// ReadFailed is set if the messages should have been compared. Counts are then all that is known, and no substitute.
+	ReadFailed  bool `json:"-"`
+	wasReplaced bool // a program has deleted the stream that was listed, and created another
 }
 
 func notCompared(name, why string) AppComparison {
@@ -73,7 +78,7 @@ func (r Reach) compareApps(ctx context.Context, only bus.AppStream) []AppCompari
 	unlisted := func(err error) []AppComparison {
 		return []AppComparison{notCompared("*", "the streams of application accounts cannot be listed: "+err.Error())}
 	}
-	ops, err := r.DialOps(ctx)
+	ops, err := r.dialToCompare(ctx, Reach.DialOps)
 	if err != nil {
 		return unlisted(err)
 	}
@@ -132,21 +137,56 @@ func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (
 	c.survey.Nodes = slices.Sorted(maps.Keys(held))
 	var streams []*appStream
 	for name, set := range replicaSets(held) {
-		switch s := newAppStream(a, name, set); {
-		case c.only != "" && name != c.only:
-		case s.result.Replicas == 1:
-			s.result.Why = "it has one replica"
-			out = append(out, s.result)
-		default:
-			streams = append(streams, s)
+		if c.only == "" || name == c.only {
+			streams = append(streams, newAppStream(a, name, set))
 		}
 	}
-	if len(streams) > 0 {
-		out = append(out, c.compareStreams(ctx, a.Name, streams)...)
+	c.compareStreams(ctx, a.Name, streams)
+	if len(silent) == 0 {
+		c.retryUnsettled(ctx, a, streams)
+	}
+	for _, s := range streams {
+		if !s.isDeleted {
+			out = append(out, s.result)
+		}
+	}
+	if slices.ContainsFunc(out, func(c AppComparison) bool { return c.Replicas > 1 }) {
 		c.addSplitIdentities(ctx, a.Name, out)
 	}
 	slices.SortFunc(out, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
 	return out
+}
+
+// retryUnsettled compares those streams again that were not read or lagged, while all servers answer. Programs scale and replace
+// their streams, leaders change, and the login ends after some hours: none of that should leave a healthy stream unknown.
+func (c appComparer) retryUnsettled(ctx context.Context, a bus.AppAccountInfo, streams []*appStream) {
+	until := time.Now().Add(compareRetryTimeout)
+	for range maxCompareRetries {
+		streams = slices.DeleteFunc(slices.Clone(streams), (*appStream).isSettled)
+		if len(streams) == 0 || ctx.Err() != nil || time.Now().After(until) {
+			return
+		}
+		held, err := c.listReplicas(ctx, a.Name)
+		if err != nil || len(held) < len(c.survey.Nodes) {
+			return
+		}
+		sets := replicaSets(held)
+		var again []*appStream
+		for _, s := range streams {
+			switch set := sets[s.name]; {
+			case len(set) == 0:
+				s.isDeleted = true
+			case set.replaces(s.listed):
+				*s = *newAppStream(a, s.name, set)
+				s.result.Why = "it was replaced meanwhile"
+				s.result.wasReplaced = true
+			default:
+				*s = *newAppStream(a, s.name, set)
+				again = append(again, s)
+			}
+		}
+		c.compareStreams(ctx, a.Name, again)
+	}
 }
 
 // listReplicas returns each server's replicas of an account. It asks again for a server that is late.
@@ -167,6 +207,12 @@ type appStream struct {
 	consumerLimit int            // of its account
 	info          *appStreamInfo // from before the comparison; nil if the leader could not be asked
 	result        AppComparison
+	isDeleted     bool // since it was listed
+}
+
+// isSettled reports whether another comparison has nothing to add. Damage is settled, because a read that fails would hide it.
+func (s *appStream) isSettled() bool {
+	return s.isDeleted || len(s.result.Damage()) > 0 || (!s.result.IsUnread() && !s.result.lags())
 }
 
 func newAppStream(a bus.AppAccountInfo, name string, listed replicaSet) *appStream {
@@ -177,58 +223,65 @@ func newAppStream(a bus.AppAccountInfo, name string, listed replicaSet) *appStre
 	s.result = notCompared(bus.AppStream{Account: a.Name, Name: name}.FullName(), "")
 	s.result.Replicas = listed.wantedReplicas()
 	s.result.Nodes = listed.nodes()
+	if s.result.Replicas == 1 {
+		s.result.Why = "it has one replica"
+	}
 	return s
 }
 
 // compareStreams reads the streams that can be read without harm, and compares the counts of the others.
-func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount, streams []*appStream) (out []AppComparison) {
-	var options []nats.Option
-	if c.level >= stream.Level10 { // an older auth service refuses this inbox, and then no stream is read
-		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
+func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount, streams []*appStream) {
+	streams = slices.DeleteFunc(slices.Clone(streams), func(s *appStream) bool { return s.result.Replicas == 1 })
+	if len(streams) == 0 {
+		return
 	}
-	var login accountLogin
-	if login.nc, login.err = c.reach.DialForBackup(ctx, c.reach.OpsSeed, account, options...); login.err == nil {
+	login := c.logIn(ctx, account)
+	if login.err == nil {
 		defer login.nc.Close()
 	}
 	_, _ = MapConcurrently(streams, func(s *appStream) (struct{}, error) {
 		c.readers <- struct{}{}
 		defer func() { <-c.readers }()
-		c.compareMessages(ctx, login, s)
+		if err := c.compareMessages(ctx, login, s); err != nil {
+			s.result.Why = err.Error()
+			s.result.ReadFailed = true
+		}
 		return struct{}{}, nil
 	})
-	var unread []*appStream
-	for _, s := range streams {
-		if s.result.Compared == ByMessages {
-			out = append(out, s.result)
-		} else {
-			unread = append(unread, s)
-		}
-	}
-	return append(out, c.compareCounts(ctx, login, account, unread)...)
+	c.compareCounts(ctx, login, account, slices.DeleteFunc(streams, func(s *appStream) bool { return s.result.Compared == ByMessages }))
 }
 
-// compareMessages compares the replicas of s message by message, or notes in its result why it cannot.
-func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s *appStream) {
+func (c appComparer) logIn(ctx context.Context, account bus.AppAccount) (login accountLogin) {
+	options := []nats.Option{nats.PingInterval(comparePingInterval)}
+	if c.level >= stream.Level10 { // an older auth service refuses this inbox, and then no stream is read
+		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
+	}
+	login.nc, login.err = c.reach.dialToCompare(ctx, func(r Reach, ctx context.Context) (*nats.Conn, error) {
+		return r.DialForBackup(ctx, r.OpsSeed, account, options...)
+	})
+	return login
+}
+
+var errElecting = errors.New("it was electing a leader")
+
+// compareMessages compares the replicas of s message by message, or notes in its result why its kind does not allow that.
+func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s *appStream) (err error) {
 	if !s.listed.hasLeader() {
-		s.result.Why = "it was electing a leader"
-		return
+		return errElecting
 	}
 	if s.listed.isEmptyEverywhere() {
 		s.result.Compared = ByMessages
-		return
+		return nil
 	}
-	var err error
 	if s.info, err = login.streamInfo(ctx, s.name); err != nil {
-		s.result.Why = err.Error()
-		return
+		return err
 	}
 	if s.result.Why = whyNotRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
-		return
+		return nil
 	}
-	compared, err := readUntilCertain(ctx, login.nc, s.name, readTimeout(s.info.State.Messages, uint64(s.info.State.Bytes)))
+	compared, err := readUntilCertain(ctx, login.nc, s.name, replica.CheckOptions{OnProgress: c.reach.OnCompared})
 	if err != nil {
-		s.result.Why = err.Error()
-		return
+		return err
 	}
 	s.result.Compared = ByMessages
 	s.result.Nodes = compared.Nodes
@@ -239,10 +292,11 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 	}
 	switch {
 	case len(compared.Missing) > 0:
-		s.result.Why = "the replica on " + strings.Join(compared.Missing, " and ") + " was not read in time"
-	case slices.ContainsFunc(compared.Differences, func(d replica.Difference) bool { return d.Lags }):
+		s.result.Why = describeMissing(compared.Missing)
+	case s.result.lags():
 		s.result.Why = "a replica lags behind"
 	}
+	return nil
 }
 
 const (
@@ -271,26 +325,14 @@ func whyNotRead(config jsapi.StreamConfig, consumers, accountLimit int, level st
 	return ""
 }
 
-// readTimeout limits one read of a stream by its size, so that a program which disturbs the readers cannot use up the time of all
-// streams.
-func readTimeout(messages, bytes uint64) time.Duration {
-	const bytesPerSecond, messagesPerSecond = 2 << 20, 2000
-	return 2*time.Minute + time.Duration(bytes/bytesPerSecond+messages/messagesPerSecond)*time.Second
-}
-
-// readUntilCertain compares the replicas of a stream, and does so once more unless they all have the same messages. A program may
-// have scaled or replaced its stream during the first read, so only what both reads prove is damage.
-func readUntilCertain(ctx context.Context, nc *nats.Conn, name string, timeout time.Duration) (replica.Comparison, error) {
-	read := func() (replica.Comparison, error) {
-		ctx, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-		return replica.Read(ctx, nc, name, nil)
-	}
-	first, err := read()
-	if err != nil || len(first.Differences)+len(first.Missing) == 0 {
+// readUntilCertain compares the replicas of a stream, and does so once more if they differ. A program may have scaled or replaced
+// its stream during the first read, so only what both reads prove is damage.
+func readUntilCertain(ctx context.Context, nc *nats.Conn, name string, o replica.CheckOptions) (replica.Comparison, error) {
+	first, err := replica.Check(ctx, nc, name, o)
+	if err != nil || len(first.Differences) == 0 {
 		return first, err
 	}
-	second, err := read()
+	second, err := replica.Recheck(ctx, nc, first, o)
 	hadAllReplicas := len(first.Missing) == 0
 	for i, d := range second.Differences {
 		proves := func(f replica.Difference) bool { return !f.Lags && f.Node == d.Node && f.Holder == d.Holder }

@@ -73,14 +73,14 @@ func TestWhyNotRead(t *testing.T) {
 	}
 }
 
-// The result line of the deep check speaks of all data only if all data were compared. Only damage or a missing
-// leader changes the exit code.
+// The result line of the deep check speaks of all data only if all data were compared. Damage, a missing leader and
+// messages that lag change the exit code.
 func TestWithAppReplicas(t *testing.T) {
 	ok := term.CheckResult{Line: "OK: all nodes have the same data in 8 streams"}
 	lags := term.CheckResult{Code: 1, Line: "WARNING: of a room"}
 	broken := term.CheckResult{Code: 2, Line: "CRITICAL: of a room"}
 	whole := AppComparison{Stream: "shop/A", Replicas: 3, Compared: ByMessages}
-	counted := AppComparison{Stream: "shop/JOBS", Replicas: 3, Compared: ByCounts, Why: "a work queue"}
+	counted := AppComparison{Stream: "shop/JOBS", Replicas: 3, Compared: ByCounts, Why: "a work queue", Nodes: allNodes}
 	dead := AppComparison{Stream: "shop/DEAD", Replicas: 3, Compared: NotCompared, Why: "no leader", Leaderless: true}
 	differing := func(replicas int, differences ...replica.Difference) AppComparison {
 		return AppComparison{Stream: "shop/$X", Replicas: replicas, Compared: ByMessages, Differences: differences}
@@ -88,6 +88,10 @@ func TestWithAppReplicas(t *testing.T) {
 	onN3 := replica.Difference{Node: "n3"}
 	lagging := differing(3, replica.Difference{Node: "n3", Lags: true})
 	lagging.Why = "it lags"
+	lagging.Nodes = allNodes
+	unequalCounts := lagging
+	unequalCounts.Compared = ByCounts
+	single := AppComparison{Stream: "ci/ONE", Replicas: 1, Compared: NotCompared, Why: "it has one replica"}
 	for _, c := range []struct {
 		rooms term.CheckResult
 		apps  []AppComparison
@@ -98,10 +102,11 @@ func TestWithAppReplicas(t *testing.T) {
 		{ok, []AppComparison{whole}, 0, "OK: all nodes have the same data in 9 streams"},
 		{
 			ok,
-			[]AppComparison{whole, counted, lagging, notCompared("ci/*", "silent")},
+			[]AppComparison{whole, counted, unequalCounts, single},
 			0,
-			"OK: the nodes have the same data in 9 streams; only counts were compared in shop/JOBS; not judged: shop/$X, ci/*",
+			"OK: the nodes have the same data in 9 streams; only counts were compared in shop/JOBS; not judged: shop/$X, ci/ONE",
 		},
+		{ok, []AppComparison{lagging}, 1, "WARNING: n3 lags behind in "},
 		{ok, []AppComparison{dead}, 1, "WARNING: shop/DEAD has no leader; next: unibusctl account show shop"},
 		{lags, []AppComparison{counted}, 1, lags.Line},
 		{broken, []AppComparison{differing(3, onN3)}, 2, broken.Line},

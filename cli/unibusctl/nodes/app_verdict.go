@@ -12,8 +12,8 @@ import (
 )
 
 // WithAppReplicas adds the result of CompareAppReplicas to verdict, which EvaluateReplicas has given for the other streams;
-// streams is their number. A stream that could not be compared does not change the exit code, but the line then names it instead
-// of saying that all data are the same.
+// streams is their number. A stream whose kind allows no full comparison does not change the exit code, but the line then names it
+// instead of saying that all data are the same. For streams that should have been read, see WithUnread.
 func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
 	worst := evaluateIdentities(apps)
 	for _, c := range apps {
@@ -44,13 +44,19 @@ func Unjudged(apps []AppComparison) []AppComparison {
 
 // DescribeUnjudged names the first streams of Unjudged, or returns "" if there are none.
 func DescribeUnjudged(apps []AppComparison) string {
-	var counted, others, parts []string
+	var unread, counted, others, parts []string
 	for _, c := range Unjudged(apps) {
-		if c.Compared == ByCounts && len(c.Differences) == 0 {
+		switch {
+		case c.IsUnread():
+			unread = append(unread, c.Stream)
+		case c.Compared == ByCounts && len(c.Differences) == 0:
 			counted = append(counted, c.Stream)
-		} else {
+		default:
 			others = append(others, c.Stream)
 		}
+	}
+	if len(unread) > 0 {
+		parts = append(parts, "not read: "+NameFirst(unread, len(unread)))
 	}
 	if len(counted) > 0 {
 		parts = append(parts, "only counts were compared in "+NameFirst(counted, len(counted)))
@@ -66,6 +72,11 @@ func (c AppComparison) Damage() []replica.Difference {
 	return slices.DeleteFunc(slices.Clone(c.Differences), func(d replica.Difference) bool { return d.Lags })
 }
 
+// lags reports whether the messages differ in a way that proves no damage. Counts can do so in a healthy stream, and do not count.
+func (c AppComparison) lags() bool {
+	return c.Compared == ByMessages && slices.ContainsFunc(c.Differences, func(d replica.Difference) bool { return d.Lags })
+}
+
 // evaluate returns the verdict about one stream. It has no line if nothing is known to be wrong.
 func (c AppComparison) evaluate() term.CheckResult {
 	critical := func(line string) term.CheckResult {
@@ -79,6 +90,9 @@ func (c AppComparison) evaluate() term.CheckResult {
 		account, _, _ := strings.Cut(c.Stream, "/")
 		next := bus.Command("unibusctl account show %s", account)
 		return term.CheckResult{Code: int(term.Warning), Line: fmt.Sprintf("WARNING: %s has no leader; next: %s", c.Stream, next)}
+	}
+	if len(damage) == 0 && c.lags() {
+		return evaluateLag(c.Differences)
 	}
 	if len(damage) == 0 {
 		return term.CheckResult{}

@@ -39,6 +39,9 @@ type Reach struct {
 
 	Pings   time.Duration // as in sys.ConnectOptions
 	Timeout time.Duration // the value of --timeout, or 0: see StepTimeout
+
+	// OnCompared, if not nil, is replica.CheckOptions.OnProgress for all comparisons of replicas. It is called concurrently.
+	OnCompared func(messages int)
 }
 
 // ForInventory returns r with the URLs of an inventory, in the order of its nodes.

@@ -67,18 +67,16 @@ func TestEvaluateHealth(t *testing.T) {
 // damaged node that was found before.
 func TestEvaluateReplicas(t *testing.T) {
 	damaged := []replica.Comparison{{Stream: "ROOM_a", Differences: []replica.Difference{{Node: "n3"}}}, {}}
-	slow := []replica.Comparison{{Stream: "ROOM_a", Missing: []string{"n3"}}, {}}
 	lost := bus.E(bus.NotFound, "stream ROOM_b does not exist")
 	unread := bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
 	for want, c := range map[term.CheckResult]struct {
 		compared []replica.Comparison
 		err      error
 	}{
-		{Code: 0, Line: "OK: all nodes have the same data in 1 streams"}:                                                                        {make([]replica.Comparison, 1), nil},
-		{Code: 2, Line: "CRITICAL: stream ROOM_b does not exist"}:                                                                               {make([]replica.Comparison, 2), lost},
-		{Code: 3, Line: "UNKNOWN: stream ROOM_b cannot be read"}:                                                                                {make([]replica.Comparison, 2), unread},
-		{Code: 2, Line: "CRITICAL: n3 is damaged; fix: unibusctl cluster refill n3"}:                                                            {damaged, unread},
-		{Code: 1, Line: "WARNING: n3 was not heard in time about 1 streams, which proves no damage; ask again: unibusctl cluster check --deep"}: {slow, nil},
+		{Code: 0, Line: "OK: all nodes have the same data in 1 streams"}:             {make([]replica.Comparison, 1), nil},
+		{Code: 2, Line: "CRITICAL: stream ROOM_b does not exist"}:                    {make([]replica.Comparison, 2), lost},
+		{Code: 3, Line: "UNKNOWN: stream ROOM_b cannot be read"}:                     {make([]replica.Comparison, 2), unread},
+		{Code: 2, Line: "CRITICAL: n3 is damaged; fix: unibusctl cluster refill n3"}: {damaged, unread},
 	} {
 		if got := EvaluateReplicas(c.compared, c.err); got != want {
 			t.Errorf("%+v, want %+v", got, want)

@@ -27,19 +27,42 @@ const (
 	maxCompareRetries = 3
 	// compareRetryTimeout is the time after which no such retry starts.
 	compareRetryTimeout = time.Minute
+	// comparePingInterval is long, because the response to a ping waits behind the messages of several replicas.
+	comparePingInterval = 10 * time.Second
 )
+
+// dialToCompare calls dial with the limits of a connection that reads replicas. A comparison may have no deadline, and then Dial
+// would give up as early as for a quick command.
+func (r Reach) dialToCompare(ctx context.Context, dial func(Reach, context.Context) (*nats.Conn, error)) (*nats.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*maxDialTimeout)
+	defer cancel()
+	r.Pings = comparePingInterval
+	return dial(r, ctx)
+}
+
+// dialRoomsToCompare connects to account BUS with the seed file of the membership service's key.
+func (r Reach) dialRoomsToCompare(ctx context.Context, busSeed string) (*nats.Conn, error) {
+	return r.dialToCompare(ctx, func(r Reach, ctx context.Context) (*nats.Conn, error) {
+		return r.Dial(ctx, busSeed, "_INBOX_membership")
+	})
+}
+
+// checkOwnStream compares the replicas of a stream of unibus. The keys for them may pull in every release.
+func (r Reach) checkOwnStream(ctx context.Context, nc *nats.Conn, name string) (replica.Comparison, error) {
+	return replica.Check(ctx, nc, name, replica.CheckOptions{MayPull: true, OnProgress: r.OnCompared})
+}
 
 // CompareReplicas compares the replicas of every stream, message by message. It reads the KV buckets and the audit log with
 // r.OpsSeed. It reads the messages and files of rooms with busSeed, the seed file of the membership service's key for account
-// BUS. It stops at the first stream that it cannot read. If a node times out on one stream but responded for others, that
-// stream is retried.
+// BUS. It stops at the first stream that it cannot read, and then returns the streams that are left with no nodes. If a node times
+// out on one stream but responded for others, that stream is retried.
 func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.Comparison, error) {
-	ops, err := r.DialOps(ctx)
+	ops, err := r.dialToCompare(ctx, Reach.DialOps)
 	if err != nil {
 		return nil, err
 	}
 	defer ops.Close()
-	membership, err := r.Dial(ctx, busSeed, "_INBOX_membership")
+	membership, err := r.dialRoomsToCompare(ctx, busSeed)
 	if err != nil {
 		return nil, err
 	}
@@ -69,7 +92,7 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 	out, _ := MapConcurrently(jobs, func(j job) (replica.Comparison, error) {
 		free <- struct{}{}
 		defer func() { <-free }()
-		compared, err := replica.Read(ctx, j.nc, j.name, nil)
+		compared, err := r.checkOwnStream(ctx, j.nc, j.name)
 		if err != nil {
 			compared = replica.Comparison{}
 			if err = ignoreIfPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, ops) }); err != nil {
@@ -77,6 +100,7 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
 				}
 				cancel(err) // Cause returns only the first error
+				compared = replica.Comparison{Stream: j.name, Nodes: []string{}, Missing: []string{}, Differences: []replica.Difference{}}
 			}
 		}
 		return compared, nil
@@ -84,7 +108,7 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 	until := time.Now().Add(compareRetryTimeout)
 	for _, i := range comparisonsToRetry(out) {
 		for try := 0; try < maxCompareRetries && len(out[i].Missing) > 0 && time.Now().Before(until); try++ {
-			if again, err := replica.Read(ctx, jobs[i].nc, jobs[i].name, nil); err == nil {
+			if again, err := r.checkOwnStream(ctx, jobs[i].nc, jobs[i].name); err == nil {
 				out[i] = again
 			}
 		}
@@ -99,16 +123,18 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 // CompareStream is like CompareReplicas but compares only the named stream. It returns a bus.NotFound error if the stream does
 // not exist.
 func (r Reach) CompareStream(ctx context.Context, busSeed, name string) (replica.Comparison, error) {
-	dial := r.DialOps
-	if !slices.Contains(stream.Names(), name) {
-		dial = func(ctx context.Context) (*nats.Conn, error) { return r.Dial(ctx, busSeed, "_INBOX_membership") }
+	var nc *nats.Conn
+	var err error
+	if slices.Contains(stream.Names(), name) {
+		nc, err = r.dialToCompare(ctx, Reach.DialOps)
+	} else {
+		nc, err = r.dialRoomsToCompare(ctx, busSeed)
 	}
-	nc, err := dial(ctx)
 	if err != nil {
 		return replica.Comparison{}, err
 	}
 	defer nc.Close()
-	return replica.Read(ctx, nc, name, nil)
+	return r.checkOwnStream(ctx, nc, name)
 }
 
 // comparisonsToRetry returns the indexes of comparisons that lack a node which responded in other comparisons. Such a
@@ -129,7 +155,7 @@ func comparisonsToRetry(all []replica.Comparison) (again []int) {
 }
 
 // ignoreIfPurged returns err, the error from reading the named stream, unless the stream's room has been purged. kept returns
-// the rooms that are not purged. A comparison may take half an hour, and rooms may be purged meanwhile.
+// the rooms that are not purged. A comparison may take hours, and rooms may be purged meanwhile.
 func ignoreIfPurged(err error, name string, kept func() ([]bus.Room, error)) error {
 	if !strings.HasPrefix(name, bus.RoomStream("")) {
 		return err
@@ -156,10 +182,10 @@ func lostStreamHint(name string) string {
 const allSameLine = "OK: all nodes have the same data in %d streams"
 
 // EvaluateReplicas summarizes the result of CompareReplicas as a Nagios exit code and status line. err is critical only if it
-// proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out.
+// proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out, and leaves
+// it to WithUnread to name what was not read.
 func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	damaged := map[string]int{}
-	missing := map[string]int{}
 	unclear := ""
 	var lost []string
 	var lags []replica.Difference
@@ -176,9 +202,6 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 				unclear = c.Stream + ": " + d.Found
 			}
 			damaged[d.Node]++
-		}
-		for _, node := range c.Missing {
-			missing[node]++
 		}
 	}
 	name := func(of map[string]int) string { return slices.Sorted(maps.Keys(of))[0] }
@@ -205,19 +228,17 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	case err != nil:
 		return term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	case len(lags) > 0:
-		named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // prefer a difference that names its node
-		return term.CheckResult{
-			Code: int(term.Warning),
-			Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
-				cmp.Or(named.Node, "a replica"), named.Stream),
-		}
-	case len(missing) > 0:
-		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
-		return term.CheckResult{
-			Code: int(term.Warning),
-			Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep",
-				name(missing), missing[name(missing)]),
-		}
+		return evaluateLag(lags)
 	}
 	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, len(all))}
+}
+
+// evaluateLag warns of differences that prove no damage.
+func evaluateLag(lags []replica.Difference) term.CheckResult {
+	named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // prefer a difference that names its node
+	return term.CheckResult{
+		Code: int(term.Warning),
+		Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
+			cmp.Or(named.Node, "a replica"), named.Stream),
+	}
 }

@@ -57,6 +57,12 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		return false, err
 	}
 	wipes := anyway || result.differs()
+	acceptsUnread := o.DiscardsLastCopies
+	if !wipes && !acceptsUnread {
+		if err := requireAllRead(node, result.Unjudged); err != nil {
+			return false, err
+		}
+	}
 	if wipes {
 		for _, d := range result.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
@@ -91,6 +97,9 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		left, err := g.findDamage(ctx, node, busSeed)
 		if err == nil && left.differs() {
 			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
+		}
+		if err == nil && !acceptsUnread {
+			err = requireAllRead(node, left.Unjudged)
 		}
 		if err != nil {
 			return false, err
@@ -153,7 +162,11 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 		return refillResult{}, err
 	}
 	g.Infof("comparing the data of the nodes")
-	compared, err := g.endpoints.CompareReplicas(ctx, busSeed)
+	progress := g.Progress("messages compared")
+	defer progress.Clear()
+	reach := g.endpoints
+	reach.OnCompared = progress.Add
+	compared, err := reach.CompareReplicas(ctx, busSeed)
 	if err != nil {
 		return refillResult{}, err
 	}
@@ -161,7 +174,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	if err != nil {
 		return result, err
 	}
-	apps := g.endpoints.CompareAppReplicas(ctx)
+	apps := reach.CompareAppReplicas(ctx)
 	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
 	result.Differences = append(result.Differences, own...)
 	// Leave out streams with one replica. Such a stream is either not on this node, or is a last copy, of which the operator is told anyway.

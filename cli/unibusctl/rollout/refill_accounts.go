@@ -68,7 +68,20 @@ func collectAppLosses(node string, compared []nodes.AppComparison, mayDiscard bo
 // hasComparedOthers reports whether the replicas on two other nodes were compared.
 func hasComparedOthers(node string, c nodes.AppComparison) bool {
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n string) bool { return n == node })
-	return c.Compared != nodes.NotCompared && len(others) >= stream.Replicas-1
+	return c.Compared != nodes.NotCompared && !c.ReadFailed && len(others) >= stream.Replicas-1
+}
+
+// requireAllRead returns an error if a stream of which the node has, or should have, a replica is unread. The node can then not be
+// said to have the same data as the others.
+func requireAllRead(node string, compared []nodes.AppComparison) error {
+	for _, c := range compared {
+		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
+		if concernsNode && c.IsUnread() {
+			return bus.E(bus.Unavailable, "%s was not read, so it is not known whether %s has all data: %s", c.Stream, node, c.Why).
+				WithHint("repeat the command; if this stream stays unread: unibusctl cluster refill %s --stream %s", node, c.Stream)
+		}
+	}
+	return nil
 }
 
 // requireAppNotices returns an error unless the nodes can tell a stream of an application account from others of its name.
@@ -126,7 +139,7 @@ func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison
 	switch {
 	case c.Replicas > 0 && c.Replicas < stream.Replicas:
 		return errFewReplicas
-	case c.Compared == nodes.NotCompared:
+	case c.Compared == nodes.NotCompared, c.ReadFailed:
 		return bus.E(bus.Unavailable, "the replicas of %s cannot be compared, so none is replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedOthers(node, c):

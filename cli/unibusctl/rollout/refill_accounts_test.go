@@ -13,6 +13,10 @@ func comparedOn(replicas int, on []string, differences ...replica.Difference) no
 	return nodes.AppComparison{Stream: "shop/A", Replicas: replicas, Compared: nodes.ByMessages, Nodes: on, Differences: differences}
 }
 
+func countedOnAll(readFailed bool) nodes.AppComparison {
+	return nodes.AppComparison{Replicas: 3, Compared: nodes.ByCounts, Nodes: []string{"n1", "n2", "n3"}, ReadFailed: readFailed}
+}
+
 // The refill of n3 copies no loss in an account, and destroys what only n3 has only if it is told to.
 func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 	type difference = replica.Difference
@@ -39,6 +43,8 @@ func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 		"the third is unknown":        {comparedOn(3, withN1, difference{Holder: "n3"}), true, bus.Conflict, 0},
 		"another was not read":        {comparedOn(3, withN1), false, bus.Unavailable, 0},
 		"none was read":               {unread, false, bus.Unavailable, 0},
+		"counts of a work queue":      {countedOnAll(false), false, "", 0},
+		"counts after a failed read":  {countedOnAll(true), false, bus.Unavailable, 0},
 		"which is accepted":           {unread, true, "", 0},
 		"no leader":                   {dead, false, "", 0},
 		"not listed":                  {nodes.AppComparison{Stream: "shop/*"}, true, bus.Unavailable, 0},
@@ -66,10 +72,29 @@ func TestReplicaNeedsTwoOthers(t *testing.T) {
 		"its own is stuck": {comparedOn(3, []string{"n1", "n2"}), true, ""},
 		"no leader":        {nodes.AppComparison{Replicas: 3, Compared: nodes.NotCompared, Nodes: []string{"n1", "n2", "n3"}}, true, bus.Unavailable},
 		"not listed":       {nodes.AppComparison{Compared: nodes.NotCompared}, true, bus.Unavailable},
+		"a work queue":     {countedOnAll(false), false, ""},
+		"a failed read":    {countedOnAll(true), false, bus.Unavailable},
 		"two replicas":     {comparedOn(2, []string{"n1", "n3"}), false, bus.Conflict},
 	} {
 		err := checkComparedWithOthers("n3", shopStream("A"), c.compared, c.isStuck)
 		if bus.CodeOf(err) != c.code || errors.Is(err, errFewReplicas) != (c.compared.Replicas == 2) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// A refill does not say that n3 has the same data as the others while its replica of a stream is unread.
+func TestRefillNeedsItsOwnReplicasRead(t *testing.T) {
+	for name, c := range map[string]struct {
+		compared nodes.AppComparison
+		code     bus.Code
+	}{
+		"a work queue":       {countedOnAll(false), ""},
+		"a failed read":      {countedOnAll(true), bus.Unavailable},
+		"its own is slow":    {comparedOn(3, []string{"n1", "n2"}), bus.Unavailable},
+		"two on other nodes": {comparedOn(2, []string{"n1"}), ""},
+	} {
+		if err := requireAllRead("n3", []nodes.AppComparison{c.compared}); bus.CodeOf(err) != c.code {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -20,7 +20,10 @@ type Progress struct {
 	mu          sync.Mutex
 	startedAt   time.Time
 	lastDrawnAt time.Time
+	sum         int // of the calls of Add
 }
+
+const redrawInterval = 100 * time.Millisecond
 
 // Progress returns a new progress line for the named transfer. Several transfers can run at the same time.
 func (c *Console) Progress(name string) *Progress {
@@ -44,11 +47,25 @@ func (p *Progress) Update(done, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.now()
-	if done < total && now.Sub(p.lastDrawnAt) < 100*time.Millisecond {
+	if done < total && now.Sub(p.lastDrawnAt) < redrawInterval {
 		return
 	}
 	p.lastDrawnAt = now
 	p.screen.redraw(p.formatLine(done, total, now.Sub(p.startedAt)))
+}
+
+// Add counts n more things of work whose total is not known, and draws the name and the sum. It is safe for concurrent use.
+func (p *Progress) Add(n int) {
+	if p.screen == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.sum += n
+	if now := p.now(); now.Sub(p.lastDrawnAt) >= redrawInterval {
+		p.lastDrawnAt = now
+		p.screen.redraw(padOrTruncate(fmt.Sprintf("%s: %d", p.name, p.sum), p.width-1))
+	}
 }
 
 func (p *Progress) formatLine(done, total int64, took time.Duration) string {
@@ -100,6 +117,9 @@ func (p *Progress) Clear() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.lastDrawnAt.IsZero() {
+		return
+	}
 	p.screen.redraw(strings.Repeat(" ", max(0, p.width-1)))
 	p.screen.redraw("")
 }

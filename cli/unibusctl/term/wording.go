@@ -26,7 +26,6 @@ var olderPhrases = strings.NewReplacer(
 	"nodes may serve", "nodes are ready",
 	"no node may serve", "no node is ready",
 	"takes no write:", "accepts no writes:",
-	"was not heard in time about", "did not report in time on",
 	"which proves no damage; ask again", "which need not mean damage; check again",
 	"empty no node, because", "do not empty any node, because",
 	"replace no replica of", "do not replace any replica of",

@@ -1,0 +1,80 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// checkDeep compares the replicas of all streams, prints the differences and what it could not judge, and adds them to doc. Only
+// --timeout limits its time, because it grows with the data, and a read that stops advancing fails by itself.
+func checkDeep(ctx context.Context, a *app, reach nodes.Reach, busSeed string, doc map[string]any) term.CheckResult {
+	seed, err := findBusSeed(busSeed, reach.OpsSeed, "")
+	if err != nil {
+		return nodes.EvaluateReplicas(nil, err)
+	}
+	if a.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, a.Timeout)
+		defer cancel()
+	}
+	progress := a.Progress("messages compared")
+	reach.OnCompared = progress.Add
+	compared, err := reach.CompareReplicas(ctx, seed)
+	apps := []nodes.AppComparison{}
+	if err == nil {
+		apps = reach.CompareAppReplicas(ctx)
+	}
+	progress.Clear()
+
+	printDifferences(a, compared)
+	printAppDifferences(a, apps)
+	unread := append(nodes.UnreadStreams(compared, err), nodes.UnreadAppStreams(apps)...)
+	unjudged := []string{}
+	for _, s := range nodes.Unjudged(apps) {
+		unjudged = append(unjudged, s.Stream)
+	}
+	doc["replicas"] = append([]replica.Comparison{}, compared...)
+	doc["app_replicas"] = apps
+	doc["not_judged"] = unjudged
+	doc["unread"] = unread
+
+	passed := ""
+	if deadline, isLimited := ctx.Deadline(); isLimited && !time.Now().Before(deadline) {
+		passed = a.Timeout.String()
+	}
+	verdict := nodes.WithAppReplicas(nodes.EvaluateReplicas(compared, err), len(compared), apps)
+	return nodes.WithUnread(verdict, unread, passed)
+}
+
+func printDifferences(a *app, compared []replica.Comparison) {
+	for _, s := range compared {
+		for _, d := range s.Differences {
+			a.Infof("%s: %s", d.Stream, d.Found)
+		}
+		if s.Lost != "" {
+			a.Infof("%s", s.Lost)
+		}
+	}
+}
+
+func printAppDifferences(a *app, apps []nodes.AppComparison) {
+	for _, s := range apps {
+		for _, d := range s.Differences {
+			a.Infof("%s: %s", d.Stream, d.Found)
+			if d.Holder != "" && d.Node == "" && !d.Lags && s.Replicas >= stream.Replicas {
+				a.Infof("%s", nodes.DescribeRescue(d))
+			}
+		}
+		if s.SplitIdentity != nil {
+			a.Infof("%s", nodes.DescribeSplitIdentity(*s.SplitIdentity))
+		}
+		if s.Why != "" {
+			a.Infof("%s: compared %s: %s", s.Stream, s.Compared, s.Why)
+		}
+	}
+}
