@@ -75,8 +75,11 @@ func (n *Node) logDoubts(was, is *doubt.Status) {
 	}
 }
 
-// isRepairedByNodeLocked reports whether a difference is that of a short room whose node repairs it, and so needs no operator.
+// isRepairedByNodeLocked reports whether a difference is that of a room whose node compares or repairs it, and so needs no operator yet.
 func (n *Node) isRepairedByNodeLocked(d replica.Difference) bool {
+	if n.doubts.isComparing() && doubt.IsRoomStream(d.Stream) && !d.Lags {
+		return true
+	}
 	if d.Node == n.cfg.Node {
 		return n.doubts.isRepairing() && slices.Contains(n.doubts.doubted, d.Stream)
 	}

@@ -251,7 +251,8 @@ func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f doubt.Facts, h
 	f.Waited = now.Sub(run.servingSince)
 	f.Compared = min(f.Waited, now.Sub(run.listedAt))
 	f.PeersAway = now.Sub(run.awaySince)
-	f.IsRequested = now.Sub(store.RequestedAt) < storecheck.DoubtOrderTTL
+	f.RequestAge = now.Sub(store.RequestedAt)
+	f.IsRequested = f.RequestAge < storecheck.DoubtOrderTTL
 	f.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	f.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil && (!store.IsEmptyStart() || !store.At.IsZero())

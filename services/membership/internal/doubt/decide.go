@@ -11,6 +11,8 @@ import (
 const (
 	// verdictTimeout is how long the one restart waits for streams that cannot be replaced yet.
 	verdictTimeout = time.Minute
+	// requestTimeout is the same after an operator's request. A stream may just be changing its leader.
+	requestTimeout = 10 * time.Second
 	// maxWait is how long the gate waits while the other nodes serve, whatever programs do to their streams.
 	maxWait = 5 * time.Minute
 	// peerTimeout is how long the gate waits for a short replica while another node is away. That node may have to be replaced.
@@ -37,6 +39,7 @@ type Facts struct {
 	HasOlderPeer bool          // another node does not say whether it has
 
 	IsRequested         bool // an operator wants the replacement, and restarts the server
+	RequestAge          time.Duration
 	HasRestarted        bool // for this empty start
 	RestartsInLastDay   int
 	CanRestart          bool
@@ -78,7 +81,8 @@ func Decide(f Facts) Decision {
 		refill = refillCommand(f.Node, storecheck.InterestStreams)
 	}
 	isReplaceable := f.Verdicts[Replace] > 0
-	mayGetVerdicts := f.Verdicts[Undecided]+f.Verdicts[Disputed] > 0 && f.Compared < verdictTimeout
+	isEarly := f.Compared < verdictTimeout || (f.IsRequested && f.RequestAge < requestTimeout)
+	mayGetVerdicts := f.Verdicts[Undecided]+f.Verdicts[Disputed] > 0 && isEarly
 	switch {
 	case !f.IsListed:
 		return Decision{Status: wait("its server makes the streams and consumers")}

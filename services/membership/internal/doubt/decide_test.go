@@ -46,6 +46,7 @@ func TestDecide(t *testing.T) {
 		"short, the last restart of a day": {short(func(f *Facts) { f.RestartsInLastDay = 2 }), "replaces restarts waits warns"},
 		"short, one too many":              {short(func(f *Facts) { f.RestartsInLastDay = 3 }), "warns refill"},
 		"short, requested":                 {short(func(f *Facts) { f.RestartsInLastDay, f.IsRequested = 3, true }), "replaces waits warns refill"},
+		"short, requested, one disputed":   {short(func(f *Facts) { f.IsRequested, f.Compared, f.Verdicts[Disputed] = true, time.Hour, 1 }), "waits warns"},
 		"short, a memory stream":           {short(func(f *Facts) { f.HasOnlyCopyInMemory = true }), "warns refill"},
 		"short, a peer restarts":           {short(func(f *Facts) { f.PeersServe = false }), "waits warns"},
 		"short, a peer is gone":            {short(func(f *Facts) { f.PeersServe, f.PeersAway = false, time.Minute }), "warns"},

@@ -34,9 +34,9 @@ const (
 	// expiryDelay replaces witnessDelay while messages expire, which each replica does by its own clock and timer.
 	expiryDelay = stream.ClockTolerance + 4*time.Second
 
-	minWitnesses = 3
-	certainTime  = 4 * time.Second
-	lastingTime  = 15 * time.Second
+	// The readings that show a loss must span these times.
+	certainTime = 4 * time.Second
+	lastingTime = 15 * time.Second
 
 	// bandReadings is how many counts of each replica must lie apart. Those of healthy replicas do so by chance once in 600,000 tries.
 	bandReadings       = 10
@@ -111,9 +111,6 @@ func hasRemovedMore(a, b History, e Expiry) Evidence {
 	}
 	if len(earlier) == 0 {
 		return None
-	}
-	if len(earlier) < minWitnesses {
-		return Likely
 	}
 	return max(Likely, evidenceOver(earlier[0].From.Sub(earlier[len(earlier)-1].From)))
 }

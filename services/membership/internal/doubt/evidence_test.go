@@ -85,7 +85,7 @@ func TestPeriodicCountsAreWitnesses(t *testing.T) {
 			h.AddPeriodic("n1", map[string]Counts{"s": {FirstSeq: 1, Messages: 10, LastSeq: 10}}, now)
 		}
 		all := h.Of("s", now)
-		if got, isDue := Lacks(all["n3"], all["n1"], Expiry{}), second >= 30; (got >= Certain) != isDue {
+		if got, isDue := Lacks(all["n3"], all["n1"], Expiry{}), second >= 20; (got >= Certain) != isDue {
 			t.Fatalf("after %d s the evidence is %d", second, got)
 		}
 	}

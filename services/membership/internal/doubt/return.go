@@ -14,8 +14,9 @@ const comparisonTimeout = 30 * time.Second
 type Return struct {
 	At time.Time
 
-	isCompared map[string]bool // by Key
-	advancedAt time.Time       // when a replica that waits for its comparison has last copied messages
+	isCompared  map[string]bool // by Key
+	advancedAt  time.Time       // when a replica that waits for its comparison has last copied messages
+	unsettledAt time.Time       // when one has last looked short
 }
 
 // IsCompared reports whether a replica needs no more readings. One that was compared stays so, because a busy stream looks faintly
@@ -27,6 +28,9 @@ func (r *Return) IsCompared(key string, s Standing, others int, e Expiry) bool {
 	own := s.Own.since(r.At)
 	if n := len(own); n >= 2 && own[n-1].IsBehind && own[n-1].LastSeq > own[n-2].LastSeq {
 		r.advancedAt = own[n-1].To
+	}
+	if s.IsUnsettled() { // the periodic counts of an earlier release need longer to settle it
+		r.unsettledAt = s.Own.Newest().To
 	}
 	witnesses := 0
 	for _, p := range s.Peers {
@@ -50,7 +54,11 @@ func (r *Return) IsCompared(key string, s Standing, others int, e Expiry) bool {
 
 // IsOverdue reports whether the comparison should end without the replicas that are left.
 func (r *Return) IsOverdue(now time.Time) bool {
-	return now.Sub(r.At) >= comparisonTimeout && now.Sub(r.advancedAt) >= comparisonTimeout
+	timeout := comparisonTimeout
+	if now.Sub(r.unsettledAt) < maxSilence {
+		timeout *= 3
+	}
+	return now.Sub(r.At) >= timeout && now.Sub(r.advancedAt) >= comparisonTimeout
 }
 
 func (h History) since(at time.Time) History {
