@@ -23,6 +23,9 @@ const (
 	copyPauseFactor = 3
 	// copyCheckTimeout limits one measurement, which covers every stream of every server.
 	copyCheckTimeout = 5 * time.Second
+	// briefCopyTime is how long a copy must have lasted to be reported, unless its server has just started. Programs cause brief ones
+	// whenever they scale or restore a small stream.
+	briefCopyTime = 5 * time.Second
 	// copyStallTimeout is how long a copy that stands still is reported. By then the node warns that the replica does not work.
 	copyStallTimeout = missingStreamTimeout + 3*statsInterval
 )
@@ -76,6 +79,11 @@ func (t *copyTracker) observe(node string, positions copying.Positions, faults [
 	return &progress
 }
 
+// isBrief reports whether a copy has only just begun, on a server that has long been connected.
+func (t *copyTracker) isBrief(connectedAt, now time.Time) bool {
+	return t.beganAt.Sub(connectedAt) >= missingStreamTimeout && now.Sub(t.beganAt) < briefCopyTime
+}
+
 // expectCopy makes watchCopy measure for a while.
 func (n *Node) expectCopy() {
 	n.mu.Lock()
@@ -100,22 +108,24 @@ func (n *Node) isCopyAdvancing() bool {
 // watchCopy measures the server after each of its starts, after expectCopy, and while it copies.
 func (n *Node) watchCopy(ctx context.Context) {
 	var tracker copyTracker
+	var connectedAt time.Time
 	server := ""
 	for pause := time.Duration(0); stream.Pause(ctx, pause) == nil; {
 		began := time.Now()
 		if current := n.cfg.Conn.ConnectedServerId(); current != server {
 			server = current
+			connectedAt = n.cfg.Now()
 			n.expectCopy()
 		}
 		n.mu.Lock()
 		isCopying := n.copyOfLocked(n.cfg.Node, n.cfg.Now()) != nil
-		isDue := isCopying || n.cfg.Now().Before(n.copying.watchUntil)
+		isDue := isCopying || tracker.isBrief(connectedAt, n.cfg.Now()) || n.cfg.Now().Before(n.copying.watchUntil)
 		if !isDue { // the server may never have answered in time, and must not count as starting for ever
 			n.copying.measuredServer = server
 		}
 		n.mu.Unlock()
 		if isDue {
-			n.measureCopy(ctx, &tracker, server)
+			n.measureCopy(ctx, &tracker, server, connectedAt)
 		}
 		pause = max(copyInterval, copyPauseFactor*min(time.Since(began), checkTimeout))
 		if isCopying {
@@ -125,13 +135,16 @@ func (n *Node) watchCopy(ctx context.Context) {
 }
 
 // measureCopy measures once. If a server does not answer, the earlier result stays until it is too old.
-func (n *Node) measureCopy(ctx context.Context, tracker *copyTracker, server string) {
+func (n *Node) measureCopy(ctx context.Context, tracker *copyTracker, server string, connectedAt time.Time) {
 	positions, faults, isComplete := n.readCopy(ctx)
 	if !isComplete {
 		return
 	}
 	now := n.cfg.Now()
 	progress := tracker.observe(n.cfg.Node, positions, faults, now)
+	if tracker.isBrief(connectedAt, now) {
+		progress = nil
+	}
 	n.mu.Lock()
 	isNews := progress != nil || n.copyOfLocked(n.cfg.Node, now) != nil
 	n.copying.byNode[n.cfg.Node] = peerCopy{progress, now}

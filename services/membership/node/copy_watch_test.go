@@ -94,3 +94,16 @@ func TestLagOfStartingServerIsNoFact(t *testing.T) {
 		}
 	}
 }
+
+// A copy counts at once after the start of a server, and later only once it has lasted.
+func TestBriefCopyIsNotReported(t *testing.T) {
+	for _, c := range []struct {
+		began, lasted time.Duration
+		want          bool
+	}{{time.Second, 0, false}, {time.Hour, 4 * time.Second, true}, {time.Hour, 5 * time.Second, false}} {
+		tracker := copyTracker{beganAt: testStart.Add(c.began)}
+		if got := tracker.isBrief(testStart, tracker.beganAt.Add(c.lasted)); got != c.want {
+			t.Errorf("%+v: brief: %v", c, got)
+		}
+	}
+}
