@@ -76,6 +76,7 @@ func (d diskCommands) show() int {
 	}
 	if refusal := d.records.Refusal(mounts); refusal != nil {
 		fmt.Fprintln(d.stdout, strings.Join(refusal.Details(), "\n"))
+		fmt.Fprintln(d.stdout, "The files that the node finds now:", mounts.DescribeStore(d.storeDir))
 	}
 	return 0
 }

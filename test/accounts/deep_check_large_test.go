@@ -86,8 +86,11 @@ func (w shopWorld) startCheck(flags ...string) *runningCheck {
 // wait returns the report, whose code must be the exit code, and the most memory that the check has used.
 func (c *runningCheck) wait() (report deepReport, peakMiB int) {
 	c.t.Helper()
-	ended := make(chan error, 1)
-	go func() { ended <- c.cmd.Wait() }()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_ = c.cmd.Wait() // the exit code tells
+	}()
 	look := time.NewTicker(50 * time.Millisecond)
 	defer look.Stop()
 	for isRunning := true; isRunning; {

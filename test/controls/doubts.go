@@ -26,7 +26,7 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-deadline", "a program keeps the gate closed after an empty start",
-		[]Edit{{doubtDir + "/decide.go", "statusCommand, f.Waited < maxWait", "statusCommand, true"}},
+		[]Edit{{doubtDir + "/decide.go", "waitCommand, f.Waited < maxWait", "waitCommand, true"}},
 		[]Test{{Dir: doubtDir, Name: "TestDecide"}},
 	},
 	{

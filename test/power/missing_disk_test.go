@@ -158,7 +158,7 @@ func (l *mountedLocal) wantHeldAfterExchange(server cluster.Process) {
 	l.ctl(0, "local down")
 	l.ctl(3, "local up", exchangeWords)
 	for _, bucket := range l.buckets {
-		l.ctl(2, "cluster accept-disk n2", "shop/KV_"+bucket, "/jetstream/jetstream of /dev/loop", "needs --yes")
+		l.ctl(2, "cluster accept-disk n2", "shop/KV_"+bucket, "finds now: /jetstream/jetstream of /dev/loop", "needs --yes")
 	}
 	if l.server().Alive() {
 		l.t.Fatal("the server has started unasked")

@@ -53,7 +53,7 @@ func (c AppComparison) IsUnread() bool {
 
 // describeMissing accuses no node, because a slow replica cannot be told from a lost one here. A refill checks that with the servers.
 func describeMissing(nodes []string) string {
-	return strings.Join(nodes, " and ") + " did not report in time"
+	return strings.Join(nodes, " and ") + " did not report in time, and may be down"
 }
 
 // WithUnread turns any verdict but a critical one into UNKNOWN if a stream is unread. timeout is the value of --timeout if that has

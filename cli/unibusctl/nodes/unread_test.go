@@ -53,7 +53,7 @@ func TestUnreadStreams(t *testing.T) {
 	failure := bus.E(bus.Unavailable, "no quorum")
 	for want, got := range map[string][]Unread{
 		"[]":                                   UnreadStreams([]replica.Comparison{whole}, nil),
-		"[{ROOM_b n3 did not report in time}]": UnreadStreams([]replica.Comparison{whole, slow}, nil),
+		"[{ROOM_b n3 did not report in time, and may be down}]": UnreadStreams([]replica.Comparison{whole, slow}, nil),
 		"[{ROOM_c no quorum} {* no quorum}]":   UnreadStreams([]replica.Comparison{whole, left}, failure),
 		"[{* no quorum}]":                      UnreadStreams(nil, failure),
 	} {

@@ -46,7 +46,7 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 		warnings = append(warnings, bus.NodeFault{
 			What: fmt.Sprintf("consumer %s of %s may have skipped messages from %d to %d, because a short replica led it",
 				s.Consumer, s.Stream, s.First, s.Last),
-			Next: "check its program's work; then, to end this warning: " + doubt.RefillCommand(node),
+			Next: "to get them again: " + accountsHelpCommand + "; then, to end this warning: " + doubt.RefillCommand(node),
 		})
 	}
 	return warnings

@@ -142,6 +142,7 @@ func (r *doubtRun) follow(serverID string, store storecheck.Doubts, now time.Tim
 	if serverID != r.serverID {
 		r.Restart()
 		r.connectedAt = now
+		r.awaySince = now
 	}
 	if serverID != r.serverID || isOtherStore {
 		r.whole = nil

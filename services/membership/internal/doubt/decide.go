@@ -15,12 +15,15 @@ const (
 	requestTimeout = 10 * time.Second
 	// maxWait is how long the gate waits while the other nodes serve, whatever programs do to their streams.
 	maxWait = 5 * time.Minute
+	// reportTime is how long a node that has just started its server may not have heard the others.
+	reportTime = 5 * time.Second
 	// peerTimeout is how long the gate waits for a short replica while another node is away. That node may have to be replaced.
 	peerTimeout = 30 * time.Second
 	// MaxRestartsPerDay limits the repairs of short replicas. A restart is an absence, and so can leave another replica short.
 	MaxRestartsPerDay = 3
 
 	statusCommand    = "unibusctl cluster status"
+	waitCommand      = "unibusctl cluster wait"
 	deepCheckCommand = "unibusctl cluster check --deep"
 )
 
@@ -75,7 +78,7 @@ func Decide(f Facts) Decision {
 	status := func(why, next string, waits bool) *Status {
 		return &Status{What: f.cause() + "; " + why, Next: next, Waits: waits, IsWarning: f.suspects() > 0}
 	}
-	wait := func(why string) *Status { return status(why, statusCommand, f.Waited < maxWait) }
+	wait := func(why string) *Status { return status(why, waitCommand, f.Waited < maxWait) }
 	refill := RefillCommand(f.Node)
 	if f.IsEmptyStart {
 		refill = refillCommand(f.Node, storecheck.InterestStreams)
@@ -88,6 +91,8 @@ func Decide(f Facts) Decision {
 		return Decision{Status: wait("its server makes the streams and consumers")}
 	case f.suspects() == 0:
 		return Decision{}
+	case !f.PeersServe && f.PeersAway < reportTime:
+		return Decision{Status: status("it asks the other nodes", waitCommand, true)}
 	case !f.PeersServe:
 		return Decision{Status: status("it waits until both other nodes serve", statusCommand, f.IsEmptyStart || f.PeersAway < peerTimeout)}
 	case mayGetVerdicts:

@@ -25,7 +25,7 @@ func TestDecide(t *testing.T) {
 		"no stream yet":         {func(f *Facts) { *f = Facts{} }, "waits"},
 		"consumers are missing": {func(f *Facts) { f.IsListed = false }, "waits warns"},
 		"never listed":          {func(f *Facts) { f.IsListed, f.Waited = false, time.Hour }, "warns"},
-		"a peer is down":        {func(f *Facts) { f.PeersServe = false }, "waits warns"},
+		"a peer is down":        {func(f *Facts) { f.PeersServe, f.PeersAway = false, time.Hour }, "waits warns"},
 		"two empty nodes":       {func(f *Facts) { f.HasEmptyPeer, f.Waited = true, time.Hour }, "waits warns command"},
 		"an earlier release":    {func(f *Facts) { f.HasOlderPeer = true }, "warns command"},
 		"a second restart":      {func(f *Facts) { f.HasRestarted = true }, "warns command"},

@@ -96,6 +96,12 @@ func (m mount) describe(path string) string {
 	return filepath.Join(m.root, strings.TrimPrefix(path, m.point)) + " of " + m.source
 }
 
+// DescribeStore says on which file system the server with this store_dir would find its files now.
+func (m Mounts) DescribeStore(storeDir string) string {
+	path := resolve(rootOf(storeDir))
+	return m.holding(path).describe(path)
+}
+
 func isWithin(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
