@@ -152,7 +152,8 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"cluster wait",
 		"bus/rescue/repair.go bus/stream/find.go backup/restore.go cluster_convert.go cluster_repair.go config.go deploy/units.go local.go " +
-			"bus/copy_progress.go nodes/health.go rollout/gate_doubts.go rollout/refill_doubts.go view_cluster.go",
+			"bus/copy_progress.go nodes/health.go rollout/gate_doubts.go rollout/refill_doubts.go view_cluster.go " +
+			"bus/history/raise.go services/membership/internal/doubt/decide.go",
 		"the remedy is to wait, and status --watch never ends",
 	},
 	{"local account", "backup/account_limits.go", "a restored local cluster is often not that of the profile"},
