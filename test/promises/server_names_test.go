@@ -17,7 +17,14 @@ import (
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
 var newServerNames = map[string]string{
-	"bus/history.ErrLimitsWait": "only package history changes the stream of a room, and the recorder must go on after this error",
+	"bus/history.ErrLimitsWait":           "only package history changes the stream of a room, and the recorder must go on after this error",
+	"bus/replica.Check":                   "it shares the unexported reader of replica.Read, which is released and can gain no options",
+	"bus/replica.CheckOptions":            "the same",
+	"bus/replica.CheckOptions.MayPull":    "the same",
+	"bus/replica.CheckOptions.OnProgress": "the same",
+	"bus/replica.Recheck":                 "the same",
+	"bus/stream.Reader.EndsWithWindow":    "only the Reader answers flow control, and the logins to accounts may not pull",
+	"bus/stream.ErrWindowEnded":           "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
