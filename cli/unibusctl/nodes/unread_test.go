@@ -52,10 +52,10 @@ func TestUnreadStreams(t *testing.T) {
 	left := replica.Comparison{Stream: "ROOM_c"}
 	failure := bus.E(bus.Unavailable, "no quorum")
 	for want, got := range map[string][]Unread{
-		"[]":                                   UnreadStreams([]replica.Comparison{whole}, nil),
+		"[]": UnreadStreams([]replica.Comparison{whole}, nil),
 		"[{ROOM_b n3 did not report in time, and may be down}]": UnreadStreams([]replica.Comparison{whole, slow}, nil),
-		"[{ROOM_c no quorum} {* no quorum}]":   UnreadStreams([]replica.Comparison{whole, left}, failure),
-		"[{* no quorum}]":                      UnreadStreams(nil, failure),
+		"[{ROOM_c no quorum} {* no quorum}]":                    UnreadStreams([]replica.Comparison{whole, left}, failure),
+		"[{* no quorum}]":                                       UnreadStreams(nil, failure),
 	} {
 		if fmt.Sprint(got) != want {
 			t.Errorf("%v, want %s", got, want)
