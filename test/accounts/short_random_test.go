@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -89,7 +90,7 @@ func testChangesDuringAbsences(s shortSite) {
 }
 
 // With workers that pull all the time, a node that returns can lead a consumer before its replica is found short. This test counts the
-// losses beside bare servers, and how many of them status names.
+// losses beside bare servers, and how many of them status names. It must name each loss in a stream that still has the messages.
 func TestLossesOfBusyWorkersBesideBareServers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -103,6 +104,8 @@ func TestLossesOfBusyWorkersBesideBareServers(t *testing.T) {
 			for _, seq := range seqs {
 				if namesSkip(status, stream, seq) {
 					named++
+				} else if !hasInterestRetention(stream) {
+					t.Errorf("status does not say that the consumer of %s has skipped message %d", stream, seq)
 				}
 			}
 		}
@@ -119,6 +122,12 @@ func TestLossesOfBusyWorkersBesideBareServers(t *testing.T) {
 			return js
 		}
 		countLossesOfWorkers(t, c, seed, connect, func() { c.WaitHealthy(2 * time.Minute) })
+	})
+}
+
+func hasInterestRetention(stream string) bool {
+	return slices.ContainsFunc(settingChanges, func(c settingChange) bool {
+		return strings.HasPrefix(stream, c.name) && c.after.Retention == jetstream.InterestPolicy
 	})
 }
 
