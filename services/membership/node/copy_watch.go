@@ -118,7 +118,7 @@ func (n *Node) watchCopy(ctx context.Context) {
 			n.expectCopy()
 		}
 		n.mu.Lock()
-		isCopying := n.copyOfLocked(n.cfg.Node, n.cfg.Now()) != nil
+		isCopying := n.copying.byNode[n.cfg.Node].progress != nil
 		isDue := isCopying || tracker.isBrief(connectedAt, n.cfg.Now()) || n.cfg.Now().Before(n.copying.watchUntil)
 		if !isDue { // the server may never have answered in time, and must not count as starting for ever
 			n.copying.measuredServer = server
@@ -134,10 +134,12 @@ func (n *Node) watchCopy(ctx context.Context) {
 	}
 }
 
-// measureCopy measures once. If a server does not answer, the earlier result stays until it is too old.
+// measureCopy measures once. If the servers do not answer in time, which a copy makes likely, it repeats the earlier result: a copy has
+// ended only when it was seen to.
 func (n *Node) measureCopy(ctx context.Context, tracker *copyTracker, server string, connectedAt time.Time) {
 	positions, faults, isComplete := n.readCopy(ctx)
 	if !isComplete {
+		n.repeatCopy()
 		return
 	}
 	now := n.cfg.Now()
@@ -151,7 +153,24 @@ func (n *Node) measureCopy(ctx context.Context, tracker *copyTracker, server str
 	n.copying.advancedAt = tracker.advancedAt
 	n.copying.measuredServer = server
 	n.mu.Unlock()
-	if data, err := json.Marshal(copyMessage{n.cfg.Node, progress}); err == nil && isNews {
+	if isNews {
+		n.publishCopy(progress)
+	}
+}
+
+// repeatCopy keeps the last result of this node from expiring, here and on the other nodes.
+func (n *Node) repeatCopy() {
+	n.mu.Lock()
+	progress := n.copying.byNode[n.cfg.Node].progress
+	n.copying.byNode[n.cfg.Node] = peerCopy{progress, n.cfg.Now()}
+	n.mu.Unlock()
+	if progress != nil {
+		n.publishCopy(progress)
+	}
+}
+
+func (n *Node) publishCopy(progress *bus.CopyProgress) {
+	if data, err := json.Marshal(copyMessage{n.cfg.Node, progress}); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data) // a lost message is repeated, or expires
 	}
 }

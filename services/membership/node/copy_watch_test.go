@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"strings"
 	"testing"
@@ -105,5 +106,32 @@ func TestBriefCopyIsNotReported(t *testing.T) {
 		if got := tracker.isBrief(testStart, tracker.beganAt.Add(c.lasted)); got != c.want {
 			t.Errorf("%+v: brief: %v", c, got)
 		}
+	}
+}
+
+// A server that is too busy to answer has not ended its copy.
+func TestCopyOutlastsFailedMeasurements(t *testing.T) {
+	now := testStart
+	monitor, err := sys.NewMonitor("http://127.0.0.1:1") // is never dialled
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := New(Config{Node: "n3", Monitor: monitor, Now: func() time.Time { return now }})
+	tooLate, cancel := context.WithCancel(t.Context())
+	cancel()
+	measureForAMinute := func() *bus.CopyProgress {
+		for range 6 {
+			now = now.Add(10 * time.Second)
+			n.measureCopy(tooLate, &copyTracker{}, "first", testStart)
+		}
+		return n.copyOfLocked("n3", now)
+	}
+	if got := measureForAMinute(); got != nil {
+		t.Errorf("a copy that nobody has seen: %+v", got)
+	}
+	half := bus.CopyProgress{Bytes: 1 << 30, TotalBytes: 2 << 30}
+	n.copying.byNode["n3"] = peerCopy{&half, now}
+	if got := measureForAMinute(); got == nil || *got != half {
+		t.Errorf("got %+v, want %+v", got, half)
 	}
 }
