@@ -83,7 +83,7 @@ func (v Verdict) Check() term.CheckResult {
 	default:
 		further = v.Problems
 	}
-	for _, p := range further[:min(len(further), maxProblemsInLine)] {
+	for _, p := range chooseForLine(further) {
 		parts = append(parts, p.withNext())
 	}
 	if more := len(further) - maxProblemsInLine; more > 0 {
@@ -91,6 +91,29 @@ func (v Verdict) Check() term.CheckResult {
 	}
 	severity := v.State.Severity()
 	return term.CheckResult{Code: int(severity), Line: strings.ToUpper(severity.String()) + ": " + strings.Join(parts, "; ")}
+}
+
+// chooseForLine returns the problems that fit into the line of a check, in their order. The nodes take turns, because one with a
+// warning for each of its streams would hide what the others need.
+func chooseForLine(problems []Problem) (chosen []Problem) {
+	isChosen := make([]bool, len(problems))
+	for room := min(len(problems), maxProblemsInLine); room > 0; {
+		hasHadTurn := map[string]bool{}
+		for i, p := range problems {
+			nodes := strings.Join(p.Nodes, " ")
+			if room > 0 && !isChosen[i] && !hasHadTurn[nodes] {
+				isChosen[i] = true
+				hasHadTurn[nodes] = true
+				room--
+			}
+		}
+	}
+	for i, p := range problems {
+		if isChosen[i] {
+			chosen = append(chosen, p)
+		}
+	}
+	return chosen
 }
 
 func (v Verdict) describeMissing() string {

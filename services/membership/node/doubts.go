@@ -212,7 +212,10 @@ func (n *Node) decideDoubts(run *doubtRun) {
 	}
 	n.listUnfitLocked(&result, run, found.standings)
 	result.warnings = slices.Concat(
-		n.shortWarningsLocked(run, found.standings, result.Status), found.warnings, skipWarnings(n.cfg.Node, run.store.SkipsWith(run.skips)))
+		n.shortWarningsLocked(run, found.standings, result.Status),
+		limitWarnings(found.warnings),
+		skipWarnings(n.cfg.Node, run.store.SkipsWith(run.skips)),
+	)
 	n.logDoubts(n.doubts.Status, result.Status)
 	hadWarnings := len(n.doubtWarningsLocked()) > 0
 	n.doubts.doubtResult = result
