@@ -84,6 +84,18 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
 		}
+		hosts, err := g.inventory.Hosts(g.Access)
+		if err != nil {
+			return false, err
+		}
+		var unlock func()
+		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+			return false, err
+		}
+		defer unlock()
+		if err := cmp.Or(g.requireOthersReady(ctx, node), g.requireOthersWhole(ctx, node), g.checkLastCopies(ctx, h)); err != nil {
+			return false, err
+		}
 		if err := h.WipeStore(ctx); err != nil {
 			return false, err
 		}
