@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -71,6 +72,10 @@ func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 	inv, _, err := o.ReadFiles()
 	if err != nil {
 		return err
+	}
+	isListed := func(n nodes.Node) bool { return slices.Contains(a.settings.profile.APIURLs, n.APIURL()) }
+	if a.settingSource("profile") == "flag --profile" && !slices.ContainsFunc(inv.Nodes, isListed) {
+		return term.Usagef("the profile %s is not for the cluster %s of %s", a.settings.profile.Name, inv.Cluster, inv.Path)
 	}
 	access := nodes.Access{SSHConfig: o.SSHConfig}
 	hosts, err := inv.Hosts(access)
