@@ -30,9 +30,9 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
-        - (*unibus.internal/cli/unibusctl/term.Console).Printf
-        - (*unibus.internal/cli/unibusctl/term.Console).PrintText
-        - (*unibus.internal/cli/unibusctl/term.Console).Reportf
+        - (*unibus.internal/cli/unibusctl/internal/term.Console).Printf
+        - (*unibus.internal/cli/unibusctl/internal/term.Console).PrintText
+        - (*unibus.internal/cli/unibusctl/internal/term.Console).Reportf
     forbidigo:
       analyze-types: true
       forbid:
@@ -53,10 +53,10 @@ linters:
             - pkg: github.com/nats-io/nats-server
               desc: the server is never embedded; tests run the stock binary
         nats-server-conf:
-          files: ["!**/cli/unibusctl/lint/*.go", "!**/test/**"]
+          files: ["!**/cli/unibusctl/internal/ops/lint/*.go", "!**/test/**"]
           deny:
             - pkg: github.com/nats-io/nats-server/v2/conf
-              desc: only cli/unibusctl/lint parses the configuration of nats-server (docs/security/decisions/api.md)
+              desc: only cli/unibusctl/internal/ops/lint parses the configuration of nats-server (docs/security/decisions/api.md)
         jwt:
           files: ["!**/services/authcallout/**", "!**/test/**"]
           deny:
@@ -75,12 +75,12 @@ linters:
             - pkg: github.com/danielgtaylor/huma
               desc: the HTTP API lives in services/membership
         cli:
-          files: ["!**/cli/unibusctl/*.go", "!**/cli/unibusctl/term/*.go"]
+          files: ["!**/cli/unibusctl/*.go", "!**/cli/unibusctl/internal/term/*.go"]
           deny:
             - pkg: github.com/urfave/cli
               desc: only package main and term parse command lines; the other packages take options
         term:
-          files: ["**/cli/unibusctl/term/*.go"]
+          files: ["**/cli/unibusctl/internal/term/*.go"]
           deny:
             - pkg: unibus.internal/cli
               desc: term imports no other package of unibusctl
@@ -133,12 +133,12 @@ linters:
         # A wrong setting, sequence or timeout of JetStream gives stale results,
         # so only few packages use it directly.
         jetstream:
-          files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/convert/*.go", "!**/test/**",
+          files: ["!**/bus/{stream,replica,lease,change,rescue,audit,files,history}/*.go", "!**/services/membership/recorder/*.go", "!**/cli/unibusctl/internal/data/convert/*.go", "!**/test/**",
             # These keep records that no decision depends on.
             "!**/services/membership/internal/shareaudit/bucket.go",
             "!**/internal/backups/record.go",
             # These manage the consumers of users, and define no stream.
-            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
+            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: use bus/stream, or a package that builds on it
@@ -168,19 +168,19 @@ linters:
         # The packages of unibusctl are layers, and each may import only those before it:
         # term, nodes, pki, nodeconf, lint, deploy and doctor, rollout.
         nodes:
-          files: ["**/cli/unibusctl/nodes/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/nodes/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
+            - unibus.internal/cli/unibusctl/internal/term
           deny:
             - pkg: unibus.internal/cli
               desc: nodes imports only term
         pki:
-          files: ["**/cli/unibusctl/pki/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/pki/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/nodes
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/ops/nodes
           deny:
             - pkg: unibus.internal/cli
               desc: pki imports only term and nodes; deploy installs its files
@@ -189,71 +189,71 @@ linters:
             - pkg: crypto/tls
               desc: pki opens no connections
         deploy:
-          files: ["**/cli/unibusctl/deploy/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/deploy/*.go"]
           deny:
-            - pkg: unibus.internal/cli/unibusctl/rollout
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/rollout
               desc: deploy installs files and restarts nothing
-            - pkg: unibus.internal/cli/unibusctl/doctor
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/doctor
               desc: deploy must work while the cluster is down
             - pkg: github.com/nats-io/nats.go
               desc: deploy must work while the cluster is down
         rollout:
-          files: ["**/cli/unibusctl/rollout/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/rollout/*.go"]
           deny:
-            - pkg: unibus.internal/cli/unibusctl/backup
+            - pkg: unibus.internal/cli/unibusctl/internal/data/backup
               desc: a rollout changes nodes, never records
             - pkg: unibus.internal/bus/admin
               desc: a rollout changes nodes, never records
         nodeconf:
-          files: ["**/cli/unibusctl/nodeconf/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/nodeconf/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/nodes
-            - unibus.internal/cli/unibusctl/pki
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/ops/nodes
+            - unibus.internal/cli/unibusctl/internal/ops/pki
           deny:
             - pkg: unibus.internal/cli
               desc: nodeconf imports only term, nodes and pki; deploy installs its files
         lint:
-          files: ["**/cli/unibusctl/lint/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/lint/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/nodes
-            - unibus.internal/cli/unibusctl/pki
-            - unibus.internal/cli/unibusctl/nodeconf
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/ops/nodes
+            - unibus.internal/cli/unibusctl/internal/ops/pki
+            - unibus.internal/cli/unibusctl/internal/ops/nodeconf
           deny:
             - pkg: unibus.internal/cli
               desc: lint checks files only, and imports only term, nodes, pki and nodeconf
         doctor:
-          files: ["**/cli/unibusctl/doctor/*.go"]
+          files: ["**/cli/unibusctl/internal/ops/doctor/*.go"]
           deny:
-            - pkg: unibus.internal/cli/unibusctl/deploy
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/deploy
               desc: doctor changes no node
-            - pkg: unibus.internal/cli/unibusctl/rollout
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/rollout
               desc: rollout may use doctor, not the other way round
         streamio:
-          files: ["**/cli/unibusctl/streamio/*.go"]
+          files: ["**/cli/unibusctl/internal/data/streamio/*.go"]
           deny:
             - pkg: unibus.internal/cli
               desc: backup and migrate build on streamio, which knows neither's files
         backup:
-          files: ["**/cli/unibusctl/backup/*.go"]
+          files: ["**/cli/unibusctl/internal/data/backup/*.go"]
           deny:
-            - pkg: unibus.internal/cli/unibusctl/nodes
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/nodes
               desc: a backup reads records and rooms, and needs no access to nodes
-            - pkg: unibus.internal/cli/unibusctl/pki
+            - pkg: unibus.internal/cli/unibusctl/internal/ops/pki
               desc: a backup reads records and rooms, and needs no access to nodes
         ui:
-          files: ["**/cli/unibusctl/ui/*.go"]
+          files: ["**/cli/unibusctl/internal/ui/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/consequence
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/alerts
-            - unibus.internal/cli/unibusctl/messaging
-            - unibus.internal/cli/unibusctl/nodes
-            - unibus.internal/cli/unibusctl/selftest
+            - unibus.internal/cli/unibusctl/internal/consequence
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/rooms/alerts
+            - unibus.internal/cli/unibusctl/internal/rooms/messaging
+            - unibus.internal/cli/unibusctl/internal/ops/nodes
+            - unibus.internal/cli/unibusctl/internal/selftest
           deny:
             - pkg: unibus.internal/cli
               desc: the web UI only reads the health of nodes, and imports only term, consequence, alerts, messaging, nodes and selftest
@@ -271,13 +271,13 @@ linters:
             - pkg: os/exec
               desc: package main runs no program; supervisor, lint and nodes do
         messaging:
-          files: ["**/cli/unibusctl/messaging/*.go"]
+          files: ["**/cli/unibusctl/internal/rooms/messaging/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/alerts
-            - unibus.internal/cli/unibusctl/forward
-            - unibus.internal/cli/unibusctl/supervisor
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/rooms/alerts
+            - unibus.internal/cli/unibusctl/internal/rooms/forward
+            - unibus.internal/cli/unibusctl/internal/supervisor
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli
@@ -285,14 +285,14 @@ linters:
             - pkg: unibus.internal/bus/
               desc: messaging acts as a user, through the SDK
         pager:
-          files: ["**/cli/unibusctl/pager/*.go"]
+          files: ["**/cli/unibusctl/internal/rooms/pager/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/alerts
-            - unibus.internal/cli/unibusctl/forward
-            - unibus.internal/cli/unibusctl/messaging
-            - unibus.internal/cli/unibusctl/ntfy
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/rooms/alerts
+            - unibus.internal/cli/unibusctl/internal/rooms/forward
+            - unibus.internal/cli/unibusctl/internal/rooms/messaging
+            - unibus.internal/cli/unibusctl/internal/rooms/ntfy
             - unibus.internal/bus/client$
           deny:
             - pkg: unibus.internal/cli
@@ -309,25 +309,25 @@ linters:
             - pkg: unibus.internal/internal
               desc: these packages act as a user, and never ask nats-server with the keys of a node
         join:
-          files: ["**/cli/unibusctl/join/*.go"]
+          files: ["**/cli/unibusctl/internal/join/*.go"]
           deny:
             - pkg: unibus.internal/bus/admin
               desc: a new user has only an invite, and uses the API
             - pkg: unibus.internal/bus/stream
               desc: a new user has only an invite, and uses the API
         access-file:
-          files: ["**/cli/unibusctl/access/*.go"]
+          files: ["**/cli/unibusctl/internal/access/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
-            - unibus.internal/cli/unibusctl/consequence
+            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/consequence
           deny:
             - pkg: unibus.internal/cli
               desc: an access file is applied through admin.Admin, with or without --direct
             - pkg: unibus.internal/bus/change
               desc: an access file is applied through admin.Admin, with or without --direct
         alerts:
-          files: ["**/cli/unibusctl/alerts/*.go", "!**/*_test.go"]
+          files: ["**/cli/unibusctl/internal/rooms/alerts/*.go", "!**/*_test.go"]
           deny:
             - pkg: context
               desc: alerts are computed from a room's messages alone, without I/O
@@ -336,17 +336,17 @@ linters:
             - pkg: unibus.internal/cli
               desc: alerts are computed from a room's messages alone, without I/O
         migrate:
-          files: ["**/cli/unibusctl/migrate/{oldconf,plan}/*.go"]
+          files: ["**/cli/unibusctl/internal/data/migrate/{oldconf,plan}/*.go"]
           deny:
             - pkg: github.com/nats-io/nats.go
               desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
             - pkg: net/http
               desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
         importer:
-          files: ["**/cli/unibusctl/importer/*.go"]
+          files: ["**/cli/unibusctl/internal/data/importer/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/term
+            - unibus.internal/cli/unibusctl/internal/term
           deny:
             - pkg: unibus.internal/cli
               desc: importer imports only term and the module bus

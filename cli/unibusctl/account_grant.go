@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // runAccountGrant changes a grant, and then prints what the result does not show: when the grant ends,

@@ -11,9 +11,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/alerts"
-	"unibus.internal/cli/unibusctl/messaging"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const alertOperandHelp = "ALERT is an ID from alert list, the name of alerts, or the sequence number of their message.\n" +

@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/alerts"
-	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 )
 
 // fixtureAlerts returns DiskFull (message 1), five times PodCrashLooping (2) and Backup (3), which ann has acknowledged.

@@ -17,7 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // openAPI returns an API client that acts as the --identity user. It does not connect, so a missing setting is reported before

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/access"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func applyCommand(a *app) *cli.Command {

@@ -20,9 +20,9 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/journal"
-	"unibus.internal/cli/unibusctl/selftest"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/journal"
+	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func auditCommand(a *app) *cli.Command {

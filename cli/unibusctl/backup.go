@@ -21,8 +21,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/audit"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
 

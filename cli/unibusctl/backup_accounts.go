@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/appstream"
 )
 

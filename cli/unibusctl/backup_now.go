@@ -14,11 +14,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/audit"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/local"
-	"unibus.internal/cli/unibusctl/nodeconf"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func backupNowCommand(a *app) *cli.Command {

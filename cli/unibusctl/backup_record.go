@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
 

@@ -20,12 +20,12 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/audit"
-	"unibus.internal/cli/unibusctl/applied"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/nodeconf"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/supervisor"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
 

@@ -12,9 +12,9 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/supervisor"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
 

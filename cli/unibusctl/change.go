@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // makeChange applies one change, waits for its confirmation and prints the result. It then prints the replica status

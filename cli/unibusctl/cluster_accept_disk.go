@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
 func clusterAcceptDiskCommand(a *app) *cli.Command {

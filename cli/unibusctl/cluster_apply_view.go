@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/applied"
-	"unibus.internal/cli/unibusctl/rollout"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterApplyResult is the JSON of `cluster apply`.

@@ -6,8 +6,8 @@ import (
 
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // checkDeep compares the replicas of all streams, prints the differences and what it could not judge, and adds them to doc. Only

@@ -7,8 +7,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/convert"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/data/convert"
 )
 
 func clusterConvertCommand(a *app) *cli.Command {

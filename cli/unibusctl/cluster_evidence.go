@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 // reportTimeout is the default limit of fetchReports.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
 // A gate that opens with a warning calls no replica current, in a terminal or in a pipe.

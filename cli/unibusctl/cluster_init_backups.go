@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 // addsBackups reports whether the inventory says nothing about backups, so that cluster init turns them on.

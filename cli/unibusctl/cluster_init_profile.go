@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/pki"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterProfile returns the operator's profile for a cluster directory, and writes nothing. That is the one with its ops seed,

@@ -12,10 +12,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/selftest"
-	"unibus.internal/cli/unibusctl/serverlog"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
+	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // maxLogRowsPerUser keeps a user who is denied many different subjects from crowding out the other users.

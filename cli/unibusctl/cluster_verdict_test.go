@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/nodes/nodestest"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes/nodestest"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // status and cluster check give the verdicts of the table. The test of this name in package ui does that for the web UI.

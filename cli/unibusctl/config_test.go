@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/nodeconf"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // configFixture is a directory with the keys, certificates and inventory of a cluster.

@@ -10,8 +10,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/busiest"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/busiest"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (

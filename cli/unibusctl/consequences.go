@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/consequence"
+	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
 // This file prints what a change does to a user. All of it goes to stderr, because stdout is frozen for scripts.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/deploy"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func deployCommand(a *app) *cli.Command {

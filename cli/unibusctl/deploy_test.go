@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/nodeconf"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 // A rendered file has the same owner and mode whether `deploy` installs it or

@@ -17,8 +17,8 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // directSyncTimeout is the default limit for connecting with --direct and loading the current control-plane state. --timeout

@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/doctor"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func doctorCommand(a *app) *cli.Command {

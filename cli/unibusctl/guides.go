@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/guide"
+	"unibus.internal/cli/unibusctl/internal/guide"
 	"unibus.internal/docs"
 )
 

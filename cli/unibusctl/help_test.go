@@ -11,8 +11,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/guide"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/guide"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/docs"
 )
 

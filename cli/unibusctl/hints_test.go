@@ -15,7 +15,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // forEachMessage calls see for each user-visible text: the string literals of all programs, and the lines of alert rules
@@ -137,32 +137,32 @@ var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status
 var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload, cluster convert",
-		"config.go pki.go deploy/plan.go rollout/rollout.go rollout/reload.go cluster_convert.go",
+		"config.go pki.go internal/ops/deploy/plan.go internal/ops/rollout/rollout.go internal/ops/rollout/reload.go cluster_convert.go",
 		"a building block names its own input or next step",
 	},
-	{"deploy stage", "cluster_apply.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
-	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
+	{"deploy stage", "cluster_apply.go internal/ops/rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "internal/ops/pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
 	{"deploy stage, deploy start", "cluster_init.go", "it continues an installation that was begun by hand"},
-	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},
-	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
-	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
-	{"pki init", "pki/rotate.go", "it names the cause, not the remedy"},
+	{"deploy plan", "internal/ops/deploy/guard.go", "no other command shows how the files on a node differ"},
+	{"deploy status", "internal/ops/install/cluster.go", "status needs a profile, which cluster init has not made yet"},
+	{"pki init, pki issue", "internal/ops/pki/hints.go internal/ops/pki/node.go", "pki renew needs running nodes and existing CAs"},
+	{"pki init", "internal/ops/pki/rotate.go", "it names the cause, not the remedy"},
 	{"cluster convert", "bus/stream/level.go", "nothing else opens such data"},
 	{"cluster check", "bus/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
 	{
 		"cluster wait",
-		"bus/rescue/repair.go bus/stream/find.go backup/restore.go cluster_convert.go cluster_repair.go config.go deploy/units.go local.go " +
-			"bus/copy_progress.go nodes/health.go rollout/gate_doubts.go rollout/refill_doubts.go view_cluster.go " +
+		"bus/rescue/repair.go bus/stream/find.go internal/data/backup/restore.go cluster_convert.go cluster_repair.go config.go internal/ops/deploy/units.go local.go " +
+			"bus/copy_progress.go internal/ops/nodes/health.go internal/ops/rollout/gate_doubts.go internal/ops/rollout/refill_doubts.go view_cluster.go " +
 			"bus/history/raise.go services/membership/internal/doubt/decide.go",
 		"the remedy is to wait, and status --watch never ends",
 	},
-	{"local account", "backup/account_limits.go", "a restored local cluster is often not that of the profile"},
+	{"local account", "internal/data/backup/account_limits.go", "a restored local cluster is often not that of the profile"},
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
-		"cluster.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
+		"cluster.go internal/ops/doctor/gateway.go internal/ops/lint/files.go internal/ops/lint/rules.go internal/ops/nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
 		"released output into a pipe or JSON has these words",
 	},
-	{"deploy plan", "local/hint.go", "it replaces that hint"},
+	{"deploy plan", "internal/ops/local/hint.go", "it replaces that hint"},
 	{"kv-replicas", "settings.go", "it defines the flag"},
 }
 

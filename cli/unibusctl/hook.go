@@ -17,7 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/hook"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func hookCommand(a *app) *cli.Command {

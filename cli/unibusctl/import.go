@@ -7,8 +7,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/importer"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/importer"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func importCommand(a *app) *cli.Command {

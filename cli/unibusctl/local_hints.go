@@ -9,8 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/local"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 // findLocalCluster returns the local cluster whose addresses are in use, or nil. It looks in the profile's directory, and then

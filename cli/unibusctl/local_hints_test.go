@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/local"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
 )
 
 // No command that the nodes, status, check, refill or doctor suggest needs systemd or the directories of a deployed node

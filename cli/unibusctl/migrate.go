@@ -5,9 +5,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/join"
-	"unibus.internal/cli/unibusctl/migrate/oldcluster"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func migrateCommand(a *app) *cli.Command {

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/migrate/streamcopy"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func migrateCheckCommand(a *app) *cli.Command {

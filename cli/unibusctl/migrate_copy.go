@@ -13,10 +13,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/migrate/plan"
-	"unibus.internal/cli/unibusctl/migrate/streamcopy"
-	"unibus.internal/cli/unibusctl/streamio"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (

@@ -8,9 +8,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/migrate/plan"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 type migratePlanOptions struct {

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // An interrupt ends a plan in the middle of reading. The included pipe holds it there.

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/migrate/tokens"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/tokens"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 type migrateTokensOptions struct {

@@ -11,10 +11,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/pki"
-	"unibus.internal/cli/unibusctl/rollout"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func pkiCommand(a *app) *cli.Command {

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/join"
-	"unibus.internal/cli/unibusctl/pki"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 var pkiEpoch = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)

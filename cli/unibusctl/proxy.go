@@ -8,9 +8,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/proxy"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/proxy"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func proxyCommand(a *app) *cli.Command {

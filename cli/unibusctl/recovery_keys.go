@@ -1,8 +1,8 @@
 package main
 
 import (
-	"unibus.internal/cli/unibusctl/recovery"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // changeKeys runs change, which may add, overwrite or delete keys in dir. Every command that does so goes through it, so that no key

@@ -18,11 +18,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/rescue"
-	"unibus.internal/cli/unibusctl/backup"
-	"unibus.internal/cli/unibusctl/consequence"
-	"unibus.internal/cli/unibusctl/lint"
-	"unibus.internal/cli/unibusctl/streamio"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func restoreCommand(a *app) *cli.Command {

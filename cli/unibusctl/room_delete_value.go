@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // deleteValueTimeout allows for a topic on which each host of a fleet has a value. Each value is

@@ -16,8 +16,8 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/join"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // An encrypted room admits only the keys in its roster. After a key rotation, the old key is needed to transfer these

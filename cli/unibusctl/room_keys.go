@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // trustSuffix is appended to the identity path to name the file with its pinned keys. That file is next to the seed,

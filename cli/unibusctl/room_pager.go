@@ -16,11 +16,11 @@ import (
 	"rsc.io/qr"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/alerts"
-	"unibus.internal/cli/unibusctl/forward"
-	"unibus.internal/cli/unibusctl/ntfy"
-	"unibus.internal/cli/unibusctl/pager"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+	"unibus.internal/cli/unibusctl/internal/rooms/pager"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // pageTimeout limits one run of the pager's command, for which the next page waits.

@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/setting"
-	"unibus.internal/cli/unibusctl/pager"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/rooms/pager"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file reads the pager's --env-file. A doubtful line gets only a warning, because a pager that does not start is worse.

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/setting"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file keeps commands from seeing a secret that was given by mistake as a path, name or address. They would print it,

@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus/setting"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Each of these secrets repeats canary, so that any part of it is found in the output, in either case.

@@ -15,8 +15,8 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sig"
-	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // settings holds the values of the global flags. Each is taken from the first of these sources that has a value: the flag, the

@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 // addTokenMachine adds the machine of `token create MACHINE` with its grant, unless it exists. An existing machine gains nothing,

@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/term"
-	"unibus.internal/cli/unibusctl/ui"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/ui"
 )
 
 // readCursorsSuffix is appended to the identity path to name the file with the web UI's read cursors.

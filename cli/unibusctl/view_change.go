@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each

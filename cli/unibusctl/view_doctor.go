@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/cli/unibusctl/doctor"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // showDoctor prints a summary, and the checks that have not passed. names maps the address of a

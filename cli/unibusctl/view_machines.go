@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // maxListedMachines is the most machines that a terminal lists beside people. More are only counted.

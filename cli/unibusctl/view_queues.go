@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) }

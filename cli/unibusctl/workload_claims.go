@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // escapedComma is a comma within a claim. A plain one separates the values of --claim, as of other flags, and scripts rely on that.

@@ -9,28 +9,28 @@ const (
 var appServerControls = []Control{
 	{
 		"replace-living-node", "a node is forgotten while it has connections",
-		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `case j.signOfLife != "":`, "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestWhoMayJoin", WantMessage: "a living node"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case j.signOfLife != "":`, "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestWhoMayJoin", WantMessage: "a living node"}},
 	},
 	{
 		"replace-last-copies", "a script gives up the only copy of a stream",
-		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLose`, "false"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestWhoMayJoin", WantMessage: "last copies"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLose`, "false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestWhoMayJoin", WantMessage: "last copies"}},
 	},
 	{
 		"join-beside-unhealthy", "an empty node starts beside a single one with data",
-		[]Edit{{"cli/unibusctl/rollout/join_plan.go", `case n.whyDown != "":`, "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case n.whyDown != "":`, "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
 	},
 	{
 		"join-agreed-programs", "one node chooses what a new node runs",
-		[]Edit{{"cli/unibusctl/deploy/join.go", `return !slices.Contains(lists[name], f)`, "return false"}},
-		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestNewNodeGetsOnlyAgreedPrograms", WantMessage: "has added a file"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/join.go", `return !slices.Contains(lists[name], f)`, "return false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestNewNodeGetsOnlyAgreedPrograms", WantMessage: "has added a file"}},
 	},
 	{
 		"local-refused-config", "local up stops all three servers for a configuration with which none can start",
-		[]Edit{{"cli/unibusctl/local/up.go", "if !slices.Contains(keys, processKey(n.Name, natsServer)) {", "if true {"}},
-		[]Test{{Dir: "cli/unibusctl/local", Name: "TestServerIsNotStoppedForARefusedConfiguration"}},
+		[]Edit{{"cli/unibusctl/internal/ops/local/up.go", "if !slices.Contains(keys, processKey(n.Name, natsServer)) {", "if true {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/local", Name: "TestServerIsNotStoppedForARefusedConfiguration"}},
 	},
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
@@ -56,24 +56,24 @@ var appServerControls = []Control{
 	},
 	{
 		"app-removal", "an account is removed with its streams, which nobody can then read or delete",
-		[]Edit{{ctlDir + "/nodes/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
+		[]Edit{{ctlDir + "/internal/ops/nodes/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
 		[]Test{
-			{Dir: ctlDir + "/deploy", Name: "TestStageKeepsAccountsWithStreams"},
-			{Dir: ctlDir + "/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},
-			{Dir: ctlDir + "/lint", Name: "TestRemovedAccounts"},
-			{Dir: ctlDir + "/local", Name: "TestUpKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestStageKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},
+			{Dir: ctlDir + "/internal/ops/lint", Name: "TestRemovedAccounts"},
+			{Dir: ctlDir + "/internal/ops/local", Name: "TestUpKeepsAccountsWithStreams"},
 			{Dir: accountsDir, Name: "TestRolloutOfAccounts", WantMessage: "cannot be removed"},
 		},
 	},
 	{
 		"app-last-copy", "a refill destroys the only copy of a stream",
-		[]Edit{{ctlDir + "/rollout/accounts.go", "case g.DiscardsLastCopies:", "case true:"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/accounts.go", "case g.DiscardsLastCopies:", "case true:"}},
 		[]Test{{Dir: accountsDir, Name: "TestRefillKeepsLastCopies", WantMessage: "which a refill would destroy"}},
 	},
 	{
 		"app-whole-limit", "streams with one replica fill a node, which then cannot store a revoke",
-		[]Edit{{ctlDir + "/lint/rules.go", "sum += n\n", "sum += n / stream.Replicas\n"}},
-		[]Test{{Dir: ctlDir + "/lint", Name: "TestAppAccountRules"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/rules.go", "sum += n\n", "sum += n / stream.Replicas\n"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestAppAccountRules"}},
 	},
 	{
 		"app-grant-declared", "a grant names an account that a server lacks",
@@ -92,7 +92,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-finish", "the level rises while a server hides the connections of accounts from the auth service",
-		[]Edit{{ctlDir + "/rollout/accounts.go", "case accounts == nil:", "case accounts == nil && false:"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/accounts.go", "case accounts == nil:", "case accounts == nil && false:"}},
 		[]Test{{Dir: accountsDir, Name: "TestAccountsAfterAnUpgrade", WantMessage: "the level rises with the configuration of the release"}},
 	},
 }

@@ -34,7 +34,7 @@ var auditorControls = []Control{
 	},
 	{
 		"routine-actor", "an admin hides a change among the entries of doctor, which the audit log's screens leave out",
-		[]Edit{{"cli/unibusctl/selftest/selftest.go", `if e.Actor != admin.Direct {`, `if false {`}},
-		[]Test{{Dir: "cli/unibusctl/selftest", Name: "TestIsRoutine", WantMessage: "an admin's change"}},
+		[]Edit{{"cli/unibusctl/internal/selftest/selftest.go", `if e.Actor != admin.Direct {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/selftest", Name: "TestIsRoutine", WantMessage: "an admin's change"}},
 	},
 }

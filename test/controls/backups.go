@@ -4,18 +4,18 @@ package controls
 var backupControls = []Control{
 	{
 		"offsite-path", "a line of the inventory sends ops.nk to the nodes",
-		[]Edit{{"cli/unibusctl/nodes/backup_settings.go", `if !wordPattern.MatchString(name) {`, `if false {`}},
-		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestBackupSettings"}},
+		[]Edit{{"cli/unibusctl/internal/ops/nodes/backup_settings.go", `if !wordPattern.MatchString(name) {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestBackupSettings"}},
 	},
 	{
 		"offsite-key", "the key that decrypts backups comes onto the nodes",
-		[]Edit{{"cli/unibusctl/nodeconf/backups.go", `case bytes.Contains(`, `case false && bytes.Contains(`}},
-		[]Test{{Dir: "cli/unibusctl/nodeconf", Name: "TestBackupFiles"}},
+		[]Edit{{"cli/unibusctl/internal/ops/nodeconf/backups.go", `case bytes.Contains(`, `case false && bytes.Contains(`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/nodeconf", Name: "TestBackupFiles"}},
 	},
 	{
 		"command-printable", "a plan cannot show all of the backup command",
-		[]Edit{{"cli/unibusctl/nodes/backup_settings.go", `return !unicode.IsPrint(r)`, `return false && !unicode.IsPrint(r)`}},
-		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestBackupSettings"}},
+		[]Edit{{"cli/unibusctl/internal/ops/nodes/backup_settings.go", `return !unicode.IsPrint(r)`, `return false && !unicode.IsPrint(r)`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestBackupSettings"}},
 	},
 	{
 		"state-older", "an older state backup brings back a user whom the backup has revoked",
@@ -34,18 +34,18 @@ var backupControls = []Control{
 	},
 	{
 		"state-newest", "a slow node's file buries a newer one with a revoke",
-		[]Edit{{"cli/unibusctl/backup/state.go", "if current.Name != before.Name {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestSlowCopyNeverBuriesANewerOne"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/state.go", "if current.Name != before.Name {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestSlowCopyNeverBuriesANewerOne"}},
 	},
 	{
 		"state-pending", "a grant that a failed command has delivered stays in the newest file after it is taken back",
-		[]Edit{{"cli/unibusctl/backup/state.go", "cursor = s.markPending(ctx, cursor, oldest)", ""}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestFailedCopyIsRepeatedAfterARevert"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/state.go", "cursor = s.markPending(ctx, cursor, oldest)", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestFailedCopyIsRepeatedAfterARevert"}},
 	},
 	{
 		"state-unread", "a command that stores nothing silences the alert",
-		[]Edit{{"cli/unibusctl/backup/upload.go", "unread > 0 {", "unread < 0 {"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestUploadCountsOnlyIfTheCommandStoredEverything"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/upload.go", "unread > 0 {", "unread < 0 {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadCountsOnlyIfTheCommandStoredEverything"}},
 	},
 	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
@@ -89,8 +89,8 @@ var backupControls = []Control{
 	},
 	{
 		"restore-mirror", "a restored mirror skips the first new messages of its work queue",
-		[]Edit{{"cli/unibusctl/backup/account_origins.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestQueueContinuesAfterItsMirrors"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_origins.go", "last = max(last, s.LastSeq)", "last = max(last, 0)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestQueueContinuesAfterItsMirrors"}},
 	},
 	{
 		"backup-reads", "the key of the nightly backup, which is on every node, can delete the streams of accounts",
@@ -99,7 +99,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-replaced", "a key that is written during a backup has no value after the restore",
-		[]Edit{{"cli/unibusctl/backup/account_save.go", "err = c.addReplacements(ctx, start.State.LastSeq)", ""}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_save.go", "err = c.addReplacements(ctx, start.State.LastSeq)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupAmidWrites", WantMessage: "keys, want 180"}},
 	},
 	{
@@ -109,18 +109,18 @@ var backupControls = []Control{
 	},
 	{
 		"backup-gap", "a backup lacks messages that two replicas hold, and ends with 0",
-		[]Edit{{"cli/unibusctl/backup/account_replicas.go", "if r.isPlainlyWhole(c) {", "if true {"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "if r.isPlainlyWhole(c) {", "if true {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupBesideDamage", WantMessage: "stream FLIPPED: 100 messages"}},
 	},
 	{
 		"backup-outvoted", "a backup makes a replica the leader that may have deleted messages back",
-		[]Edit{{"cli/unibusctl/backup/account_replicas.go", "case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:", "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestGapVerdicts"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_replicas.go", "case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestGapVerdicts"}},
 	},
 	{
 		"backup-keep", "incomplete backups displace the last complete one",
-		[]Edit{{"cli/unibusctl/backup/prune.go", "hasComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasComplete := true"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "hasComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasComplete := true"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
 	},
 	{
 		"backup-pipe", "a backup into a pipe that pauses loses its snapshot",
@@ -139,13 +139,13 @@ var backupControls = []Control{
 	},
 	{
 		"repair-tokens", "a repair from an old copy decides about login tokens without the operator",
-		[]Edit{{"cli/unibusctl/backup/repair_tokens.go", "if choice == nil && len(tokens) > 0 {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestRepairAsksAboutTokens"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/repair_tokens.go", "if choice == nil && len(tokens) > 0 {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestRepairAsksAboutTokens"}},
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
-		[]Edit{{"cli/unibusctl/journal/journal.go", "case j.wasLogReplaced(check):", "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportStartsAgainAfterARestore"}},
+		[]Edit{{"cli/unibusctl/internal/journal/journal.go", "case j.wasLogReplaced(check):", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/journal", Name: "TestExportStartsAgainAfterARestore"}},
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
@@ -154,12 +154,12 @@ var backupControls = []Control{
 	},
 	{
 		"export-neighbours", "an export cuts a file beside its own",
-		[]Edit{{"cli/unibusctl/journal/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
-		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportLeavesNeighboursAlone"}},
+		[]Edit{{"cli/unibusctl/internal/journal/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
+		[]Test{{Dir: "cli/unibusctl/internal/journal", Name: "TestExportLeavesNeighboursAlone"}},
 	},
 	{
 		"special-files", "root replaces /dev/null by a file with a secret",
-		[]Edit{{"cli/unibusctl/term/pending.go", "if isSpecialFile(path) {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/term", Name: "TestWriteFileReplacesNoPipeOrStream"}},
+		[]Edit{{"cli/unibusctl/internal/term/pending.go", "if isSpecialFile(path) {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/term", Name: "TestWriteFileReplacesNoPipeOrStream"}},
 	},
 }

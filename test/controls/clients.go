@@ -52,8 +52,8 @@ var clients = []Control{
 	},
 	{
 		"scrape-ended-secret", "an operator's older file passes for the secret of the metrics",
-		[]Edit{{"cli/unibusctl/monitoring/secret.go", "if !(scrape.Access{Hashes: hashes}).Allows(secret) {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/monitoring", Name: "TestPlanSecret", WantMessage: "another operator has replaced it"}},
+		[]Edit{{"cli/unibusctl/internal/ops/monitoring/secret.go", "if !(scrape.Access{Hashes: hashes}).Allows(secret) {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/monitoring", Name: "TestPlanSecret", WantMessage: "another operator has replaced it"}},
 	},
 	{
 		"anonymous-probe", "a server with a new configuration is not tried with an anonymous login",

@@ -9,7 +9,7 @@ var (
 	grantModel  = Test{Dir: "bus/change", Name: "TestGrantModel"}
 	accessCases = Test{Dir: "bus/change", Name: "TestAccessCases"}
 
-	grantSequences = Test{Dir: ctlDir + "/access", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
+	grantSequences = Test{Dir: ctlDir + "/internal/access", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
 )
 
 // grantControls has the controls for the two rules of grants.

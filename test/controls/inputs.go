@@ -4,47 +4,47 @@ package controls
 var inputs = []Control{
 	{
 		"missing-comma", "a missing comma in an access file lets a host command the fleet",
-		[]Edit{{"cli/unibusctl/access/topics.go", `likelyMistake(word, len(words)); mistake != "" {`, "likelyMistake(word, len(words)); false {"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestTyposAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/topics.go", `likelyMistake(word, len(words)); mistake != "" {`, "likelyMistake(word, len(words)); false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestTyposAreRefused"}},
 	},
 	{
 		"prune-unfinished-jobs", "a line that is missing from an access file deletes a queue with unfinished jobs",
-		[]Edit{{"cli/unibusctl/access/queues.go", "if !p.opts.PruneQueues {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanQueues"}},
+		[]Edit{{"cli/unibusctl/internal/access/queues.go", "if !p.opts.PruneQueues {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanQueues"}},
 	},
 	{
 		"prune-invite-with-hosts", "an edit of an access file ends the only invite that can rebuild a fleet's hosts",
-		[]Edit{{"cli/unibusctl/access/plan_reusable_invites.go", "if !p.opts.PruneInvites {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanReusableInvites"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_reusable_invites.go", "if !p.opts.PruneInvites {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanReusableInvites"}},
 	},
 	{
 		"apply-sign-in-handle", "apply gives a newcomer's rights to whoever has chosen her handle at sign-in",
-		[]Edit{{"cli/unibusctl/access/plan_users.go", "choseHandle := p.choseOwnHandle[h] || choseAtSignIn", "choseHandle := p.choseOwnHandle[h]"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanOfSSOUsers"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "choseHandle := p.choseOwnHandle[h] || choseAtSignIn", "choseHandle := p.choseOwnHandle[h]"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfSSOUsers"}},
 	},
 	{
 		"prune-limit-accounts", "an access file that is cut off takes the only account from every program",
-		[]Edit{{"cli/unibusctl/access/losses.go", "losesGrant && p.opts.Prune,", "losesGrant && false,"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestLimitOfLossesCountsAccounts"}},
+		[]Edit{{"cli/unibusctl/internal/access/losses.go", "losesGrant && p.opts.Prune,", "losesGrant && false,"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestLimitOfLossesCountsAccounts"}},
 	},
 	{
 		"apply-in-part", "apply stops halfway through a file that a temporary admin may not apply in full",
-		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.checkForbiddenSteps()\n", ""}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanChecksTheCaller"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan.go", "\tp.checkForbiddenSteps()\n", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanChecksTheCaller"}},
 	},
 	{
 		"apply-last-comparison", "apply exits with 0 although another run has undone its changes",
-		[]Edit{{"cli/unibusctl/access/apply.go", "cannotCompare := plan.ResignsCaller ||", "cannotCompare := true ||"}},
+		[]Edit{{"cli/unibusctl/internal/access/apply.go", "cannotCompare := plan.ResignsCaller ||", "cannotCompare := true ||"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyComparesOnceMore"}},
 	},
 	{
 		"fleet-token-in-log", "apply prints the token of a reusable invite into the log of a CI job",
-		[]Edit{{"cli/unibusctl/access/secrets.go", "if a.ShowTokens {", "if true {"}},
+		[]Edit{{"cli/unibusctl/internal/access/secrets.go", "if a.ShowTokens {", "if true {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestApplyPrintsFleetTokenOnlyOnRequest"}},
 	},
 	{
 		"secret-in-message", "an error prints the key that was passed in place of a path",
-		[]Edit{{"cli/unibusctl/term/output.go", "bus.RedactSecrets(fmt.Sprintf(format, args...))", "fmt.Sprintf(format, args...)"}},
+		[]Edit{{"cli/unibusctl/internal/term/output.go", "bus.RedactSecrets(fmt.Sprintf(format, args...))", "fmt.Sprintf(format, args...)"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
 	},
 	{

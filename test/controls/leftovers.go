@@ -5,8 +5,8 @@ package controls
 var leftoverControls = []Control{
 	{
 		"hand-made-sharing", "an export by hand carries the messages of all rooms to another account, and config check only warns",
-		[]Edit{{ctlDir + "/lint/sharing.go", "if slices.ContainsFunc(rendered, s.sameAs) ||", "if len(rendered) > 0 ||"}},
-		[]Test{{Dir: ctlDir + "/lint", Name: "TestHandMadeSharing"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/sharing.go", "if slices.ContainsFunc(rendered, s.sameAs) ||", "if len(rendered) > 0 ||"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestHandMadeSharing"}},
 	},
 	{
 		"retry-of-stolen-key", "the job of a thief runs again without a question once their victim has a new key",

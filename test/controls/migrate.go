@@ -1,7 +1,7 @@
 package controls
 
 const (
-	planDirectory = "cli/unibusctl/migrate/plan"
+	planDirectory = "cli/unibusctl/internal/data/migrate/plan"
 	planRights    = planDirectory + "/rights.go"
 )
 
@@ -24,28 +24,28 @@ var migratePlanControls = []Control{
 	},
 	{
 		"moved-secret", "an error of the parser quotes a part of a password",
-		[]Edit{{"cli/unibusctl/lint/foreign_conf.go", `quotedInputPattern.ReplaceAllString(wrong.problem, "")`, "wrong.problem"}},
+		[]Edit{{"cli/unibusctl/internal/ops/lint/foreign_conf.go", `quotedInputPattern.ReplaceAllString(wrong.problem, "")`, "wrong.problem"}},
 		[]Test{{Dir: planDirectory, Name: "TestPlans"}},
 	},
 	{
 		"generated-key-namesake", "an entry with generate_key takes over a user who has the same handle",
-		[]Edit{{"cli/unibusctl/access/plan_users.go", "known && want.GenerateKey && !IsGeneratedKey(have.SignPub)", "false"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestGenerateKey"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "known && want.GenerateKey && !IsGeneratedKey(have.SignPub)", "false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestGenerateKey"}},
 	},
 	{
 		"moved-account-namesake", "a second installation moves into the account of the first",
-		[]Edit{{ctlDir + "/access/installations.go", "case len(newcomers) > 0:", "case false:"}},
-		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(newcomers) > 0:", "case false:"}},
+		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
 	},
 	{
 		"moved-machine-namesake", "the tokens of one installation get the rights of a namesake in another",
-		[]Edit{{ctlDir + "/access/installations.go", "if len(namesakes) == 0 {", "if true {"}},
-		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "if len(namesakes) == 0 {", "if true {"}},
+		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same machine"}},
 	},
 	{
 		"moved-user-departed", "a user who is revoked between two plans keeps access",
-		[]Edit{{ctlDir + "/access/installations.go", "!isNamed && !p.noAccess[h]", "!isNamed && false"}},
-		[]Test{{Dir: ctlDir + "/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "!isNamed && !p.noAccess[h]", "!isNamed && false"}},
+		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
 	},
 	{
 		"moved-revoked-key", "a revoked creds file works again after the move",

@@ -39,12 +39,12 @@ var patternControls = []Control{
 	},
 	{
 		"own-traffic-of-checks", "a subscription to _INBOX.> gets the subjects and headers of all streams while replicas are compared",
-		[]Edit{{ctlDir + "/nodes/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", "nats.CustomInboxPrefix(bus.BackupInboxPrefix)"}},
+		[]Edit{{ctlDir + "/internal/ops/nodes/app_replicas.go", "nats.CustomInboxPrefix(bus.CheckInboxPrefix)", "nats.CustomInboxPrefix(bus.BackupInboxPrefix)"}},
 		[]Test{{Dir: "test/accounts", Name: "TestPatterns/own_traffic", WantMessage: "reads the traffic of unibus"}},
 	},
 	{
 		"file-test-sees-leaks", "the test that a user cannot subscribe passes, although a wider subscription gets the messages",
-		[]Edit{{ctlDir + "/access/file_tests.go", " || isExposed {", " || (isExposed && false) {"}},
-		[]Test{{Dir: ctlDir + "/access", Name: "TestFileTestsOfAccounts"}},
+		[]Edit{{ctlDir + "/internal/access/file_tests.go", " || isExposed {", " || (isExposed && false) {"}},
+		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestFileTestsOfAccounts"}},
 	},
 }

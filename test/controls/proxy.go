@@ -1,6 +1,6 @@
 package controls
 
-const proxyDirectory = ctlDir + "/proxy"
+const proxyDirectory = ctlDir + "/internal/proxy"
 
 // proxyControls has the controls for unibusctl proxy.
 var proxyControls = []Control{

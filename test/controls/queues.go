@@ -95,7 +95,7 @@ var queueControls = []Control{
 	},
 	{
 		"restored-consumer", "a restore gives a former member a push consumer, which delivers the room's messages",
-		[]Edit{{"cli/unibusctl/backup/restore_cursors.go", "user.Status != bus.Revoked && m.Status == bus.Present", `m.Status != ""`}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/restore_cursors.go", "user.Status != bus.Revoked && m.Status == bus.Present", `m.Status != ""`}},
 		[]Test{{Dir: "test/queues", Name: "TestQueueBackup", WantMessage: "the consumer of a former member is restored"}},
 	},
 }

@@ -4,42 +4,42 @@ package controls
 var recoveryControls = []Control{
 	{
 		"recovery-names", "a recovery file writes outside of its directories",
-		[]Edit{{"cli/unibusctl/recovery/file.go", `== secretsDir && isKeyName(name):`, `== secretsDir:`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestFileNamesStayInTheirDirectories"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/file.go", `== secretsDir && isKeyName(name):`, `== secretsDir:`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestFileNamesStayInTheirDirectories"}},
 	},
 	{
 		"recovery-outdated", "an old recovery file brings back a replaced key",
-		[]Edit{{"cli/unibusctl/recovery/nodes.go", `if 2*agreeing > len(all) {`, `if agreeing > 0 {`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestOutdatedFileIsRefused"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/nodes.go", `if 2*agreeing > len(all) {`, `if agreeing > 0 {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestOutdatedFileIsRefused"}},
 	},
 	{
 		"recovery-signer", "whoever can write to the other site chooses the admins of the restored cluster",
-		[]Edit{{"cli/unibusctl/recovery/backups.go", `if !slices.Contains(t.Signers, c.Signer) {`, `if false {`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestChoiceOfBackups"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/backups.go", `if !slices.Contains(t.Signers, c.Signer) {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestChoiceOfBackups"}},
 	},
 	{
 		"recovery-newest", "a damaged state backup is passed over, with its revokes",
-		[]Edit{{"cli/unibusctl/recovery/backups.go", `case list[i].CreatedAt.After(full.CreatedAt):`, `case false:`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestChoiceOfBackups"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/backups.go", `case list[i].CreatedAt.After(full.CreatedAt):`, `case false:`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestChoiceOfBackups"}},
 	},
 	{
 		"recovery-handle", "a mistyped handle revokes the key of a colleague",
-		[]Edit{{"cli/unibusctl/recovery/admin.go", `case !mayReplace:`, `case false:`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestDecideAdmin"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/admin.go", `case !mayReplace:`, `case false:`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestDecideAdmin"}},
 	},
 	{
 		"replaced-keys", "--force destroys the only copy of a key",
-		[]Edit{{"cli/unibusctl/recovery/preserve.go", `if after.contains(before[name]) {`, `if true {`}},
-		[]Test{{Dir: "cli/unibusctl/recovery", Name: "TestPreserveKeepsWhatAChangeDestroys"}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/preserve.go", `if after.contains(before[name]) {`, `if true {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestPreserveKeepsWhatAChangeDestroys"}},
 	},
 	{
 		"adopted-leaves", "a node plants a foreign certificate in the operator's directory",
-		[]Edit{{"cli/unibusctl/pki/adopt.go", `isMeant && isSignedByAny(pair.Cert, trusted)`, `isMeant`}},
-		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestAdoptLeaves"}},
+		[]Edit{{"cli/unibusctl/internal/ops/pki/adopt.go", `isMeant && isSignedByAny(pair.Cert, trusted)`, `isMeant`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/pki", Name: "TestAdoptLeaves"}},
 	},
 	{
 		"unseen-node", "a renewal from older files takes a colleague's new node out of all certificates",
-		[]Edit{{"cli/unibusctl/applied/record.go", `return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")`, `return true`}},
-		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndoneNames", WantMessage: "an unseen node"}},
+		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", `return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")`, `return true`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/applied", Name: "TestUndoneNames", WantMessage: "an unseen node"}},
 	},
 }

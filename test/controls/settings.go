@@ -4,8 +4,8 @@ package controls
 var settings = []Control{
 	{
 		"init-other-cluster", "cluster init overwrites a node of another cluster",
-		[]Edit{{"cli/unibusctl/install/cluster.go", "if owners[i] == anotherCluster || hasUnknownData {", "if hasUnknownData {"}},
-		[]Test{{Dir: "cli/unibusctl/install", Name: "TestOnlyEmptyAndOwnMachinesAreInstalled", WantMessage: "would be overwritten"}},
+		[]Edit{{"cli/unibusctl/internal/ops/install/cluster.go", "if owners[i] == anotherCluster || hasUnknownData {", "if hasUnknownData {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/install", Name: "TestOnlyEmptyAndOwnMachinesAreInstalled", WantMessage: "would be overwritten"}},
 	},
 	{
 		"sso-provider-change", "a new issuer lets a revoked person sign in under a new name, and nobody is warned",
@@ -39,13 +39,13 @@ var settings = []Control{
 	},
 	{
 		"empty-file", "a failed export passes apply --check",
-		[]Edit{{"cli/unibusctl/access/file.go", "case f.SSO == nil && len(", "case false && len("}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/file.go", "case f.SSO == nil && len(", "case false && len("}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
 		"empty-value", "an unset variable in an access file gives access without an end",
-		[]Edit{{"cli/unibusctl/access/file.go", `blank := value.Kind == yaml.ScalarNode &&`, `blank := false &&`}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+		[]Edit{{"cli/unibusctl/internal/access/file.go", `blank := value.Kind == yaml.ScalarNode &&`, `blank := false &&`}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
 		"empty-flag", "an unset variable in a script gives access without an end",
@@ -57,12 +57,12 @@ var settings = []Control{
 	},
 	{
 		"export-grant-to", "apply --check does not notice that a room lets the members of another one in",
-		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.planGrantTo()\n", ""}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestExportNoticesNewGrantTo"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan.go", "\tp.planGrantTo()\n", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestExportNoticesNewGrantTo"}},
 	},
 	{
 		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
-		[]Edit{{"cli/unibusctl/access/plan_users.go", "followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
-		[]Test{{Dir: "cli/unibusctl/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
 	},
 }

@@ -14,22 +14,22 @@ var shareControls = []Control{
 	},
 	{
 		"share-by-hand", "a share that is typed into a node's files passes config check",
-		[]Edit{{ctlDir + "/lint/shares.go", "edited || !rendered ||", "(false && edited) || !rendered ||"}},
-		[]Test{{Dir: ctlDir + "/lint", Name: "TestSharesAreOnlyAsRendered"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/shares.go", "edited || !rendered ||", "(false && edited) || !rendered ||"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestSharesAreOnlyAsRendered"}},
 	},
 	{
 		"share-with-its-account", "a share arrives with its account in one reload, and loses messages without an error",
-		[]Edit{{ctlDir + "/nodes/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
-		[]Test{{Dir: ctlDir + "/lint", Name: "TestShareNeedsItsAccountsFirst"}},
+		[]Edit{{ctlDir + "/internal/ops/nodes/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestShareNeedsItsAccountsFirst"}},
 	},
 	{
 		"shared-source-after-restore", "a stream that sources through a share gets messages twice after a restore",
-		[]Edit{{ctlDir + "/backup/account_origins.go", "return s.From, o.Name", "return s.To, o.Name"}},
+		[]Edit{{ctlDir + "/internal/data/backup/account_origins.go", "return s.From, o.Name", "return s.To, o.Name"}},
 		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "MERGED has the orders"}},
 	},
 	{
 		"shared-consumer-position", "after a restore, a mirror behind a share skips the messages that came during the backup",
-		[]Edit{{ctlDir + "/backup/account_shares.go", "early = append(early, earlyConsumer{s, info})", "_ = info"}},
+		[]Edit{{ctlDir + "/internal/data/backup/account_shares.go", "early = append(early, earlyConsumer{s, info})", "_ = info"}},
 		[]Test{{Dir: "test/accounts", Name: "TestSharedCopiesAmidABackup", WantMessage: "COPY has the orders"}},
 	},
 	{

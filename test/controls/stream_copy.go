@@ -1,8 +1,8 @@
 package controls
 
 const (
-	streamCopyDir = "cli/unibusctl/migrate/streamcopy"
-	streamIODir   = "cli/unibusctl/streamio"
+	streamCopyDir = "cli/unibusctl/internal/data/migrate/streamcopy"
+	streamIODir   = "cli/unibusctl/internal/data/streamio"
 )
 
 // streamCopyControls guard the copy of streams from a plain NATS cluster.

@@ -137,7 +137,7 @@ var core = []Control{
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
 			{"services/authcallout/callout/dispatch.go", "return held && s.Joined()", "return held || s.Joined()"},
 			{"bus/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
-			before("cli/unibusctl/nodeconf/templates/nats/conf.d/accounts.conf", `"unibus.audit.authcallout-{{.}}"`, `"$JS.API.DIRECT.GET.>"`),
+			before("cli/unibusctl/internal/ops/nodeconf/templates/nats/conf.d/accounts.conf", `"unibus.audit.authcallout-{{.}}"`, `"$JS.API.DIRECT.GET.>"`),
 			before("bus/lease/renew.go", "// handleBarrierAck handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {
 	m, err := v.cfg.Conn.Request("$JS.API.DIRECT.GET."+usersStream+"."+stream.Subject(stream.Users, k.Hex()), nil, time.Second)
 	if err != nil || m.Header.Get("Status") != "" {
@@ -350,9 +350,9 @@ var core = []Control{
 	},
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
-		[]Edit{before("cli/unibusctl/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
+		[]Edit{before("cli/unibusctl/internal/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
 		[]Test{
-			{Dir: "cli/unibusctl/access", Name: "TestPlan"},
+			{Dir: "cli/unibusctl/internal/access", Name: "TestPlan"},
 			{Dir: "test/cli", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
 		},
 	},
@@ -501,8 +501,8 @@ var core = []Control{
 	// Rooms and files
 	{
 		"exec-guard", "the command of a killed worker runs beside the next delivery of its job",
-		[]Edit{{"cli/unibusctl/supervisor/guard_unix.go", "read -r dismissal && exit", "read -r dismissal; exit"}},
-		[]Test{{Dir: "cli/unibusctl/supervisor", Name: "TestKilledWorkerLeavesNoProcess", WantMessage: "dead worker's command"}},
+		[]Edit{{"cli/unibusctl/internal/supervisor/guard_unix.go", "read -r dismissal && exit", "read -r dismissal; exit"}},
+		[]Test{{Dir: "cli/unibusctl/internal/supervisor", Name: "TestKilledWorkerLeavesNoProcess", WantMessage: "dead worker's command"}},
 	},
 	{
 		"late-result", "a worker that was paused makes a dead letter of a job that another one has finished",
@@ -516,19 +516,19 @@ var core = []Control{
 	},
 	{
 		"alert-source", "any webhook resolves the alerts of older ones",
-		[]Edit{{"cli/unibusctl/alerts/alert.go", " && s.hook == other.hook", ""}},
-		[]Test{{Dir: "cli/unibusctl/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
+		[]Edit{{"cli/unibusctl/internal/rooms/alerts/alert.go", " && s.hook == other.hook", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/rooms/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
 	},
 	{
 		"alert-successor", "a leaked webhook resolves the alerts of the one that has replaced it",
-		[]Edit{{"cli/unibusctl/alerts/alert.go", " && s.createdAt.Before(other.createdAt)", ""}},
-		[]Test{{Dir: "cli/unibusctl/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
+		[]Edit{{"cli/unibusctl/internal/rooms/alerts/alert.go", " && s.createdAt.Before(other.createdAt)", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/rooms/alerts", Name: "TestRecreatedHookResolvesEarlierAlerts"}},
 	},
 	{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
-		[]Edit{{"cli/unibusctl/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
+		[]Edit{{"cli/unibusctl/internal/rooms/forward/command.go", `Line: f.Command,`, `Line: f.Command + " " + string(m.Data),`}},
 		[]Test{
-			{Dir: "cli/unibusctl/forward", Name: "TestShellDoesNotInterpretMessage"},
+			{Dir: "cli/unibusctl/internal/rooms/forward", Name: "TestShellDoesNotInterpretMessage"},
 			{Dir: "test/rooms", Name: "TestRooms/forwarder_delivers_every_message", WantMessage: `handed on: "0; $(id) forward alice`},
 		},
 	},
@@ -647,81 +647,81 @@ var core = []Control{
 	// Operation
 	{
 		"ca-overlap", "a certificate rotation locks out clients or routes",
-		[]Edit{before("cli/unibusctl/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
-		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/nodes", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
+		[]Edit{before("cli/unibusctl/internal/ops/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/pki", Name: "TestOverlap"}, {Dir: "test/nodes", Name: "TestAuthorities", WantMessage: `exit 0, want 1 and "n2 does not trust`}},
 	},
 	{
 		"pinned-ca", "join also trusts a CA that nobody compared",
-		[]Edit{{"cli/unibusctl/join/join.go", "len(certs) == 1", "len(certs) >= 1"}},
+		[]Edit{{"cli/unibusctl/internal/join/join.go", "len(certs) == 1", "len(certs) >= 1"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestPinnedCATrustsNothingElse"}},
 	},
 	{
 		"deploy-check", "the nodes get a configuration that fails at the next restart",
-		[]Edit{{"cli/unibusctl/deploy/deploy.go", "case term.Critical:", "case -1:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/deploy.go", "case term.Critical:", "case -1:"}},
 		[]Test{{Dir: "test/nodes", Name: "TestDeployPlanted", WantMessage: "an expired certificate: exit 3, want 1"}},
 	},
 	{
 		"deploy-look", "a deployment starts although a node has no space or is the wrong machine",
-		[]Edit{before("cli/unibusctl/deploy/deploy.go", "machines := map[string]string{}", "return nil")},
-		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestDeployFit"}},
+		[]Edit{before("cli/unibusctl/internal/ops/deploy/deploy.go", "machines := map[string]string{}", "return nil")},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestDeployFit"}},
 	},
 	{
 		"apply-unseen", "an older directory reopens an ended share",
-		[]Edit{{"cli/unibusctl/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen && false || isOutdated)"}},
-		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndone", WantMessage: "an older directory"}},
+		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen && false || isOutdated)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/applied", Name: "TestUndone", WantMessage: "an older directory"}},
 	},
 	{
 		"apply-old-keys", "an older directory brings a replaced key back",
-		[]Edit{{"cli/unibusctl/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen || isOutdated && false)"}},
-		[]Test{{Dir: "cli/unibusctl/applied", Name: "TestUndone", WantMessage: "old keys after a pull"}},
+		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen || isOutdated && false)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/applied", Name: "TestUndone", WantMessage: "old keys after a pull"}},
 	},
 	{
 		"apply-not-done", "a share is reported as ended while a node still has it",
-		[]Edit{{"cli/unibusctl/rollout/apply_plan.go", "case len(lacking) > 0:", "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestEndOfAccessIsNotDoneWithANodeDown", WantMessage: "is reported as done"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/apply_plan.go", "case len(lacking) > 0:", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestEndOfAccessIsNotDoneWithANodeDown", WantMessage: "is reported as done"}},
 	},
 	{
 		"deploy-level", "the nodes get programs that cannot read their data",
-		[]Edit{{"cli/unibusctl/deploy/level.go", "if programs[program] < cluster {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestCheckLevel", WantMessage: "programs of level 9 at level 10"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/level.go", "if programs[program] < cluster {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestCheckLevel", WantMessage: "programs of level 9 at level 10"}},
 	},
 	{
 		"deploy-lock", "two runs change the nodes at once",
-		[]Edit{{"cli/unibusctl/nodes/lock.go", "wasAsked || h.IsLocal()", "wasAsked || true"}},
-		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestLock", WantMessage: "a second run"}},
+		[]Edit{{"cli/unibusctl/internal/ops/nodes/lock.go", "wasAsked || h.IsLocal()", "wasAsked || true"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestLock", WantMessage: "a second run"}},
 	},
 	{
 		"deploy-known", "a stage cuts the nodes off with other secrets, or brings a stolen CA back",
-		[]Edit{{"cli/unibusctl/deploy/trust.go", "return 2*n <= len(reports)", "return true"}},
-		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestStageOfWhatTheNodesKnow"}},
+		[]Edit{{"cli/unibusctl/internal/ops/deploy/trust.go", "return 2*n <= len(reports)", "return true"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestStageOfWhatTheNodesKnow"}},
 	},
 	{
 		"rollout-stop", "a rollout continues after a node failed to return, and ends the quorum",
-		[]Edit{{"cli/unibusctl/rollout/rollout.go", "err := do(i); err != nil {\n\t\t\treturn err", "err := do(i); err != nil {\n\t\t\tcontinue"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestRolloutStopsAtTheFirst"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/rollout.go", "err := do(i); err != nil {\n\t\t\treturn err", "err := do(i); err != nil {\n\t\t\tcontinue"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestRolloutStopsAtTheFirst"}},
 	},
 	{
 		"rollout-gate", "a rollout stops a node while another one is down",
-		[]Edit{before("cli/unibusctl/rollout/gate.go", "_, err := g.waitForGate(ctx, except)", "return nil")},
+		[]Edit{before("cli/unibusctl/internal/ops/rollout/gate.go", "_, err := g.waitForGate(ctx, except)", "return nil")},
 		[]Test{{Dir: "test/nodes", Name: "TestGate/a_node_that_does_not_come_back", WantMessage: `exit 0, want 3 and "n3 is not ready"`}},
 	},
 	{
 		"page-origin", "another website reads or controls unibusctl ui through the operator's browser",
-		[]Edit{before("cli/unibusctl/ui/auth.go", `origins := r.Header.Values("Origin")`, "return true")},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestUnauthenticatedGetOnlyStaticFiles"}},
+		[]Edit{before("cli/unibusctl/internal/ui/auth.go", `origins := r.Header.Values("Origin")`, "return true")},
+		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestUnauthenticatedGetOnlyStaticFiles"}},
 	},
 	{
 		"page-link", "a copy of the link from the terminal's history opens unibusctl ui",
-		[]Edit{{"cli/unibusctl/ui/auth.go", "delete(a.links, key)", ""}},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestLoginLinkIsSingleUse"}},
+		[]Edit{{"cli/unibusctl/internal/ui/auth.go", "delete(a.links, key)", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestLoginLinkIsSingleUse"}},
 	},
 	{
 		"printable-output", "a member's text controls the operator's terminal",
 		[]Edit{
-			{"cli/unibusctl/term/screen.go", "if !strings.ContainsFunc(s, needsSanitizing) {", "if true {"},
-			before("cli/unibusctl/term/screen.go", "var b strings.Builder\n\tb.Grow(len(doc))", "return string(doc)"),
+			{"cli/unibusctl/internal/term/screen.go", "if !strings.ContainsFunc(s, needsSanitizing) {", "if true {"},
+			before("cli/unibusctl/internal/term/screen.go", "var b strings.Builder\n\tb.Grow(len(doc))", "return string(doc)"),
 		},
-		[]Test{{Dir: "cli/unibusctl/term", Name: "TestUntrustedTextCannotControlTerminal"}},
+		[]Test{{Dir: "cli/unibusctl/internal/term", Name: "TestUntrustedTextCannotControlTerminal"}},
 	},
 	{
 		"quoted-commands", "a member's name puts a command into a line that the operator pastes",
@@ -730,8 +730,8 @@ var core = []Control{
 	},
 	{
 		"bounded-ssh", "a compromised node fills the operator's memory",
-		[]Edit{{"cli/unibusctl/nodes/ssh.go", "keep := min(len(p), b.limit-b.Len())", "keep := len(p)"}},
-		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestRunLimitsNodeOutput"}},
+		[]Edit{{"cli/unibusctl/internal/ops/nodes/ssh.go", "keep := min(len(p), b.limit-b.Len())", "keep := len(p)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestRunLimitsNodeOutput"}},
 	},
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",
@@ -751,15 +751,15 @@ var core = []Control{
 	{
 		"backup-signature", "a forged backup makes its author an admin",
 		[]Edit{
-			{"cli/unibusctl/backup/file.go", "if f.Signer != signer {", "if false {"},
-			{"cli/unibusctl/backup/file.go", "if key.Verify(", "if false && key.Verify("},
+			{"cli/unibusctl/internal/data/backup/file.go", "if f.Signer != signer {", "if false {"},
+			{"cli/unibusctl/internal/data/backup/file.go", "if key.Verify(", "if false && key.Verify("},
 		},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupSignature"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupSignature"}},
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
 		[]Edit{{"bus/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", `case hex.EncodeToString(nil) != "":`}},
-		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupContents"}},
 	},
 	{
 		"payload-of-one-replica", "a backup takes a room's message from the one replica that differs",
@@ -773,13 +773,13 @@ var core = []Control{
 	},
 	{
 		"refill-from-equal", "a refill copies a loss to the last intact node",
-		[]Edit{{"cli/unibusctl/rollout/refill.go", "if d.Node != node {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestRefillFromEqualNodesOnly"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "if d.Node != node {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestRefillFromEqualNodesOnly"}},
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/rollout/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
-		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestSlowIsNotMissing"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestSlowIsNotMissing"}},
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",
@@ -794,17 +794,17 @@ var core = []Control{
 	{
 		"import-tombstone", "an import brings back revoked users and removed members",
 		[]Edit{
-			{"cli/unibusctl/importer/plan.go", "p.state.User(u.Key); ok", "p.state.User(u.Key); ok && current.Status != bus.Revoked"},
-			{"cli/unibusctl/importer/plan.go", "p.state.Room(r.ID); ok", "p.state.Room(r.ID); ok && current.Status == bus.RoomActive"},
-			{"cli/unibusctl/importer/plan.go", "case known && current.Status == bus.Removed:", "case false:"},
-			{"cli/unibusctl/importer/plan.go", "case status == bus.Revoked:", "case false && status == bus.Revoked:"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "p.state.User(u.Key); ok", "p.state.User(u.Key); ok && current.Status != bus.Revoked"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "p.state.Room(r.ID); ok", "p.state.Room(r.ID); ok && current.Status == bus.RoomActive"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "case known && current.Status == bus.Removed:", "case false:"},
+			{"cli/unibusctl/internal/data/importer/plan.go", "case status == bus.Revoked:", "case false && status == bus.Revoked:"},
 		},
-		[]Test{{Dir: "cli/unibusctl/importer", Name: "TestImportTombstones"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/importer", Name: "TestImportTombstones"}},
 	},
 	{
 		"import-admins", "an admin of the old system becomes one here unasked",
-		[]Edit{{"cli/unibusctl/importer/plan.go", "&& !p.docs.admins[u.Key]", "&& false"}},
-		[]Test{{Dir: "cli/unibusctl/importer", Name: "TestImportAdmins"}},
+		[]Edit{{"cli/unibusctl/internal/data/importer/plan.go", "&& !p.docs.admins[u.Key]", "&& false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/importer", Name: "TestImportAdmins"}},
 	},
 	{
 		"tombstones", "a restore gives a revoked user access again",

@@ -4,17 +4,17 @@ package controls
 var webUIControls = []Control{
 	{
 		"page-stream-name", "the name of a stream changes the request that the web UI sends with its user's grant",
-		[]Edit{{"cli/unibusctl/ui/stream_reader.go", ` && !strings.ContainsAny(name, ".*>")`, ""}},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestStreamNamesCannotChangeRequest"}},
+		[]Edit{{"cli/unibusctl/internal/ui/stream_reader.go", ` && !strings.ContainsAny(name, ".*>")`, ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestStreamNamesCannotChangeRequest"}},
 	},
 	{
 		"page-inbox", "the messages that somebody reads in the web UI also reach the programs that subscribe to _INBOX.>",
-		[]Edit{{"cli/unibusctl/ui/account_conns.go", "mode == bus.AccountFull", "false"}},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestInboxFollowsGrant"}},
+		[]Edit{{"cli/unibusctl/internal/ui/account_conns.go", "mode == bus.AccountFull", "false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestInboxFollowsGrant"}},
 	},
 	{
 		"page-request-key", "the next listener on the port of the web UI can decrypt what was typed",
-		[]Edit{{"cli/unibusctl/ui/auth.go", "a.requestKey = a.randomBytes(secretSize)", "a.requestKey = make([]byte, secretSize)"}},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestEncryptedRequests", WantMessage: "the next run"}},
+		[]Edit{{"cli/unibusctl/internal/ui/auth.go", "a.requestKey = a.randomBytes(secretSize)", "a.requestKey = make([]byte, secretSize)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestEncryptedRequests", WantMessage: "the next run"}},
 	},
 }

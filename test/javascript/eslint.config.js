@@ -1,7 +1,7 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-const webUI = "cli/unibusctl/ui/web/**";
+const webUI = "cli/unibusctl/internal/ui/web/**";
 
 export default [
   js.configs.recommended,

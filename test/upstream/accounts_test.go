@@ -102,7 +102,7 @@ func TestReloadAddsAccountWithItsEvents(t *testing.T) {
 }
 
 // A server discards the subscriptions of an account that it does not have, and does not ask for them when a reload adds it. So a
-// grant waits for the last server, and a rollout warns of a late one (bus/admin/app_accounts.go, cli/unibusctl/rollout/accounts.go).
+// grant waits for the last server, and a rollout warns of a late one (bus/admin/app_accounts.go, cli/unibusctl/internal/ops/rollout/accounts.go).
 // If this fails, both can be relaxed.
 func TestLateAccountMissesEarlierSubscriptions(t *testing.T) {
 	t.Parallel()

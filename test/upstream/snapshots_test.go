@@ -23,7 +23,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// These tests cover what the backup of application accounts relies on (cli/unibusctl/streamio).
+// These tests cover what the backup of application accounts relies on (cli/unibusctl/internal/data/streamio).
 
 func callAPI(nc *nats.Conn, subject, request string, into any) error {
 	m, err := nc.Request(subject, []byte(request), 10*time.Second)

@@ -1,0 +1,547 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	// StateTimeout limits the time to read all users, rooms and members.
+	StateTimeout = time.Minute
+	// progressInterval is the minimum time between progress lines while a plan is applied.
+	progressInterval = 3 * time.Second
+	// maxApplyAttempts is the maximum number of times that Apply plans and runs the changes when steps fail.
+	maxApplyAttempts = 10
+)
+
+// Cluster is the part of the admin API that Apply uses to read and change a cluster.
+type Cluster interface {
+	admin.Admin
+	Me(ctx context.Context) (bus.UserDetail, error)
+	FormerNames(ctx context.Context) ([]bus.FormerName, error)
+	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
+}
+
+// ApplyOptions configures Apply.
+type ApplyOptions struct {
+	Options // Apply sets Options.LostSecrets itself
+	Check   bool
+	Direct  bool // the file is applied with --direct, by an operator rather than a user
+	// SkipIssuerCheck accepts a new identity provider without asking it for its configuration.
+	SkipIssuerCheck bool
+	// AfterWrite returns a note to print after the last change has been made, or "" if there is none.
+	AfterWrite func(ctx context.Context) string
+	// Join returns a function that formats the join command for an invite token.
+	Join func(ctx context.Context) (func(token string) string, error)
+	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
+	PrintExposedHooks func(bus.Change)
+
+	// Secrets, if set, gets each new secret as a line of JSON, and the output gets none. SecretsName is its name.
+	Secrets     io.Writer
+	SecretsName string
+	ShowTokens  bool          // the output also has the tokens of reusable invites
+	HostRetry   time.Duration // the --retry of their join command
+}
+
+// ApplyResult is the JSON output of Apply.
+type ApplyResult struct {
+	Applied      bool          `json:"applied"` // false: Steps is only a plan
+	Steps        []appliedStep `json:"steps"`
+	Notes        []string      `json:"notes"`
+	LosingAccess []string      `json:"lose"`  // people who lose all their access
+	Joins        []appliedJoin `json:"joins"` // the join command of each invited user, shown once
+	Hooks        []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
+
+	Invites   []appliedInvite `json:"invites"`    // reusable invites that have got a token
+	LeftAlone []string        `json:"left_alone"` // see Plan
+	Unnamed   []string        `json:"unnamed"`
+
+	Warnings []string `json:"warnings,omitempty"`
+	Blocked  string   `json:"blocked,omitempty"` // why --yes does not apply the plan: see Plan.Obstacle
+}
+
+type appliedStep struct {
+	What          string   `json:"what"`
+	RevokesAccess bool     `json:"takes"` // the step takes access away
+	Widens        bool     `json:"widens"`
+	Details       []string `json:"details,omitempty"`
+
+	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
+
+	Left bus.Credentials `json:"left,omitzero"` // credentials that the user has made or seen, and that stay valid
+
+	Audience string `json:"audience,omitempty"` // of the workload login that the step has set
+
+	Changes      bool     `json:"changes,omitempty"` // see Step
+	Irreversible bool     `json:"irreversible,omitempty"`
+	Remarks      []string `json:"remarks,omitempty"`
+	Effects      []Effect `json:"effects,omitempty"`
+}
+
+type appliedHook struct {
+	Room   bus.RoomID   `json:"room"`
+	Name   bus.HookName `json:"name"`
+	Secret string       `json:"secret"`
+
+	// SignedPath is the last part of a signed webhook's URL. SigningSecret is the key with which the sender signs.
+	SignedPath    string `json:"signed_path,omitempty"`
+	SigningSecret string `json:"signing_secret,omitempty"`
+}
+
+type appliedJoin struct {
+	Handle bus.Handle `json:"handle"`
+	Join   string     `json:"join"`
+}
+
+// applier is one run of Apply.
+type applier struct {
+	*term.Console
+	ApplyOptions
+	cluster              Cluster
+	file                 File
+	rooms                []bus.RoomID // the rooms that the file names
+	joinCommand          func(token string) string
+	result               ApplyResult
+	revocationsToConfirm []Step    // unconfirmed steps that may have removed access; see confirmRevocations
+	unconfirmed          []Step    // other unconfirmed steps, and revocations whose retry was not confirmed either
+	awaitsInvitee        bool      // see Plan
+	manualFixes          int       // see Plan
+	incomplete           error     // see Plan
+	totalSteps           int       // number of steps in this run, including finished ones
+	lastProgressAt       time.Time // when progress was last printed
+
+	isOldInvite map[string]bool // by ID: it existed before this run
+	isOwnInvite map[string]bool // by ID: this run has created it
+}
+
+// Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
+// step fails, Apply plans again from the current state, up to maxApplyAttempts times. It succeeds only if a last comparison
+// finds nothing left to do.
+func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o ApplyOptions) error {
+	a := &applier{
+		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
+		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
+
+		isOldInvite: map[string]bool{}, isOwnInvite: map[string]bool{},
+	}
+	plan, err := a.makePlan(ctx)
+	if err != nil {
+		return err
+	}
+	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
+		return a.printPlan(plan)
+	}
+	for _, i := range plan.state.Invites {
+		a.isOldInvite[i.ID] = true
+	}
+	if err := a.converge(ctx, plan); err != nil {
+		return a.reportFailure(err)
+	}
+	return a.reportSuccess(ctx)
+}
+
+// converge applies plan, and then plans and applies again until the state matches the file.
+func (a *applier) converge(ctx context.Context, plan Plan) error {
+	for try := 1; ; try++ {
+		err := a.applyPlan(ctx, plan)
+		// The state may not show an unconfirmed change yet, and a run with an unconfirmed change fails anyway.
+		cannotCompare := plan.ResignsCaller || a.unconfirmedError() != nil || a.incomplete != nil
+		switch {
+		case err == nil && (len(a.result.Steps) == 0 || cannotCompare):
+			return nil
+		case err == nil:
+			if plan, err = a.compareAgain(ctx); err != nil || len(plan.Steps) == 0 {
+				a.incomplete = plan.Incomplete
+				return err
+			}
+			if try >= maxApplyAttempts {
+				return bus.E(bus.Conflict, "the state keeps changing, and the file does not hold").WithHint("unibusctl audit list")
+			}
+			a.Infof("comparing the state with the file again has found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
+		case !isWorthRetrying(err), try >= maxApplyAttempts, ctx.Err() != nil:
+			return err
+		default: // the next plan shows whether the last step was made
+			a.Infof("WARNING: %v; comparing the state with the file again", err)
+			_ = stream.Pause(ctx, time.Second) // if ctx has ended, the next plan fails
+			if plan, err = a.planAgain(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// isWorthRetrying reports whether a step that failed with err may succeed, or prove to be done, in a new plan.
+func isWorthRetrying(err error) bool {
+	code := bus.CodeOf(err)
+	return code == bus.Unavailable || code == bus.Conflict
+}
+
+// printLine prints one line of text output. With --json it prints nothing, because the same data is printed as one object at
+// the end.
+func (a *applier) printLine(format string, args ...any) error {
+	if a.JSON {
+		return nil
+	}
+	return a.Printf(format, args...)
+}
+
+func (a *applier) printJSON() error {
+	if !a.JSON {
+		return nil
+	}
+	return a.Print(a.result, nil)
+}
+
+func (a *applier) makePlan(ctx context.Context) (Plan, error) {
+	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
+	defer cancel()
+	s, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
+	if err == nil {
+		err = s.readLimits(ctx, a.cluster, a.file)
+	}
+	if err == nil && a.needsSSO(s) {
+		err = s.ReadSSO(ctx, a.Accounts)
+	}
+	if err == nil && a.file.Version >= fullVersion {
+		s.readDeclaredAccounts(ctx, a.Grants, a.file)
+	}
+	if err == nil { // a file of any version can end grants and tokens
+		err = cmp.Or(s.ReadGrants(ctx, a.Grants), s.readTokens(ctx, a.Grants))
+	}
+	if err == nil && a.Workloads != nil {
+		err = s.ReadWorkloads(ctx, a.Workloads)
+	}
+	if err == nil {
+		s.readSeenKeys(ctx, a.cluster, a.file, a.Options)
+		err = s.readUnnamedRooms(ctx, a.cluster, a.file, a.Options)
+	}
+	if err == nil {
+		err = a.checkIssuer(ctx, s.SSO)
+	}
+	if err == nil && a.file.Version >= fullVersion { // last, because a broken stream may use up the time
+		err = s.ReadQueues(ctx, a.Queues)
+	}
+	if err != nil {
+		return Plan{}, err
+	}
+	return MakePlan(a.file, s, a.Options)
+}
+
+// needsSSO reports whether the plan can depend on the settings of single sign-on.
+func (a *applier) needsSSO(s State) bool {
+	return a.file.SSO != nil || a.Strict || slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
+}
+
+// maxListedLeftAlone keeps a small file for a large cluster from printing all of its users.
+const maxListedLeftAlone = 20
+
+// printLeftAlone says what the cluster has beyond the file.
+func (a *applier) printLeftAlone() {
+	if a.JSON {
+		return
+	}
+	if steps := a.result.LeftAlone; len(steps) > 0 {
+		a.Infof("left alone, because the file does not name it; --prune would:")
+		if !a.Verbose {
+			steps = steps[:min(len(steps), maxListedLeftAlone)]
+		}
+		for _, step := range steps {
+			a.Infof("* %s", a.forOutput(step))
+		}
+		if more := len(a.result.LeftAlone) - len(steps); more > 0 {
+			a.Infof("and %d more, which --verbose lists", more)
+		}
+	}
+	if len(a.result.Unnamed) > 0 {
+		a.Infof("not in the file, and left alone even by --prune: %s", formatNameList(a.result.Unnamed))
+	}
+}
+
+func (a *applier) recordNotes(p Plan) {
+	a.incomplete = p.Incomplete
+	a.result.LeftAlone = append([]string{}, p.LeftAlone...)
+	a.result.Unnamed = append([]string{}, p.Unnamed...)
+	a.awaitsInvitee = p.AwaitsInvitee
+	a.manualFixes = p.ManualFixes
+	notes := appendNew(&a.result.Notes, p.Notes)
+	appendNew(&a.result.LosingAccess, p.LosingAccess)
+	warnings := appendNew(&a.result.Warnings, p.Warnings)
+	for _, n := range notes {
+		if !a.JSON {
+			a.Infof("%s", a.forOutput(n))
+		}
+	}
+	for _, w := range warnings {
+		a.Infof("WARNING: %s", w)
+	}
+}
+
+// appendNew appends to list the texts that it does not have yet, and returns only these new texts.
+func appendNew(list *[]string, texts []string) []string {
+	isKnown := map[string]bool{}
+	for _, text := range *list {
+		isKnown[text] = true
+	}
+	fresh := slices.DeleteFunc(slices.Clone(texts), func(text string) bool { return isKnown[text] })
+	*list = append(append([]string{}, *list...), fresh...)
+	return fresh
+}
+
+// printPlan prints the steps of a plan without running them. If a.Check is set, it returns an error when the plan has any
+// steps.
+func (a *applier) printPlan(p Plan) error {
+	for _, s := range p.Steps {
+		if err := a.recordStep(s); err != nil {
+			return err
+		}
+	}
+	if p.Obstacle != nil {
+		a.result.Blocked = p.Obstacle.Msg
+	}
+	a.recordNotes(p)
+	a.printLeftAlone()
+	if err := a.printJSON(); err != nil {
+		return err
+	}
+	switch {
+	case p.Refusal != nil:
+		return p.Refusal
+	case p.Obstacle != nil && a.Yes && !a.Check:
+		refusal := *p.Obstacle
+		refusal.Msg = nothingChanged + refusal.Msg
+		return &refusal
+	case p.Incomplete != nil:
+		return p.Incomplete
+	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
+		return bus.E(bus.Conflict, "the state differs from the file in %s that apply cannot change", term.Pluralize(p.ManualFixes, "place")).
+			WithHint("run the commands above, or correct the file")
+	case len(p.Steps) == 0:
+		return a.printNoChanges()
+	case a.Check && p.Obstacle != nil:
+		a.Infof("--yes would be refused: %v", p.Obstacle)
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
+	case a.Check && a.Prune:
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
+	case a.Check:
+		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
+	case p.Obstacle != nil:
+		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
+		if p.Obstacle.Code != bus.Forbidden { // the fault is in the file, not in the caller's rights
+			a.Infof("Try: %s", p.Obstacle.Hint)
+		}
+		return nil
+	}
+	a.Infof("nothing was changed; add --yes to make these changes")
+	return nil
+}
+
+func (a *applier) printNoChanges() error {
+	if a.manualFixes > 0 {
+		line := fmt.Sprintf("nothing to change by apply, but the state differs from the file in %d places", a.manualFixes)
+		return a.printLine("%s", a.forOutput(line))
+	}
+	if a.awaitsInvitee {
+		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")
+	}
+	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.isOutputFrozen() {
+		return a.printLine("nothing to change, but the cluster has more than the file names")
+	}
+	return a.printLine("nothing to change: the state matches the file")
+}
+
+// applyPlan performs the steps of a plan. After an interrupt it finishes the current step.
+func (a *applier) applyPlan(parent context.Context, p Plan) (err error) {
+	if len(p.Steps) > 0 {
+		if a.joinCommand, err = a.Join(parent); err != nil {
+			return err
+		}
+	}
+	a.recordNotes(p)
+	a.totalSteps = len(a.result.Steps) + len(p.Steps)
+	for rest := p.Steps; len(rest) > 0; {
+		n := 1
+		for n < len(rest) && rest[n].Stage == rest[0].Stage {
+			n++
+		}
+		if !rest[0].Revokes {
+			a.confirmRevocations(parent)
+		}
+		if err := a.applyStage(parent, rest[:n]); err != nil {
+			return err
+		}
+		rest = rest[n:]
+	}
+	a.confirmRevocations(parent)
+	return nil
+}
+
+// stepResult is the result of a step.
+type stepResult struct {
+	StepResult
+	err error
+}
+
+// applyStage runs the steps of one stage concurrently, and prints them in order.
+func (a *applier) applyStage(parent context.Context, steps []Step) error {
+	return admin.RunConcurrently(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
+		func(i int) (*stepResult, error) {
+			if err := parent.Err(); err != nil {
+				return nil, err
+			}
+			done, err := a.applyStep(parent, steps[i])
+			if err != nil {
+				return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
+			}
+			return &stepResult{done, nil}, nil
+		}, func(i int, result *stepResult) error {
+			if result == nil {
+				return nil // it was not begun
+			}
+			a.trackOutcome(steps[i], result.StepResult, result.err)
+			if result.err != nil {
+				return nil
+			}
+			return a.reportStep(steps[i], result.StepResult)
+		})
+}
+
+// reportStep records and prints a completed step, including secrets that are shown only once.
+func (a *applier) reportStep(s Step, done StepResult) error {
+	if err := a.recordStep(s); err != nil {
+		return err
+	}
+	if now := a.Now(); now.Sub(a.lastProgressAt) > progressInterval {
+		if !a.lastProgressAt.IsZero() {
+			a.Infof("%d of %d changes made", len(a.result.Steps), a.totalSteps)
+		}
+		a.lastProgressAt = now
+	}
+	if done.Hook != nil {
+		if err := a.reportHook(done.Hook); err != nil {
+			return err
+		}
+	}
+	a.result.Steps[len(a.result.Steps)-1].Hooks = done.Change.Hooks
+	if c := done.Change.Consequences; c != nil {
+		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
+	}
+	a.PrintExposedHooks(done.Change)
+	if w := done.Change.Workload; w != nil {
+		a.result.Steps[len(a.result.Steps)-1].Audience = w.Audience
+		return a.printLine("%saudience %s", detailIndent, w.Audience)
+	}
+	if done.Invite != nil {
+		a.isOwnInvite[done.Invite.ID] = !a.isOldInvite[done.Invite.ID]
+		return a.reportInvite(done.Invite)
+	}
+	return nil
+}
+
+// applyStep runs one step with its own timeout. Canceling parent does not interrupt the step.
+func (a *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+	defer cancel()
+	return s.Do(ctx, a.cluster)
+}
+
+// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new secret whose
+// response was lost.
+func (a *applier) trackOutcome(s Step, done StepResult, err error) {
+	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
+	a.revocationsToConfirm = slices.DeleteFunc(a.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
+	switch {
+	case err == nil && done.Change.Verified, !mayBeDone:
+	case s.Revokes:
+		a.revocationsToConfirm = append(a.revocationsToConfirm, s)
+	case err == nil:
+		a.unconfirmed = append(a.unconfirmed, s)
+	}
+	switch {
+	case err == nil:
+		a.LostSecrets = slices.DeleteFunc(a.LostSecrets, func(secret string) bool { return secret == s.Secret })
+	case s.Secret != "" && mayBeDone && !slices.Contains(a.LostSecrets, s.Secret):
+		a.LostSecrets = append(a.LostSecrets, s.Secret)
+	}
+}
+
+// confirmRevocations repeats the steps that removed access but were not confirmed by the services, because the next plan will
+// not contain them. It must run before any step that grants access, since a repeated step could undo the grant.
+func (a *applier) confirmRevocations(parent context.Context) {
+	for _, s := range a.revocationsToConfirm {
+		if parent.Err() == nil {
+			if done, err := a.applyStep(parent, s); err == nil && done.Change.Verified {
+				continue
+			}
+		}
+		a.unconfirmed = append(a.unconfirmed, s)
+	}
+	a.revocationsToConfirm = nil
+}
+
+// unconfirmedError returns an error that lists the unconfirmed steps and the commands that confirm them, or nil.
+func (a *applier) unconfirmedError() error {
+	var what, next []string
+	for _, s := range slices.Concat(a.unconfirmed, a.revocationsToConfirm) {
+		what = append(what, s.Description)
+		switch {
+		case s.ConfirmCommand == "":
+		case a.Direct:
+			next = append(next, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
+		default:
+			next = append(next, s.ConfirmCommand)
+		}
+	}
+	if len(what) == 0 {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "these changes are not confirmed, and another apply may not confirm them: %s", strings.Join(what, "; ")).
+		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
+}
+
+// reportFailure prints the partial result of a run that failed with err. The result must be printed because it contains
+// secrets that cannot be shown again.
+func (a *applier) reportFailure(err error) error {
+	if len(a.LostSecrets) > 0 {
+		a.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
+			strings.Join(a.LostSecrets, ", "))
+	}
+	if unconfirmed := a.unconfirmedError(); unconfirmed != nil {
+		a.Warn(unconfirmed)
+	}
+	if len(a.result.Steps) == 0 {
+		return err
+	}
+	a.Infof("%d changes were made; repeat the command to continue", len(a.result.Steps))
+	a.result.Applied = true
+	return errors.Join(err, a.printJSON())
+}
+
+// reportSuccess prints the result of a run that has performed all steps.
+func (a *applier) reportSuccess(ctx context.Context) error {
+	a.result.Applied = true
+	if err := a.printJSON(); err != nil {
+		return err
+	}
+	a.printLeftAlone()
+	unsettled := cmp.Or(a.unconfirmedError(), a.incomplete)
+	if len(a.result.Steps) == 0 && unsettled == nil {
+		return a.printNoChanges()
+	}
+	a.PrintNote(a.AfterWrite(ctx))
+	if unsettled != nil {
+		return &term.OutcomeError{Err: unsettled}
+	}
+	return nil
+}

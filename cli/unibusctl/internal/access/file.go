@@ -1,0 +1,529 @@
+// Package access compares an access file with the state of a cluster, plans the changes that reconcile them, and
+// applies those changes.
+package access
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// File is a parsed access file, the YAML document that declares a cluster's users, rooms and memberships. Omitting a line from
+// it never grants access.
+type File struct {
+	// Version determines what a missing setting means: see settingOrDefault. A file without one has version 1.
+	Version int `yaml:"version,omitempty" json:"version,omitempty"`
+
+	SSO   *SSO                       `yaml:"sso,omitempty" json:"sso,omitempty"`
+	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
+	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
+
+	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fullVersion on
+	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // from fullVersion on
+
+	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fullVersion on
+
+	// Installations are those from which migrate plan has made the file, by their IDs.
+	Installations map[string]Installation `yaml:"installations,omitempty" json:"installations,omitempty"`
+
+	Tests Tests `yaml:"tests,omitempty" json:"-"`
+
+	source *source // nil unless ParseNamed has read the file
+}
+
+const (
+	// fileVersion is the version that Export writes, unless the cluster needs fullVersion.
+	fileVersion = 2
+	// fullVersion is the first version of the file that describes application accounts, auditors, queues and reusable invites.
+	// Applying a file of an older version leaves all of these unchanged.
+	fullVersion = 3
+)
+
+// settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if the
+// setting should be left unchanged, which is what a nil value means in version 1. From version 2 on, nil means the default
+// (usual), so that apply notices when someone has changed the setting.
+func settingOrDefault[T any](f File, value *T, usual T) (_ T, stated bool) {
+	if value != nil {
+		return *value, true
+	}
+	return usual, f.Version >= 2
+}
+
+// User is one user's entry in an access file.
+type User struct {
+	Key     string     `yaml:"key,omitempty" json:"key,omitempty"`         // empty: the user registers one with an invite
+	Role    bus.Role   `yaml:"role,omitempty" json:"role,omitempty"`       // empty: member
+	Status  bus.Status `yaml:"status,omitempty" json:"status,omitempty"`   // empty: unchanged
+	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
+	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
+	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
+
+	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
+	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
+
+	// DefaultAccount is where the user's bare nkey leads. If it is empty, the nkey leads to the rooms; in a file older than
+	// fullVersion, empty means no change.
+	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
+
+	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
+	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
+
+	WorkloadLogins map[string]WorkloadLogin `yaml:"workload_logins,omitempty" json:"workload_logins,omitempty"` // from fullVersion on
+}
+
+// Room is one room's entry in an access file. Durable and Encrypted cannot change after the room is created.
+type Room struct {
+	Description *Text      `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
+	Durable     bool       `yaml:"durable,omitempty" json:"durable,omitempty"`
+	Encrypted   bool       `yaml:"encrypted,omitempty" json:"encrypted,omitempty"`
+	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
+	// GrantTo is the room whose members' access requests are approved automatically. An empty ID means no room; for nil, see
+	// settingOrDefault.
+	GrantTo *bus.RoomID                  `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
+	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
+	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fullVersion on
+
+	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
+	// unchanged, because turning it off grants access.
+	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
+}
+
+// Hook is one webhook's entry in an access file. Only Expires can change after the webhook is created.
+type Hook struct {
+	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // default topic; empty means the hook's name
+	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the template's text, not a path
+	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // if nil, see settingOrDefault
+	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // a read token: it reads the room and cannot post
+	Expect   string `yaml:"expect,omitempty" json:"expect,omitempty"`     // a duration: a longer silence raises an alert
+	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
+}
+
+// membership is the role of a user in a room. The file has it as ROLE, ROLE until
+// TIME, or ROLE until TIME then ROLE.
+//
+// Two more forms describe access that depends on another decision, and grant nothing: "invited as MEMBERSHIP" until the
+// user accepts, and "ROLE through ROOM" for a user who was added by grant_to.
+//
+// Topic permissions follow after commas: see parseTopics.
+type membership struct {
+	role       bus.RoomRole
+	until      *time.Time
+	afterwards bus.RoomRole
+	invited    bool
+	through    bus.RoomID
+
+	// If the file has neither, a member keeps their limits, because lifting them grants access.
+	topics    *bus.TopicPermissions
+	allTopics bool
+}
+
+// membershipOf returns the roles of a member, regardless of how they were granted.
+func membershipOf(m bus.MemberInfo) membership {
+	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards, topics: m.Topics}
+}
+
+// exportMembership formats a room member's role for an access file. Applying the result later or on another cluster must not
+// turn an invitation into a membership. Nor may it grant a role that outlives the membership from which the role was derived.
+func exportMembership(m bus.MemberInfo) string {
+	out := membershipOf(m)
+	switch {
+	case m.Status == bus.Invited:
+		out.invited = true
+	case m.Through != "" && m.Afterwards != "":
+		out = membership{role: m.Afterwards, topics: m.Topics}
+	case m.Through != "":
+		out = membership{role: m.Role, through: m.Through, topics: m.Topics}
+	}
+	return out.String()
+}
+
+func (m membership) String() string {
+	s := string(m.role)
+	if m.invited {
+		s = "invited as " + s
+	}
+	if m.through != "" {
+		s += " through " + string(m.through)
+	}
+	if m.until != nil {
+		s += " until " + m.until.UTC().Format(time.RFC3339Nano)
+	}
+	if m.afterwards != "" {
+		s += " then " + string(m.afterwards)
+	}
+	if m.namesTopics() {
+		s += ", " + formatTopics(m.topics)
+	}
+	return s
+}
+
+// permanentRole returns the permanent role, or "" if there is none.
+func (m membership) permanentRole() bus.RoomRole {
+	switch {
+	case m.invited || m.through != "":
+		return ""
+	case m.until != nil:
+		return m.afterwards
+	}
+	return m.role
+}
+
+// maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
+const maxFileBytes = 16 << 20
+
+// Parse parses an access file. It rejects the whole file on any error, because a skipped line could be the one that removes
+// access, or could name a member whom Options.Prune would then remove.
+func Parse(r io.Reader) (File, error) {
+	return parse(r, new(yaml.Node))
+}
+
+// parse implements Parse, and also stores the file's YAML tree in whole.
+func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
+	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
+	switch {
+	case err != nil:
+		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
+	case len(text) > maxFileBytes:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
+			WithHint("split it, and give apply all the parts")
+	}
+	text = bus.NormalizeText(text)
+	d := yaml.NewDecoder(bytes.NewReader(text))
+	d.KnownFields(true)
+	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
+	}
+	var next yaml.Node
+	switch err := d.Decode(&next); {
+	case err == nil:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
+	case !errors.Is(err, io.EOF):
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
+	}
+	if err := yaml.Unmarshal(text, whole); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	if err := checkValues(whole, nil); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	if err := f.checkGeneratedKeys(); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	switch {
+	case f.Version < 0 || f.Version > fullVersion:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fullVersion)
+	case f.Version < fullVersion && f.namesAuditors():
+		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", fullVersion)
+	case f.Version < fullVersion && (f.namesAccounts() || f.Tests.nameAccounts()):
+		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", fullVersion)
+	case f.Version < fullVersion && f.namesQueuesOrInvites():
+		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)
+	case f.Version < fullVersion && f.namesWorkloads():
+		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d", fullVersion)
+	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // an empty file would match every cluster
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
+			WithHint("check the command that wrote it, such as: unibusctl access export")
+	}
+	return f, nil
+}
+
+func (f File) namesQueuesOrInvites() bool {
+	hasQueues := func(r Room) bool { return r.Queues != nil }
+	return f.Invites != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Rooms)), hasQueues)
+}
+
+// zeroBasedErrorPattern matches the YAML errors whose line numbers start at 0. For line 0 the parser omits the number.
+var zeroBasedErrorPattern = regexp.MustCompile(`^yaml: (?:line (\d+): )?(did not find expected (?:<document start>|node content|'-' indicator|key|',' or '[]}]').*)$`)
+
+// fixErrorLine corrects the line number in those YAML parser errors that count lines from 0.
+func fixErrorLine(err error) error {
+	m := zeroBasedErrorPattern.FindStringSubmatch(err.Error())
+	if m == nil {
+		return err
+	}
+	n, _ := strconv.Atoi(m[1]) // 0 for the first line
+	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
+}
+
+// checkValues returns an error if the YAML tree contains an empty name or value, as an unset template variable
+// produces. The YAML parser skips an entry without a name, and treats an empty value as absent. It also refuses numbers that
+// the parser would change.
+func checkValues(n *yaml.Node, path []string) error {
+	if n.Kind != yaml.MappingNode {
+		for _, c := range n.Content {
+			if n.Kind == yaml.SequenceNode && len(path) > 0 && path[0] != "sso" && c.ShortTag() == "!!null" { // the parser drops it
+				return fmt.Errorf("line %d: an item of %s has no value", c.Line, path[len(path)-1])
+			}
+			if err := checkValues(c, path); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for i := 0; i+1 < len(n.Content); i += 2 {
+		name := n.Content[i]
+		value := n.Content[i+1]
+		if name.Kind == yaml.AliasNode {
+			name = name.Alias
+		}
+		if name.ShortTag() == "!!null" {
+			return fmt.Errorf("line %d: a name is missing before the colon; if somebody is called null, write \"null\"", n.Content[i].Line)
+		}
+		at := append(slices.Clip(path), name.Value)
+		if name.ShortTag() == "!!merge" { // its values belong to this mapping
+			at = path
+		}
+		if value.Kind == yaml.AliasNode {
+			value = value.Alias
+		}
+		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
+		if (value.ShortTag() == "!!null" || blank) && isScalarSetting(at) {
+			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, explainSplitValue(n, name))
+		}
+		if err := checkWholeNumber(at, value); err != nil {
+			return err
+		}
+		if err := checkValues(value, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// blankableSettings are the settings for which "" is a valid value. For any other, "" is probably an unset template
+// variable, and the default may be permanent access.
+var blankableSettings = []string{
+	"description", "grant_to", "topic", "template", "claim", "scopes", "params", "redirect",
+	"client_secret", "ca",
+}
+
+// isScalarSetting reports whether a YAML path leads to a single value. All other paths lead to a
+// list of names, which may be empty.
+func isScalarSetting(path []string) bool {
+	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
+		isSetting := len(path) == 2 && path[1] != "groups" && path[1] != "previous"
+		return isSetting || len(path) == 4
+	}
+	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
+		return len(path) >= 4
+	}
+	if len(path) > 1 && path[0] == "invites" { // the positions in a list are no part of a path
+		return true
+	}
+	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" { // rooms NAME queues NAME topics
+		return len(path) == 5
+	}
+	if len(path) > 2 && path[0] == "users" && path[2] == "workload_logins" { // users NAME workload_logins NAME, and all below it
+		return len(path) >= 4
+	}
+	switch len(path) {
+	case 1:
+		return path[0] == "version"
+	case 3: // users NAME status, rooms NAME description
+		return path[0] == "users" || (path[2] != "members" && path[2] != "hooks")
+	case 4: // rooms NAME members NAME, rooms NAME retention max_age
+		return path[2] != "hooks"
+	}
+	return len(path) == 5 // rooms NAME hooks NAME expires
+}
+
+// Bytes returns the file as YAML. Parse reads the same values from it.
+func (f File) Bytes() ([]byte, error) {
+	var b bytes.Buffer
+	e := yaml.NewEncoder(&b)
+	e.SetIndent(2)
+	err := errors.Join(e.Encode(f), e.Close())
+	return b.Bytes(), err
+}
+
+// Text is a string that must survive a YAML round trip exactly, including whitespace.
+type Text string
+
+// MarshalYAML quotes a string that a YAML block scalar would alter: one with unusual spaces or line
+// endings, or with leading or trailing whitespace.
+func (t Text) MarshalYAML() (any, error) {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: string(t)}
+	if strings.ContainsAny(n.Value, "\r\t\u0085\u2028\u2029\ufeff") || strings.Trim(n.Value, " \n") != n.Value {
+		n.Style = yaml.DoubleQuotedStyle
+	}
+	return n, nil
+}
+
+// Export returns the file that describes a state. Applying it to the same state
+// changes nothing.
+func Export(s State) File {
+	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
+	f.Invites = s.exportInvites()
+	exportUsers(&f, s)
+	exportRooms(&f, s)
+	exportHooks(&f, s)
+	exportInvitedUsers(&f, s)
+	exportAccounts(&f, s)
+	exportWorkloads(&f, s)
+	if f.namesQueuesOrInvites() || f.namesAuditors() {
+		f.Version = fullVersion
+	}
+	return f
+}
+
+// exportUsers adds the users to f, except those whom something other than the file manages.
+func exportUsers(f *File, s State) {
+	omitted := s.hostsToOmit()
+	for _, u := range s.Users {
+		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omitted[u.SignPub] {
+			continue
+		}
+		entry := User{
+			Key: u.SignPub.NKey(), Role: omitDefault(u.Role, bus.Member),
+			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt), DefaultAccount: u.DefaultAccount,
+		}
+		if !hasDefaultQuota(u) {
+			entry.Budget = &u.Budget
+		}
+		if u.Machine {
+			entry.Machine = &u.Machine
+		}
+		f.Users[u.Handle] = entry
+	}
+}
+
+// exportRooms adds the active rooms to f, with only the members who are users of f.
+func exportRooms(f *File, s State) {
+	for _, r := range s.Rooms {
+		if r.Status != bus.RoomActive {
+			continue
+		}
+		out := s.exportRoom(r.RoomInfo)
+		for _, m := range r.Members {
+			if _, named := f.Users[m.Handle]; named && m.UserStatus != bus.Revoked {
+				out.Members[m.Handle] = Member(exportMembership(m))
+			}
+		}
+		f.Rooms[r.Room] = out
+	}
+}
+
+// exportHooks adds the webhooks of f's rooms to f.
+func exportHooks(f *File, s State) {
+	for _, h := range s.Hooks {
+		room, exists := f.Rooms[h.Room]
+		if !exists {
+			continue
+		}
+		if room.Hooks == nil {
+			room.Hooks = map[bus.HookName]Hook{}
+		}
+		entry := Hook{
+			Topic: omitDefault(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads,
+			Expires: formatOptionalTime(h.ExpiresAt),
+		}
+		if h.Signed {
+			entry.Signed = new(true)
+		}
+		if h.ExpectSeconds > 0 {
+			entry.Expect = formatSeconds(h.ExpectSeconds)
+		}
+		room.Hooks[h.Name] = entry
+		f.Rooms[h.Room] = room
+	}
+}
+
+// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms of that invite.
+func exportInvitedUsers(f *File, s State) {
+	for _, i := range s.Invites {
+		_, named := f.Users[i.Handle]
+		isOpen := i.Status == bus.InviteOpen && i.ExpiresAt.After(s.Now)
+		if i.Handle == "" || named || !isOpen || s.isInviteInvalidated(i) {
+			continue
+		}
+		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until)}
+		if i.Access != 0 {
+			entry.ExpiresAfter = formatSeconds(i.Access)
+		}
+		f.Users[i.Handle] = entry
+		for _, r := range i.Rooms {
+			if room, exists := f.Rooms[r.Room]; exists {
+				room.Members[i.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())
+			}
+		}
+	}
+}
+
+// omitDefault returns "" if value is the default, so that the file omits it.
+func omitDefault[T ~string](value, usual T) T {
+	if value == usual {
+		return ""
+	}
+	return value
+}
+
+// formatOptionalTime formats a time for the file, or returns "" for nil.
+func formatOptionalTime(t *time.Time) string {
+	if t == nil {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339Nano)
+}
+
+func parseMembership(s Member) (m membership, err error) {
+	roles, topics, hasTopics := strings.Cut(string(s), ",")
+	if m, err = parseRoles(roles); err == nil && hasTopics {
+		err = m.parseTopics(topics)
+	}
+	return m, err
+}
+
+func parseRoles(s string) (m membership, err error) {
+	w := strings.Fields(s)
+	m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"
+	if m.invited {
+		w = w[2:]
+	} else if len(w) == 3 && w[1] == "through" {
+		if m.through, err = bus.ParseRoomID(w[2]); err != nil {
+			return m, err
+		}
+		w = w[:1]
+	}
+	isPermanent := len(w) == 1
+	isTemporary := len(w) == 3 && w[1] == "until"
+	hasLaterRole := len(w) == 5 && w[1] == "until" && w[3] == "then"
+	if !isPermanent && !isTemporary && !hasLaterRole {
+		return m, bus.E(bus.Invalid, "invalid membership %.80q: expected ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
+	}
+	if m.role, err = bus.ParseRoomRole(w[0]); err == nil && len(w) > 1 {
+		m.until, err = parseTime(w[2])
+	}
+	if err == nil && len(w) > 3 {
+		m.afterwards, err = bus.ParseRoomRole(w[4])
+	}
+	return m, err
+}
+
+// parseExpiry parses the value of expires. It returns nil for no expiry.
+func parseExpiry(s string) (*time.Time, error) {
+	if s == "" || s == "never" {
+		return nil, nil
+	}
+	return parseTime(s)
+}
+
+// parseTime parses a date or a time. It accepts no duration, because that would mean
+// another time at each run.
+func parseTime(s string) (*time.Time, error) {
+	t, err := bus.ParseTime(s)
+	t = t.Truncate(time.Millisecond)
+	return &t, err
+}

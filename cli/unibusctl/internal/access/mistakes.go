@@ -1,0 +1,156 @@
+package access
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file names the mistakes in an access file that the YAML library accepts, or describes in the terms of Go.
+
+var (
+	unknownFieldPattern = regexp.MustCompile(`^(line \d+: field (.*) not found) in type (\S+)$`)
+	wrongTypePattern    = regexp.MustCompile("(?s)^(line \\d+): cannot unmarshal (!!\\w+)(?: `(.*)`)? into (.+)$")
+	wholeNumberPattern  = regexp.MustCompile(`^[-+]?(0|[1-9][0-9_]*)$`)
+)
+
+// maxReportedMistakes limits an error, because one wrong indentation can repeat a mistake in every entry.
+const maxReportedMistakes = 5
+
+// explainTypeError rewrites the library's list of unknown fields and wrong types. It returns any other error unchanged.
+func explainTypeError(err error) error {
+	list, ok := errors.AsType[*yaml.TypeError](err)
+	if !ok {
+		return err
+	}
+	var mistakes []string
+	for _, text := range list.Errors[:min(len(list.Errors), maxReportedMistakes)] {
+		if m := unknownFieldPattern.FindStringSubmatch(text); m != nil {
+			text = m[1] + suggestField(m[2], m[3])
+		} else if m := wrongTypePattern.FindStringSubmatch(text); m != nil {
+			text = fmt.Sprintf("%s: expected %s, found %s", m[1], describeType(m[4]), describeValue(m[2], m[3]))
+		}
+		mistakes = append(mistakes, text)
+	}
+	if more := len(list.Errors) - len(mistakes); more > 0 {
+		mistakes = append(mistakes, fmt.Sprintf("and %d more", more))
+	}
+	return errors.New(strings.Join(mistakes, "; "))
+}
+
+// joinMistakes returns the first maxReportedMistakes of mistakes as one text, which also counts the others.
+func joinMistakes(mistakes []string) string {
+	text := strings.Join(mistakes[:min(len(mistakes), maxReportedMistakes)], "; ")
+	if more := len(mistakes) - maxReportedMistakes; more > 0 {
+		text += fmt.Sprintf("; and %d more", more)
+	}
+	return text
+}
+
+// suggestField returns the end of the error about an unknown field of the named Go type.
+func suggestField(field, goType string) string {
+	entries := map[string]any{
+		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
+		"sso": SSO{}, "a previous provider": PreviousProvider{}, "an account": Account{}, "a grant": grantFields{}, "a direction": Patterns{},
+		"a member": memberFields{}, "a later grant": LaterGrant{}, "a queue": Queue{}, "an invite": Invite{},
+		"an issuer": Issuer{}, "a workload login": WorkloadLogin{}, "an installation": Installation{},
+	}
+	for noun, entry := range entries {
+		t := reflect.TypeOf(entry)
+		if t.String() != goType {
+			continue
+		}
+		var names []string
+		for f := range t.Fields() {
+			if name, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); name != "" {
+				names = append(names, name)
+			}
+		}
+		if near := term.DidYouMean(strings.ToLower(field), names); near != "" {
+			return near
+		}
+		return fmt.Sprintf(": %s has %s", noun, strings.Join(names, ", "))
+	}
+	return ""
+}
+
+// suggestName returns ", did you mean ...?" if name is not in known, but is close to one of its keys.
+func suggestName[K ~string, V any](name K, known map[K]V) string {
+	if _, isKnown := known[name]; isKnown {
+		return ""
+	}
+	var names []string
+	for _, k := range slices.Sorted(maps.Keys(known)) {
+		names = append(names, string(k))
+	}
+	return term.DidYouMean(string(name), names)
+}
+
+func (p *planner) suggestRoom(id bus.RoomID) string { return suggestName(id, p.rooms) }
+
+// suggestUser is like suggestName, for a handle. It compares h with every user, so it stops suggesting
+// once there are many problems.
+func (p *planner) suggestUser(h bus.Handle) string {
+	if len(p.problems) >= maxExplainedProblems {
+		return ""
+	}
+	return suggestName(h, p.users)
+}
+
+func describeValue(tag, value string) string {
+	switch tag {
+	case "!!map":
+		return "a mapping"
+	case "!!seq":
+		return "a list"
+	case "!!str":
+		return fmt.Sprintf("the text %q", value)
+	}
+	return "the value " + value
+}
+
+func describeType(goType string) string {
+	switch {
+	case goType == "int":
+		return "a number without quotes"
+	case goType == "bool":
+		return "true or false"
+	case strings.HasPrefix(goType, "[]"):
+		return "a list"
+	case goType == "string", goType == "access.Text", strings.HasPrefix(goType, "bus."):
+		return "a single value"
+	}
+	return "a mapping of NAME: VALUE"
+}
+
+// explainSplitValue returns the end of the error about a name without a value, if it is probably the rest of another value.
+func explainSplitValue(mapping, name *yaml.Node) string {
+	if mapping.Style&yaml.FlowStyle == 0 || !strings.Contains(name.Value, " ") {
+		return ""
+	}
+	return "; between { and } a comma ends the entry, so put the whole value into quotes"
+}
+
+// checkWholeNumber refuses a number that the library would change: it drops a fraction, and reads 010 as 8.
+func checkWholeNumber(path []string, value *yaml.Node) error {
+	isVersion := len(path) == 1 && path[0] == "version"
+	isBudget := len(path) == 3 && path[0] == "users" && path[2] == "budget"
+	isUses := slices.Equal(path, []string{"invites", "uses"})
+	isMaxPending := len(path) == 5 && path[2] == "queues" && path[4] == "max_pending"
+	if !isVersion && !isBudget && !isUses && !isMaxPending {
+		return nil
+	}
+	if digits := strings.TrimSuffix(value.Value, ".0"); !wholeNumberPattern.MatchString(digits) {
+		return fmt.Errorf("line %d: %s must be a whole number without leading zeros, not %.40s", value.Line, path[len(path)-1], value.Value)
+	}
+	return nil
+}

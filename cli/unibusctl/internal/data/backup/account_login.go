@@ -1,0 +1,80 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/appstream"
+)
+
+// AccountLogin is the way into a cluster's application accounts.
+type AccountLogin struct {
+	// Declared returns the accounts of each server that answers, by node.
+	Declared func(context.Context) (map[string]sys.AppAccounts, error)
+	// Shares returns the shares that any server has. It is nil in a drill.
+	Shares func(context.Context) ([]bus.AppShare, error)
+	Dial   func(context.Context, bus.AppAccount) (*nats.Conn, error)
+	// Replicas returns what each server that answers holds of an account, by node. It is nil in a drill.
+	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
+	// Holdings is like Replicas, with the consumers. Only a restore needs it.
+	Holdings func(context.Context, bus.AppAccount) (map[string]map[string]appstream.Holding, error)
+	// Losses returns what the nodes know to be lost of streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
+	Losses func() map[string]string
+}
+
+func (l AccountLogin) client(account bus.AppAccount) *streamio.Client {
+	return streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return l.Dial(ctx, account) })
+}
+
+// AccountHoldings asks the servers of view's cluster what each has of an account's streams and consumers, until one of them responds.
+func AccountHoldings(ctx context.Context, view *lease.View, account bus.AppAccount) (byNode map[string]map[string]appstream.Holding, err error) {
+	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]map[string]appstream.Holding, error) {
+		return appstream.Holdings(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("its replicas cannot be compared: %w", err)
+	}
+	return byNode, nil
+}
+
+// AccountReplicas asks the servers of view's cluster for their replicas of an account's streams.
+func AccountReplicas(ctx context.Context, view *lease.View, account bus.AppAccount) (map[string][]appstream.Replica, error) {
+	nodes, err := view.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return appstream.ReplicasByNode(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
+}
+
+// DeclaredAccounts asks the servers of view's cluster for their application accounts.
+func DeclaredAccounts(ctx context.Context, view *lease.View) (byNode map[string]sys.AppAccounts, err error) {
+	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]sys.AppAccounts, error) {
+		return sys.RequestAppAccounts(ctx, view.Config().Conn, nodes)
+	})
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "cannot list the application accounts: %w", err).WithHint("unibusctl cluster status")
+	}
+	return byNode, nil
+}
+
+// askUntilOneResponds repeats a request to all servers until at least one has responded.
+func askUntilOneResponds[T any](ctx context.Context, view *lease.View, ask func(nodes []string) (map[string]T, error)) (byNode map[string]T, err error) {
+	err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
+		nodes, err := view.Nodes(ctx)
+		if err != nil {
+			return err
+		}
+		if byNode, err = ask(nodes); len(byNode) == 0 {
+			return cmp.Or(err, streamio.ErrNoResponse)
+		}
+		return nil
+	})
+	return byNode, err
+}

@@ -1,0 +1,208 @@
+package backup
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/jsapi"
+)
+
+// This file has the format of the part account:<name>, which holds the streams of one application account.
+//
+// Each attempt to copy a stream has a number, which its records have as their revision: any number of keyMessages, and then
+// keyStream. A copy counts only with that last record, so an attempt that fails halfway spoils nothing.
+
+const (
+	accountPartPrefix = "account:"
+
+	keyMessages = "messages" // see readBatch
+	keyStream   = "stream"   // a savedStream
+	keyOmitted  = "omitted"  // an Omission
+	keyShares   = "shares"   // the shares that the account imports
+)
+
+// IsAccountPart reports whether a part holds the streams of an application account.
+func IsAccountPart(part string) bool { return strings.HasPrefix(part, accountPartPrefix) }
+
+// AccountContents describes what a backup holds of one application account, and what it lacks.
+type AccountContents struct {
+	Account bus.AppAccount   `json:"account"`
+	Streams []StreamContents `json:"streams"`
+	Omitted []Omission       `json:"omitted"`
+	Shares  []bus.AppShare   `json:"shares,omitempty"` // the shares that the account imports
+
+	saved       []*savedStream
+	differences []replica.Difference // leaders that lacked messages, so that another replica was copied
+}
+
+func newAccountContents(account bus.AppAccount) *AccountContents {
+	return &AccountContents{Account: account, Streams: []StreamContents{}, Omitted: []Omission{}}
+}
+
+func (a *AccountContents) addStream(s *savedStream) {
+	a.saved = append(a.saved, s)
+	a.Streams = append(a.Streams, s.StreamContents)
+}
+
+// StreamContents describes the copy of one stream.
+type StreamContents struct {
+	Stream        string `json:"stream"`
+	stream.Extent        // without messages FirstSeq is LastSeq+1, or 0 if there never were any
+	Bytes         int64  `json:"bytes"` // of one replica
+	Replicas      int    `json:"replicas"`
+	Consumers     int    `json:"consumers"`
+}
+
+// Omission is a part of an account that a backup lacks: a consumer, a stream, or some messages of a stream. If it names neither a stream
+// nor a consumer, all streams are lacking.
+type Omission struct {
+	Stream   string `json:"stream,omitempty"`
+	Consumer string `json:"consumer,omitempty"`
+	Why      string `json:"why"`
+	Failed   bool   `json:"failed"`            // true: it could not be read; false: backups never include it
+	Partial  bool   `json:"partial,omitempty"` // the backup has the stream, but not all of its messages
+}
+
+// Describe returns one line about an omission from the account.
+func (o Omission) Describe(account bus.AppAccount) string {
+	switch {
+	case o.Consumer != "":
+		return fmt.Sprintf("consumer %s of stream %s of account %s: %s", o.Consumer, o.Stream, account, o.Why)
+	case o.Partial:
+		return fmt.Sprintf("some messages of stream %s of account %s: %s", o.Stream, account, o.Why)
+	case o.Stream != "":
+		return fmt.Sprintf("stream %s of account %s: %s", o.Stream, account, o.Why)
+	}
+	return fmt.Sprintf("the streams of account %s: %s", account, o.Why)
+}
+
+// savedStream is all that a backup has of a stream besides its messages. Configurations stay as the server has written them, so
+// that no setting is lost which this program does not know.
+type savedStream struct {
+	StreamContents
+	SHA256         string              `json:"sha256"` // of the messages, as entries
+	Config         json.RawMessage     `json:"config"`
+	ConsumerStates []streamio.Consumer `json:"consumer_states"`
+	Created        time.Time           `json:"created,omitzero"` // when a program or a restore created the stream
+	// Sources is nil in backups of earlier releases, whose positions are only in the headers of messages.
+	Sources *streamio.SourcePositions `json:"source_positions,omitempty"`
+
+	attempt  uint64
+	settings jsapi.StreamConfig
+	records  span // where its messages are in the backup
+	sizes    messageSizes
+}
+
+// accountValidator checks the parts of accounts while they are read, and collects their descriptions.
+type accountValidator struct {
+	accounts []*AccountContents
+
+	attempt uint64
+	read    *tally // the messages of the current attempt; nil once its keyStream record is read
+	records span   // where these messages are in the backup
+}
+
+func (v *accountValidator) beginPart(part string) error {
+	account, err := bus.ParseAppAccount(strings.TrimPrefix(part, accountPartPrefix))
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(v.accounts, func(a *AccountContents) bool { return a.Account == account }) {
+		return fmt.Errorf("it has the part %s twice", part)
+	}
+	v.accounts = append(v.accounts, newAccountContents(account))
+	v.attempt = 0
+	v.read = nil
+	return nil
+}
+
+func (v *accountValidator) addRecord(r stream.Record, line span) (err error) {
+	a := v.accounts[len(v.accounts)-1]
+	switch r.Key {
+	case keyOmitted:
+		var o Omission
+		err = json.Unmarshal(r.Value, &o)
+		a.Omitted = append(a.Omitted, o)
+	case keyShares:
+		err = json.Unmarshal(r.Value, &a.Shares)
+	case keyMessages:
+		if err = v.enterAttempt(r.Revision); err == nil {
+			v.records = span{cmp.Or(v.records.start, line.start), line.end}
+			err = readBatch(r.Value, v.read.add)
+		}
+	case keyStream:
+		if err = v.enterAttempt(r.Revision); err == nil {
+			err = v.addStream(a, r.Value)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("account %s: %w", a.Account, err)
+	}
+	return nil
+}
+
+func (v *accountValidator) enterAttempt(number uint64) error {
+	if number > v.attempt {
+		v.attempt = number
+		v.read = newTally()
+		v.records = span{}
+	}
+	if number < v.attempt || v.read == nil {
+		return fmt.Errorf("a record of copy %d is out of order", number)
+	}
+	return nil
+}
+
+func (v *accountValidator) addStream(a *AccountContents, description []byte) error {
+	s := &savedStream{attempt: v.attempt}
+	if err := json.Unmarshal(description, s); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(s.Config, &s.settings); err != nil {
+		return err
+	}
+	read := v.read
+	v.read = nil
+	s.records = v.records
+	s.sizes = read.sizes
+	s.Replicas = cmp.Or(s.settings.Replicas, s.Replicas) // the two differ if the stream was being scaled
+	isInRange := read.messages == 0 || (read.first == s.FirstSeq && read.last <= s.LastSeq)
+	switch {
+	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):
+		return fmt.Errorf("invalid stream name %.80q", s.Stream)
+	case slices.ContainsFunc(a.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
+		return fmt.Errorf("it has stream %s twice", s.Stream)
+	case read.messages != s.Messages || read.digest() != s.SHA256 || !isInRange:
+		return fmt.Errorf("the messages of stream %s do not match its description", s.Stream)
+	}
+	a.addStream(s)
+	return nil
+}
+
+// SummarizeAccounts sums up the streams of accounts in one line. It returns "" if there are none.
+func SummarizeAccounts(accounts []*AccountContents) string {
+	var accountsWithStreams, streams, consumers int
+	var messages uint64
+	for _, a := range accounts {
+		if len(a.Streams) > 0 {
+			accountsWithStreams++
+		}
+		for _, s := range a.Streams {
+			streams++
+			consumers += s.Consumers
+			messages += s.Messages
+		}
+	}
+	if streams == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d streams of %d accounts with %d messages and %d consumers", streams, accountsWithStreams, messages, consumers)
+}

@@ -1,0 +1,404 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/jsapi"
+)
+
+// This file decides which streams of application accounts a restore writes, and writes them.
+
+// ActionFail is the StreamReport.Action of a stream that could not be restored.
+const ActionFail = "fail"
+
+// AccountOptions say how the streams of application accounts are copied and restored.
+type AccountOptions struct {
+	Login AccountLogin
+	Skip  []bus.AppAccount
+	// ReplaceEmpty deletes a stream that has never had a message, so that the backup's stream can take its place. A restore that is
+	// interrupted leaves such a stream, and a program creates one when it finds its stream missing.
+	ReplaceEmpty bool
+	// As is the name under which [Restorable.RestoreAccount] writes its one stream, as a copy that is only for reading.
+	As string
+
+	anyPlacement bool // the servers have other names and tags than those of the backup's cluster
+}
+
+// StreamReport is the result of a restore, or of its plan, for one stream of an application account.
+type StreamReport struct {
+	Account bus.AppAccount `json:"account"`
+	StreamContents
+	Action   string `json:"done"` // write, same, skip or fail
+	Reason   string `json:"why,omitempty"`
+	Verified bool   `json:"verified"` // every message was read back
+
+	As    string   `json:"as,omitempty"`    // its name in the cluster, if that differs from Stream
+	Notes []string `json:"notes,omitempty"` // how it differs from the backup
+
+	saved        *savedStream
+	sources      []streamio.SourcePosition
+	isLiving     bool // the cluster had a stream of its name, which answered
+	isReplaced   bool // an empty stream is deleted first
+	isUnfinished bool // an interrupted restore has written it, but may not have given it its settings
+}
+
+// name returns the stream's name in the cluster.
+func (r *StreamReport) name() string { return cmp.Or(r.As, r.Stream) }
+
+// original describes the stream as it is to be written.
+func (r *StreamReport) original() streamio.Stream {
+	return streamio.Stream{
+		Config: r.saved.settings, Created: r.saved.Created, Extent: r.Extent, Bytes: r.Bytes,
+		LargestMessage: r.saved.sizes.stored, Consumers: r.consumers(),
+	}
+}
+
+// consumers returns the consumers to restore. A copy under another name gets none, because they would deliver its
+// messages a second time.
+func (r *StreamReport) consumers() []streamio.Consumer {
+	if r.As != "" {
+		return nil
+	}
+	return r.saved.ConsumerStates
+}
+
+func (r *StreamReport) note(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+}
+
+// AccountOmission is something that the backup lacks, and so was not restored.
+type AccountOmission struct {
+	Account bus.AppAccount `json:"account"`
+	Omission
+}
+
+// accountRestorer restores the streams of application accounts. It runs before the users are restored, because a program that
+// can log in creates its streams anew.
+type accountRestorer struct {
+	backup  *Restorable
+	options AccountOptions
+	merge   bool
+	logf    func(format string, args ...any)
+
+	// interruptedSince returns when an unfinished restore of the same streams from this backup began, or the zero time. It may be nil.
+	interruptedSince func(context.Context) (time.Time, error)
+
+	clients map[bus.AppAccount]*streamio.Client
+	living  map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster had, and that stay
+	report  []*StreamReport
+
+	up, down link
+	logMu    sync.Mutex
+}
+
+// client may be called only during the plan.
+func (r *accountRestorer) client(account bus.AppAccount) *streamio.Client {
+	if r.clients[account] == nil {
+		r.clients[account] = r.options.Login.client(account)
+	}
+	return r.clients[account]
+}
+
+func (r *accountRestorer) reader(report *StreamReport) streamio.ReadFunc {
+	return func(each func(streamio.Message) error) error {
+		return r.backup.readMessages(report.saved, func(m streamio.Message) error { return each(report.renameSubject(m)) })
+	}
+}
+
+func (r *accountRestorer) close() {
+	for _, c := range r.clients {
+		c.Close()
+	}
+}
+
+// plan decides about each stream of accounts without writing anything, and adds the result to out. It returns a bus.Conflict
+// error if an account is not declared or too small.
+func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents, out *Report) error {
+	r.clients = map[bus.AppAccount]*streamio.Client{}
+	r.living = map[bus.AppAccount][]jsapi.StreamInfo{}
+	var declared map[string]sys.AppAccounts
+	for _, a := range accounts {
+		isSkipped := slices.Contains(r.options.Skip, a.Account)
+		for _, o := range a.Omitted {
+			out.Omitted = append(out.Omitted, AccountOmission{a.Account, o})
+		}
+		var reports []*StreamReport
+		for _, s := range a.saved {
+			report := &StreamReport{Account: a.Account, StreamContents: s.StreamContents, Action: ActionWrite, As: r.options.As, saved: s}
+			report.Consumers = len(report.consumers())
+			if isSkipped {
+				report.skip("--skip-account names its account")
+			}
+			reports = append(reports, report)
+		}
+		r.report = append(r.report, reports...)
+		if isSkipped || len(reports) == 0 {
+			continue
+		}
+		var err error
+		if declared == nil {
+			if declared, err = r.options.Login.Declared(ctx); err != nil {
+				return err
+			}
+		}
+		if err := checkDeclared(a.Account, declared, reports); err != nil {
+			return err
+		}
+		if err := r.planAccount(ctx, a.Account, reports); err != nil {
+			return err
+		}
+	}
+	out.Streams = r.report
+	err := r.planOrigins(ctx)
+	if err != nil {
+		return err
+	}
+	out.MissingShares, err = r.findMissingShares(ctx, accounts)
+	return err
+}
+
+func (r *StreamReport) fail(err error) {
+	r.Action = ActionFail
+	r.Verified = false
+	r.Reason = withHint(err)
+}
+
+func (r *StreamReport) skip(format string, args ...any) {
+	r.Action = ActionSkip
+	r.Reason = fmt.Sprintf(format, args...)
+}
+
+func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccount, streams []*StreamReport) error {
+	c := r.client(account)
+	list, err := c.ListStreams(ctx)
+	if err != nil {
+		return accountError(account, err)
+	}
+	for _, report := range streams {
+		if err := r.planStream(ctx, c, report, list); err != nil {
+			return err
+		}
+	}
+	r.living[account] = slices.DeleteFunc(list.Streams, func(s jsapi.StreamInfo) bool {
+		return slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.isReplaced && report.name() == s.Config.Name })
+	})
+	if !slices.ContainsFunc(streams, func(report *StreamReport) bool { return report.Action == ActionWrite }) {
+		return nil
+	}
+	if err := checkMaxPayload(ctx, c, account, streams); err != nil {
+		return err
+	}
+	var usage jsapi.AccountInfo
+	if err := c.Query(ctx, "INFO", nil, &usage); err != nil {
+		return accountError(account, err)
+	}
+	needs := needsOf(streams, usage)
+	lacking := beyond(needs, usage.Limits)
+	if len(lacking) == 0 {
+		return nil
+	}
+	why := ""
+	if overrun := needs.Disk - usage.Limits.Disk; overrun > 0 && overrun <= max(maxDiskOverrun, usage.Limits.Disk/10) {
+		why = " (a full account exceeds its limit a little, which a restore may not)"
+	}
+	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
+		account, strings.Join(lacking, " "), why, adviseHeadroom(streams, usage)).
+		WithHint("raise its limits "+declareHint, account)
+}
+
+func accountError(account bus.AppAccount, err error) error {
+	if errors.As(err, new(*bus.Error)) {
+		return err
+	}
+	return bus.E(bus.Unavailable, "account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
+}
+
+func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, report *StreamReport, list streamio.Listing) error {
+	i := slices.IndexFunc(list.Streams, func(s jsapi.StreamInfo) bool { return s.Config.Name == report.name() })
+	isMissing := slices.Contains(list.Missing, report.name())
+	if i < 0 && !isMissing {
+		return nil
+	}
+	isEmpty, err := c.IsEmpty(ctx, report.name(), 0)
+	backupHasMore := isMissing || report.LastSeq > 0 || report.Consumers > list.Streams[i].State.Consumers
+	switch {
+	case err != nil:
+		report.skip("it exists, and does not answer: %v", err)
+	case isEmpty && backupHasMore:
+		return r.planEmptyStream(report)
+	case isMissing:
+		report.skip("it exists, and stays as it is")
+	default:
+		return r.planExistingStream(ctx, c, report, list.Streams[i])
+	}
+	return ctx.Err()
+}
+
+func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
+	switch {
+	case r.options.ReplaceEmpty:
+		report.isReplaced = true
+	case r.merge:
+		report.skip("it exists, and has never had a message: --replace-empty replaces it")
+	default:
+		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", report.name(), report.Account).
+			WithHint("add --replace-empty to delete such streams and restore them, or --merge to leave them empty")
+	}
+	return nil
+}
+
+// planExistingStream finds out whether a stream that exists in the cluster is the same as in the backup. It counts
+// as the same if it has all messages of the backup, or if an interrupted restore has written it and it lacks only
+// messages that its limits or consumers remove.
+func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, here jsapi.StreamInfo) error {
+	report.isLiving = true
+	isMarked := here.Config.Metadata[unfinishedKey] == report.saved.SHA256
+	isOwn := isMarked
+	if !isOwn && r.interruptedSince != nil && here.Config.RemovesMessages() {
+		began, err := r.interruptedSince(ctx)
+		if err != nil {
+			return err
+		}
+		isOwn = !began.IsZero() && here.Created.After(began.Add(-stream.ClockTolerance))
+	}
+	if here.State.LastSeq >= report.LastSeq && (isOwn || here.State.Messages >= report.Messages) {
+		missing, err := r.compare(ctx, c, report)
+		mayLack := isOwn && report.As == "" && report.saved.settings.RemovesMessages()
+		if err == nil && (missing == 0 || mayLack) {
+			report.Action = ActionSame
+			report.Verified = missing == 0
+			report.isUnfinished = isMarked
+			if missing > 0 {
+				report.Reason = describeRemoved(missing)
+			}
+			return nil
+		}
+	}
+	report.skip("it exists with %d messages up to %d, and stays as it is", here.State.Messages, here.State.LastSeq)
+	return ctx.Err()
+}
+
+// StreamsError returns an error if a stream of an account could not be restored. All else in the report is done then.
+func (r Report) StreamsError() error {
+	failed := slices.DeleteFunc(slices.Clone(r.Streams), func(report *StreamReport) bool { return report.Action != ActionFail })
+	if len(failed) == 0 {
+		return nil
+	}
+	first := failed[0]
+	return bus.E(bus.Unavailable, "%d streams of accounts were not restored; the first is %s of %s: %s",
+		len(failed), first.Stream, first.Account, first.Reason).
+		WithHint("stop their programs, remove the cause, and repeat the restore with --account %s --replace-empty", first.Account)
+}
+
+// SkippedError returns a bus.Conflict error if a stream was skipped. It is for a restore that was asked for that stream by name.
+func (r Report) SkippedError() error {
+	i := slices.IndexFunc(r.Streams, func(report *StreamReport) bool { return report.Action == ActionSkip })
+	if i < 0 {
+		return nil
+	}
+	s := r.Streams[i]
+	return bus.E(bus.Conflict, "stream %s of account %s is not restored: %s", s.name(), s.Account, s.Reason).
+		WithHint("restore it under a name that is free, with --as NAME; or stop its programs, and delete it first, which loses all that is newer than the backup")
+}
+
+// RestoreAccount writes the streams of one application account that the cluster lacks, or only the one named onlyStream. It
+// writes no records, and so changes nobody's access. See also [Report.StreamsError].
+func (r *Restorable) RestoreAccount(
+	ctx context.Context, live *admin.Live, account bus.AppAccount, onlyStream string, o Options, logf func(format string, args ...any),
+) (Report, error) {
+	started := time.Now()
+	out := r.reportWithoutRecords(o)
+	selected, err := r.selectStreams(account, onlyStream)
+	if err != nil {
+		return out, err
+	}
+	detail := fmt.Sprintf("streams of account %s, backup of %s sha256 %s", account, r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+	if onlyStream != "" {
+		detail += fmt.Sprintf(", only %q", cmp.Or(o.Accounts.As, onlyStream))
+	}
+	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf}
+	streams.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
+	defer streams.close()
+	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil || o.DryRun {
+		return out, err
+	}
+	var failure error
+	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
+		if err := streams.write(ctx); err != nil {
+			return bus.Change{}, err
+		}
+		streams.releaseConsumers(ctx)
+		failure = out.StreamsError() // recorded in the audit log, where a repeated restore learns that this one is unfinished
+		return bus.Change{Verified: failure == nil}, failure
+	})
+	if failure != nil {
+		err = nil
+	}
+	out.ElapsedMS = time.Since(started).Milliseconds()
+	return out, err
+}
+
+// findUnfinishedRestore searches the audit log for restores with this detail since the last successful one. It returns when the first
+// of them began, or the zero time if there is none.
+func (r *Restorable) findUnfinishedRestore(ctx context.Context, live *admin.Live, detail string) (began time.Time, err error) {
+	for q := (bus.AuditQuery{Action: "cluster.restore", Since: r.CreatedAt, Limit: auditPageSize}); ; {
+		page, next, err := live.Audit(ctx, q)
+		if err != nil {
+			return began, err
+		}
+		for _, e := range page {
+			// A prefix matches, because a restore of the whole account counts too, and because the audit log truncates a long name.
+			isSame := strings.Contains(e.Detail, r.Digest) && strings.HasPrefix(detail, e.Detail)
+			switch {
+			case isSame && e.Kind == bus.AuditOutcome && e.Code == "":
+				began = time.Time{}
+			case isSame && began.IsZero():
+				began = e.At
+			}
+		}
+		if next == "" {
+			return began, nil
+		}
+		q.After = next
+	}
+}
+
+func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*AccountContents, error) {
+	selected := newAccountContents(account)
+	for _, a := range r.accounts {
+		if a.Account != account {
+			continue
+		}
+		for _, s := range a.saved {
+			if onlyStream == "" || s.Stream == onlyStream {
+				selected.addStream(s)
+			}
+		}
+		for _, o := range a.Omitted {
+			if onlyStream == "" || o.Stream == onlyStream {
+				selected.Omitted = append(selected.Omitted, o)
+			}
+		}
+	}
+	if len(selected.saved) > 0 {
+		return selected, nil
+	}
+	what := "stream"
+	if onlyStream != "" {
+		what += " " + onlyStream
+	}
+	return nil, bus.E(bus.NotFound, "%s has no %s of account %s", r.path, what, account).
+		WithHint("unibusctl backup verify with --age-identity lists its streams; or use an older backup")
+}

@@ -1,0 +1,179 @@
+package backup
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/jsapi"
+)
+
+func FuzzReadBatch(f *testing.F) {
+	f.Add(encodeEntries(sampleEntries()))
+	f.Add(bytes.Repeat([]byte{0xff}, 60))
+	f.Fuzz(func(t *testing.T, plain []byte) {
+		size := 0
+		err := readBatch(s2.Encode(nil, plain), func(e streamio.Message) error {
+			size += len(e.Subject) + len(e.Header) + len(e.Data)
+			return nil
+		})
+		if err == nil && size > len(plain) {
+			t.Errorf("%d bytes have become %d", len(plain), size)
+		}
+	})
+}
+
+// accountRecords returns a failed attempt, a copy of the stream ORDERS, and an omission.
+func accountRecords(t *testing.T, edit func(*savedStream)) []stream.Record {
+	sum := newTally()
+	for _, e := range sampleEntries() {
+		if err := sum.add(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	saved := &savedStream{
+		StreamContents: StreamContents{Stream: "ORDERS", Extent: stream.Extent{Messages: 2, FirstSeq: 4, LastSeq: 9}},
+		SHA256:         sum.digest(), Config: json.RawMessage(`{"name":"ORDERS"}`),
+	}
+	edit(saved)
+	description, err := json.Marshal(saved)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return []stream.Record{
+		{Key: keyMessages, Revision: 1, Value: s2.Encode(nil, encodeEntries(sampleEntries()[:1]))},
+		{Key: keyMessages, Revision: 2, Value: s2.Encode(nil, encodeEntries(sampleEntries()))},
+		{Key: keyStream, Revision: 2, Value: description},
+		{Key: keyOmitted, Revision: 2, Value: []byte(`{"stream":"LOST","why":"down","failed":true}`)},
+	}
+}
+
+func readAccountPart(t *testing.T, name string, records []stream.Record) (*decodedBackup, error) {
+	part := snapshotSources(&rescue.Snapshot{Parts: []rescue.Part{{Name: name, Records: records}}})
+	var lines bytes.Buffer
+	if _, err := writeLines(&lines, snapshotInfo{time.Now(), stream.Level9}, part); err != nil {
+		t.Fatal(err)
+	}
+	return readLines(&lines)
+}
+
+func TestAccountPartIsChecked(t *testing.T) {
+	good := accountRecords(t, func(*savedStream) {})
+	in, err := readAccountPart(t, "account:shop", good)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if shop := in.accounts[0]; len(shop.saved) != 1 || shop.saved[0].attempt != 2 || len(shop.Omitted) != 1 {
+		t.Errorf("%+v", shop)
+	}
+	if err := (Summary{Accounts: in.accounts}).IncompleteError(); bus.CodeOf(err) != bus.Unavailable {
+		t.Errorf("a backup that lacks a stream: %v", err)
+	}
+	if _, err := readAccountPart(t, "account:SYS", good); err == nil {
+		t.Error("the part account:SYS is accepted")
+	}
+	wildcard := func(s *savedStream) {
+		s.Stream = "*"
+		s.Config = json.RawMessage(`{"name":"*"}`)
+	}
+	for name, records := range map[string][]stream.Record{
+		"messages missing":   slices.Delete(slices.Clone(good), 1, 2),
+		"messages twice":     slices.Insert(slices.Clone(good), 1, good[1]),
+		"messages after end": append(slices.Clone(good), good[1]),
+		"other messages":     accountRecords(t, func(s *savedStream) { s.SHA256 = strings.Repeat("0", 64) }),
+		"behind the end":     accountRecords(t, func(s *savedStream) { s.LastSeq = 6 }),
+		"another name":       accountRecords(t, func(s *savedStream) { s.Stream = "OTHER" }),
+		"a wildcard":         accountRecords(t, wildcard),
+	} {
+		if _, err := readAccountPart(t, "account:shop", records); err == nil {
+			t.Errorf("%s: accepted", name)
+		}
+	}
+}
+
+func TestLimitsThatARestoreNeeds(t *testing.T) {
+	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
+		return &StreamReport{
+			Action: action, StreamContents: StreamContents{Bytes: bytes, Replicas: replicas, Consumers: consumers},
+			saved: &savedStream{settings: jsapi.StreamConfig{Removal: jsapi.Removal{MaxBytes: maxBytes}}},
+		}
+	}
+	stored := report(ActionWrite, 2<<20, -1, 3, 4)
+	reserved := report(ActionWrite, 0, 7<<20, 1, 0)
+	streams := []*StreamReport{stored, reserved, report(ActionSame, 1<<30, -1, 3, 99)}
+	for want, usage := range map[string]jsapi.AccountInfo{
+		"":                               {Limits: jsapi.AccountLimits{Disk: 7 << 20, Streams: 2, Consumers: 4}},
+		"disk=7MB streams=2 consumers=4": {Limits: jsapi.AccountLimits{Disk: 7<<20 - 1, Streams: 1, Consumers: 3}},
+		"disk=9MB streams=3":             {Disk: 2<<20 + 1, Streams: 1, Limits: jsapi.AccountLimits{Disk: 7 << 20, Streams: 2, Consumers: -1}},
+	} {
+		if got := strings.Join(beyond(needsOf(streams, usage), usage.Limits), " "); got != want {
+			t.Errorf("%q, want %q", got, want)
+		}
+	}
+	declared := map[string]sys.AppAccounts{"n1": {"shop": {}}, "n2": {}}
+	if err := checkDeclared("shop", declared, streams); !strings.Contains(fmt.Sprint(err), "n2 does not declare; they need disk=7MB") {
+		t.Errorf("an account that one server lacks: %v", err)
+	}
+	if got := adviseHeadroom(streams, jsapi.AccountInfo{}); !strings.Contains(got, "disk=17MB leaves the headroom") {
+		t.Errorf("6 MB stored and 7 MB reserved: %q", got)
+	}
+	if got := adviseHeadroom(streams, jsapi.AccountInfo{Limits: jsapi.AccountLimits{Disk: 17 << 20}}) + adviseHeadroom(streams[:1], jsapi.AccountInfo{}); got != "" {
+		t.Errorf("with headroom, or without max_bytes: %q", got)
+	}
+}
+
+// A repair from an earlier copy makes the operator choose, and then lets only the chosen tokens work.
+func TestRepairAsksAboutTokens(t *testing.T) {
+	key, err := bus.ParseUserKey("UDLVVGABQKYQVN6VJP7NHSLEA45A5YLS6PNKMIZFV4BBU2HXA5IRUVAL")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := time.Now()
+	user := bus.User{V: bus.UserVersion, Key: key, Handle: "bot", Role: bus.Member, Status: bus.Active, CreatedAt: now}
+	value, err := json.Marshal(user.WithLoginTokens([]bus.LoginToken{{ID: "00000000000000a1", CreatedBy: key.NKey()}}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	saved := func(each func(stream.Record) error) error {
+		return each(stream.Record{Key: stream.Subject(stream.Users, key.Hex()), Revision: 1, Value: value})
+	}
+	if _, tokens, err := withChosenTokens(saved, nil, now); bus.CodeOf(err) != bus.Conflict || len(tokens) != 1 {
+		t.Errorf("without a choice: %v, %v", tokens, err)
+	}
+	for revive, want := range map[bool]bus.TokenEnd{true: "", false: bus.TokenRestored} {
+		chosen, _, err := withChosenTokens(saved, &rescue.TokenChoice{All: revive}, now)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var written bus.User
+		err = chosen(func(r stream.Record) error { return json.Unmarshal(r.Value, &written) })
+		if err != nil || written.LoginTokens()[0].Ended != want {
+			t.Errorf("revive %v: %+v: %v", revive, written.LoginTokens(), err)
+		}
+	}
+}
+
+func sampleEntries() []streamio.Message {
+	return []streamio.Message{
+		{Subject: "orders.new", Nanos: 1, Seq: 4, Header: []byte("NATS/1.0\r\nA: b\r\n\r\n"), Data: []byte("one")},
+		{Subject: "orders.\xff", Nanos: 2, Seq: 7, Header: []byte{}, Data: []byte{}},
+	}
+}
+
+func encodeEntries(entries []streamio.Message) (b []byte) {
+	for _, e := range entries {
+		b = e.AppendTo(b)
+	}
+	return b
+}

@@ -1,0 +1,68 @@
+package backup
+
+import (
+	"bufio"
+	"fmt"
+	"os"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// SaveCopy writes the messages of one stream to a new file at path, in the backup's line format but unencrypted. Anyone with
+// the ops seed (the operator's NATS key) can read the streams anyway, and repairing a stream should not require a second key.
+// path must not exist.
+func SaveCopy(
+	path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error),
+) (extent stream.Extent, err error) {
+	f, err := term.NewPendingFile(path, 0o600)
+	if err != nil {
+		return extent, fmt.Errorf("write %s: %w", path, err)
+	}
+	defer f.Cleanup()
+	w := bufio.NewWriterSize(f, 64<<10)
+	_, err = writeLines(w, snapshotInfo{at, stream.FirstLevel},
+		[]partSource{{
+			name: name, stream: name, created: at,
+			forEachRecord: func(emit func(stream.Record) error) (_ stream.Extent, err error) {
+				extent, err = each(emit)
+				return extent, err
+			},
+		}})
+	if err == nil {
+		err = w.Flush()
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	if err != nil {
+		return extent, err
+	}
+	return extent, commitFile(f.Name(), path)
+}
+
+// OpenCopy returns a function that iterates over the records in a file written by SaveCopy. The function may be called
+// repeatedly.
+func OpenCopy(path, name string) rescue.Copy {
+	return func(each func(stream.Record) error) error {
+		f, err := os.Open(path)
+		if err != nil {
+			return fmt.Errorf("read the copy: %w", err)
+		}
+		defer f.Close() //nolint:errcheck // nothing was written
+		begin := func(p rescue.Part) error {
+			if p.Name != name {
+				return bus.E(bus.Invalid, "%s is a copy of %s, not of %s", path, term.Quote(p.Name), name)
+			}
+			return nil
+		}
+		_, counts, err := scanLines(f, lineHandler{onPartBegin: begin, onRecord: func(_ string, r stream.Record) error { return each(r) }})
+		if err == nil && len(counts) != 1 {
+			err = bus.E(bus.Invalid, "%s is not a copy of a stream", path)
+		}
+		return err
+	}
+}

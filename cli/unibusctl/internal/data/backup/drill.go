@@ -1,0 +1,223 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// drillStartTimeout limits the time for the three servers to elect a leader. It is generous for busy machines.
+const drillStartTimeout = 2 * time.Minute
+
+// Drill restores the backup into three temporary servers on this machine, and
+// removes them. A drill runs the same code as a real restore, with the same
+// replicas and checks. One server would not do, because the checks demand three
+// replicas of every stream. program is the path of a nats-server. Only if verbose
+// is set does logf get the reasons for waiting, which are normal while servers start.
+func (r *Restorable) Drill(
+	ctx context.Context, program string, o Options, verbose bool, logf func(format string, args ...any),
+) (Report, error) {
+	accounts := sys.AppAccounts{}
+	for _, a := range r.accounts {
+		accounts[a.Account] = bus.AppAccountLimits{}
+	}
+	c, err := startCluster(ctx, program, accounts)
+	if err != nil {
+		return Report{}, err
+	}
+	report, err := r.drillInto(ctx, c, o, verbose, logf)
+	return report, cmp.Or(err, c.stop())
+}
+
+func (r *Restorable) drillInto(
+	ctx context.Context, c *drillCluster, o Options, verbose bool, logf func(format string, args ...any),
+) (Report, error) {
+	nc, err := c.connect(ctx, "drill")
+	if err != nil {
+		return Report{}, err
+	}
+	progress := func(why string) {
+		if verbose {
+			logf("%s", why)
+		}
+	}
+	if err := stream.Bootstrap(ctx, nc, drillStartTimeout, progress); err != nil {
+		nc.Close()
+		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
+	}
+	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
+	if err != nil {
+		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
+	}
+	defer live.Close()
+	roomsConn, err := c.connect(ctx, "rooms")
+	if err != nil {
+		return Report{}, err
+	}
+	rooms := OpenRooms(roomsConn, live.View)
+	defer rooms.Close()
+	o.Accounts.Login = c.accountLogin()
+	o.Accounts.anyPlacement = true
+	return r.Restore(ctx, live, rooms, o, logf)
+}
+
+// accountLogin returns the way into the drill's application accounts. A drill has no auth service, so each
+// account has a user with the account's name.
+func (c *drillCluster) accountLogin() AccountLogin {
+	return AccountLogin{
+		Declared: func(context.Context) (map[string]sys.AppAccounts, error) {
+			return map[string]sys.AppAccounts{"the drill": c.accounts}, nil
+		},
+		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
+			return c.connect(ctx, account.NATSAccount())
+		},
+	}
+}
+
+// drillCluster is three nats-servers on loopback, in a directory of their own.
+type drillCluster struct {
+	dir      string
+	password string
+	urls     []string
+	servers  []*exec.Cmd
+	accounts sys.AppAccounts // their limits are not applied
+}
+
+func startCluster(ctx context.Context, program string, accounts sys.AppAccounts) (_ *drillCluster, err error) {
+	secret := make([]byte, 16)
+	_, _ = rand.Read(secret) // never fails
+	ports, err := freePorts(2 * stream.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	c := &drillCluster{password: hex.EncodeToString(secret), accounts: accounts}
+	if c.dir, err = os.MkdirTemp("", "unibus-drill-"); err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			_ = c.stop()
+		}
+	}()
+	for i := range stream.Replicas {
+		c.urls = append(c.urls, fmt.Sprintf("nats://127.0.0.1:%d", ports[i]))
+		conf := filepath.Join(c.dir, fmt.Sprintf("d%d.conf", i+1))
+		if err := os.WriteFile(conf, []byte(c.config(i, ports)), 0o600); err != nil {
+			return nil, err
+		}
+		cmd := exec.CommandContext(ctx, program, "-c", conf)
+		cmd.Dir = c.dir
+		cmd.Env = []string{}
+		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
+		if err := cmd.Start(); err != nil {
+			return nil, fmt.Errorf("start %s: %w", program, err)
+		}
+		c.servers = append(c.servers, cmd)
+	}
+	return c, nil
+}
+
+// config returns the nats-server configuration of temporary server i. It uses no TLS, because the servers listen only on
+// loopback and only the current user can read their password. Its limits exceed those of any real cluster, because a large
+// cluster's rooms reserve more space than a test restore needs.
+func (c *drillCluster) config(i int, ports []int) string {
+	routes := []string{}
+	for j := range stream.Replicas {
+		if j != i {
+			routes = append(routes, fmt.Sprintf("nats-route://drill:%s@127.0.0.1:%d", c.password, ports[stream.Replicas+j]))
+		}
+	}
+	var accounts strings.Builder
+	for account := range c.accounts {
+		fmt.Fprintf(&accounts, "  %[1]s { jetstream: enabled, users: [{user: %[1]q, password: %[2]q}] }\n", account.NATSAccount(), c.password)
+	}
+	return fmt.Sprintf(`server_name: d%d
+listen: 127.0.0.1:%d
+log_file: %q
+max_payload: 64MB
+jetstream { store_dir: %q, max_file_store: 8TB, max_memory_store: 64MB }
+cluster {
+  name: unibus-drill, listen: 127.0.0.1:%d, no_advertise: true
+  authorization { user: drill, password: %q, timeout: 10 }
+  routes: [%s]
+}
+system_account: SYS
+accounts {
+  SYS {}
+  CTRL { jetstream: enabled, users: [{user: drill, password: %q}] }
+  BUS { jetstream: enabled, users: [{user: rooms, password: %q}] }
+%s}
+`, i+1, ports[i], filepath.Join(c.dir, fmt.Sprintf("d%d.log", i+1)), filepath.Join(c.dir, fmt.Sprintf("d%d", i+1)),
+		ports[stream.Replicas+i], c.password, strings.Join(routes, ", "), c.password, c.password, accounts.String())
+}
+
+func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, error) {
+	for {
+		nc, err := nats.Connect(strings.Join(c.urls, ","), nats.UserInfo(user, c.password), nats.Name("unibusctl drill"),
+			nats.Timeout(time.Second))
+		if err == nil {
+			return nc, nil
+		}
+		if stream.Pause(ctx, 100*time.Millisecond) != nil {
+			return nil, bus.E(bus.Unavailable, "the servers of the drill do not answer: %w", err)
+		}
+	}
+}
+
+// logTails returns the end of each server's log.
+func (c *drillCluster) logTails() string {
+	const maxTailBytes = 600
+	var out []string
+	for i := range c.servers {
+		data, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprintf("d%d.log", i+1)))
+		if err == nil {
+			out = append(out, string(data[max(0, len(data)-maxTailBytes):]))
+		}
+	}
+	return strings.Join(out, "\n")
+}
+
+// stop ends the servers and removes their data.
+func (c *drillCluster) stop() error {
+	for _, s := range c.servers {
+		_ = s.Process.Kill()
+	}
+	for _, s := range c.servers {
+		_ = s.Wait() // the server was killed, so its exit code says nothing
+	}
+	if err := os.RemoveAll(c.dir); err != nil {
+		return fmt.Errorf("cannot remove the drill's decrypted data in %s: %w", c.dir, err)
+	}
+	return nil
+}
+
+// freePorts asks the system for unused ports. It keeps all listeners open until
+// it has the last port, so that no port comes twice.
+func freePorts(n int) ([]int, error) {
+	var ports []int
+	for range n {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer l.Close() //nolint:errcheck // nothing was sent
+		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
+	}
+	return ports, nil
+}

@@ -1,0 +1,149 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Repair describes the repair of one stream. It is also the JSON output of `cluster repair`.
+type Repair struct {
+	Stream    string             `json:"stream"`
+	State     rescue.StreamState `json:"state"`             // before the repair
+	Restart   string             `json:"restart,omitempty"` // the node whose server has to be restarted first, because that may help
+	Copy      string             `json:"copy,omitempty"`
+	Saved     *stream.Extent     `json:"saved,omitempty"`
+	Restored  *stream.Extent     `json:"restored,omitempty"`
+	ElapsedMS int64              `json:"elapsed_ms"`
+
+	Tokens []rescue.RestoredToken `json:"tokens,omitempty"` // the login tokens of an earlier copy
+}
+
+// InspectStream returns the current state of a stream. It changes nothing.
+func InspectStream(ctx context.Context, nc *nats.Conn, name string) (*Repair, error) {
+	state, err := rescue.StateOf(ctx, nc, name)
+	return &Repair{Stream: name, State: state}, err
+}
+
+// CheckRestart checks whether restarting a server may fix a frozen stream, and sets r.Restart. system is a connection to the
+// system account.
+func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err error) {
+	if r.State == rescue.StreamFrozen {
+		r.Restart, err = rescue.NodeToRestart(ctx, nc, system, r.Stream)
+	}
+	return err
+}
+
+// SaveAndRecreate copies a frozen stream to a file, deletes it, and recreates it from the copy.
+// It deletes the stream only after the copy is on the disk and the operator has confirmed.
+// It refuses while the restart of a server may cure the stream. dialSys connects to the
+// system account.
+func (r *Repair) SaveAndRecreate(
+	ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
+) error {
+	if err := r.State.Repairable(r.Stream); err != nil {
+		return err
+	}
+	started := con.Now()
+	sys, err := dialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer sys.Close()
+	if err := r.CheckRestart(ctx, nc, sys); err != nil {
+		return err
+	}
+	if r.Restart != "" {
+		return bus.E(bus.Conflict, "%s takes no writes, and a restart of the nats-server of %s may cure that without deleting anything", r.Stream, r.Restart).
+			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
+	}
+	extent, err := SaveCopy(path, r.Stream, con.Now().UTC(), func(emit func(stream.Record) error) (stream.Extent, error) {
+		return rescue.SaveStream(ctx, nc, sys, r.Stream, emit)
+	})
+	if err != nil {
+		return err
+	}
+	con.Infof("copied %d messages, up to sequence %d, to %s", extent.Messages, extent.LastSeq, path)
+	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? Meanwhile nobody new can connect", r.Stream)); err != nil {
+		return err
+	}
+	r.Saved = &extent
+	if err := rescue.DeleteStream(ctx, nc, r.Stream); err != nil {
+		return err
+	}
+	r.Copy = path
+	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
+}
+
+// Recreate recreates a missing stream from an earlier copy. revive may be nil unless the copy has login tokens.
+func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice) (err error) {
+	started := con.Now()
+	records := OpenCopy(path, r.Stream)
+	if r.Stream == stream.Name(stream.Users) {
+		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
+			return err
+		}
+	}
+	if err := con.Confirm(fmt.Sprintf("recreate %s from %s? Everything that was written after that copy is lost", r.Stream, path)); err != nil {
+		return err
+	}
+	r.Copy = path
+	return r.recreateFrom(ctx, con, nc, records, started)
+}
+
+// RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
+func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
+	if r.State != rescue.StreamMissing {
+		return bus.E(bus.Conflict, "stream %s exists, and stays as it is",
+			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
+	}
+	started := con.Now()
+	if err := con.Confirm(fmt.Sprintf("recreate %s as an empty stream? Its data are lost until a backup is restored", r.Stream)); err != nil {
+		return err
+	}
+	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)
+}
+
+func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
+	restored, err := rescue.RecreateStream(ctx, nc, r.Stream, records)
+	if err != nil {
+		return err
+	}
+	r.Restored = &restored
+	r.ElapsedMS = con.Now().Sub(started).Milliseconds()
+	r.writeAuditEntry(ctx, con, nc)
+	return nil
+}
+
+// writeAuditEntry records the repair in the audit log, because an operator could use a repair to replace a stream's
+// contents.
+func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nats.Conn) {
+	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
+		At: con.Now().UTC().Truncate(time.Millisecond), Kind: bus.AuditOutcome, Action: "cluster.repair", Actor: admin.Direct, Result: "ok",
+		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),
+	}, time.Second)
+	if err != nil {
+		con.Infof("WARNING: the repair could not be written to the audit log: %v", err)
+	}
+}
+
+// RecordInChain appends entry to the named hash chain of the audit log, and waits until it is stored.
+func RecordInChain(ctx context.Context, nc *nats.Conn, chain string, entry bus.AuditEntry, timeout time.Duration) error {
+	w := audit.NewWriter(audit.Config{Conn: nc, Instance: chain})
+	run, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() { w.Run(run); close(done) }()
+	defer func() { stop(); <-done }()
+	recording, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return w.Record(recording, entry)
+}

@@ -1,0 +1,309 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+
+	"filippo.io/age"
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file makes state backups: the control-plane state without messages and files. One is made whenever the state
+// changes, and passed to an operator-supplied command that copies it off-site.
+//
+// Every node runs this independently, so a dead node or a hanging command delays no other node. The nodes share a
+// cursor that records what was copied. Usually the first node to see a change copies it.
+
+const (
+	// refreshCursorAfter is the age at which an unchanged state backup cursor is rewritten, because its bucket drops records
+	// after a month.
+	refreshCursorAfter = 24 * time.Hour
+	// maxCopies is the maximum number of backups that one run makes when it races with other nodes.
+	maxCopies = 4
+)
+
+// StateName returns the file name of a state backup made at the given time. The name does not end in .backup, so neither
+// --keep nor a job that prunes *.backup at the destination mistakes it for a full backup.
+func StateName(at time.Time) string {
+	return "unibus-" + at.UTC().Format(timeInName) + ".state"
+}
+
+// StateResult says what a run of StateCopier has done.
+type StateResult struct {
+	Copied    bool      `json:"copied"` // false: nothing has changed since the file Name
+	Name      string    `json:"name"`   // empty: the cluster has no users yet
+	CreatedAt time.Time `json:"created_at,omitzero"`
+	Bytes     int64     `json:"bytes,omitempty"`
+	SHA256    string    `json:"sha256,omitempty"`
+	Signer    string    `json:"signer,omitempty"`
+}
+
+// StateCopier uploads a backup of the control-plane state (users, rooms and memberships) if it has changed since the last one.
+type StateCopier struct {
+	Cursors CursorStore
+	// Writes reports the writes to the control-plane state since the given cursor. See rescue.StateCursor.WritesAfter.
+	Writes func(context.Context, rescue.StateCursor) (rescue.Writes, error)
+	// Source loads all records, which is costly in a large cluster. It is called at most once, and only
+	// if something was written.
+	Source func(context.Context) (StateSource, error)
+	// Upload hands a complete file to the operator's command.
+	Upload func(ctx context.Context, name string, file []byte) error
+
+	Recipients []age.Recipient
+	Signer     Signer
+	Applied    map[string][]byte // see Target.Applied
+	Node       string            // goes into the names of the files, unless it is empty
+	Always     bool              // copy even if nothing has changed
+	Now        func() time.Time
+	Warn       func(format string, args ...any)
+}
+
+// StateSource provides the control-plane records that a StateCopier backs up.
+type StateSource interface {
+	Cut(context.Context) (lease.Snapshot, error)
+	Snapshot(context.Context) (*rescue.Snapshot, error)
+}
+
+// ViewSource is a StateSource backed by a lease.View, the in-memory copy of the records. The view must have been opened in raw
+// mode.
+type ViewSource struct{ *lease.View }
+
+// Snapshot returns a consistent snapshot of the records. It returns a bus.Conflict error if the cluster is known to have lost
+// records, because that state must not become the newest backup.
+func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
+	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
+	defer cancel()
+	snap, err := rescue.TakeSnapshot(ctx, v.View)
+	if lost, _ := v.DetectedRollback(); err == nil && lost != "" {
+		return nil, bus.E(bus.Conflict, "no state backup was made: %s", lost).WithHint("unibusctl cluster status")
+	}
+	return snap, err
+}
+
+// Run copies the state if it has changed. After an error the next run, on any node, copies it again.
+func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
+	cursor, err := s.Cursors.Load(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	unchanged := StateResult{Name: cursor.Name}
+	due := s.Always || !cursor.Enabled() || !cursor.PendingSince.IsZero()
+	var writes rescue.Writes
+	if cursor.Enabled() && cursor.PendingSince.IsZero() {
+		if writes, err = s.Writes(ctx, cursor); err != nil {
+			return StateResult{}, err
+		}
+	}
+	if s.Now().Sub(cursor.StoredAt) > refreshCursorAfter && writes.Records.IsZero() {
+		writes.Records = s.Now() // compare the records themselves, and store the cursor again
+	}
+	if !due && writes == (rescue.Writes{}) {
+		return unchanged, nil
+	}
+	source, err := s.Source(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	cut, err := source.Cut(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	if cut.UserRecordCount() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
+		return StateResult{}, nil
+	}
+	oldest := cursor.OldestChange(writes, cut.State)
+	if !due && oldest.IsZero() {
+		cursor.Records = rescue.Position{Created: cut.Created, Sequence: cut.LastSeq} // skip the routine writes
+		if _, err := s.Cursors.Store(ctx, cursor); bus.CodeOf(err) != bus.Conflict {
+			return unchanged, err
+		}
+		return unchanged, nil
+	}
+	if oldest.IsZero() {
+		oldest = s.Now()
+	}
+	return s.copyUntilNewest(ctx, source, cursor, oldest.UTC())
+}
+
+// copyUntilNewest uploads a state backup, and makes sure that the newest file at the destination has the newest state. It
+// uploads again if another node's file with different content may have arrived later or may have a later name.
+func (s StateCopier) copyUntilNewest(
+	ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time,
+) (StateResult, error) {
+	var named time.Time // timestamp in the name of our last file
+	for range maxCopies {
+		cursor = s.markPending(ctx, cursor, oldest)
+		snap, err := source.Snapshot(ctx)
+		if err != nil {
+			return StateResult{}, err
+		}
+		copied := snap.Cursor()
+		// The clocks of the nodes differ, and names must sort like their contents.
+		named = latest(snap.At.UTC().Truncate(time.Second), named.Add(time.Second), cursor.TakenAt.Add(time.Second))
+		copied.Name = nameOnNode(StateName(named), s.Node)
+		copied.TakenAt = named
+		result, err := s.upload(ctx, copied.Name, snap)
+		if err != nil {
+			return StateResult{}, err
+		}
+		var newest bool
+		if cursor, newest, err = s.commitCursor(ctx, cursor, copied); err != nil {
+			return result, bus.E(bus.Unavailable,
+				"%s was copied, but the cursor could not be stored, so the next run copies it again: %w", copied.Name, err)
+		}
+		if newest {
+			return result, nil
+		}
+	}
+	return StateResult{}, bus.E(bus.Unavailable, "other nodes keep copying the state at the same time; the next run copies it again")
+}
+
+// markPending records in the cursor that an upload has begun. The upload command may deliver the file and still fail, so from
+// now on the state is treated as changed even if somebody reverts the change. Failing to store the cursor is only a warning,
+// because the backup matters more.
+func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldest time.Time) rescue.StateCursor {
+	if !cursor.PendingSince.IsZero() {
+		return cursor
+	}
+	pending := cursor
+	pending.V = 1
+	pending.Disabled = false
+	pending.PendingSince = oldest
+	revision, err := s.Cursors.Store(ctx, pending)
+	if err != nil {
+		if bus.CodeOf(err) != bus.Conflict {
+			s.Warn("%v", err)
+		}
+		return cursor
+	}
+	pending.Revision = revision
+	return pending
+}
+
+// commitCursor stores copied, the cursor of the file just uploaded. If another node has recorded a file with different content
+// since before was loaded, it returns that node's cursor and false.
+func (s StateCopier) commitCursor(
+	ctx context.Context, before, copied rescue.StateCursor,
+) (current rescue.StateCursor, newest bool, err error) {
+	for current = before; ; {
+		copied.Revision = current.Revision
+		if _, err = s.Cursors.Store(ctx, copied); bus.CodeOf(err) != bus.Conflict {
+			return copied, true, err
+		}
+		if err = stream.Pause(ctx, 50*time.Millisecond); err == nil {
+			current, err = s.Cursors.Load(ctx)
+		}
+		if err != nil {
+			return current, false, err
+		}
+		if current.Name != before.Name {
+			return current, current.Digest == copied.Digest && current.RoomKeys.Sequence == copied.RoomKeys.Sequence, nil
+		}
+	}
+}
+
+// upload builds a state backup from snap and passes it to s.Upload. It builds the file in memory, so it works on a full disk.
+func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snapshot) (StateResult, error) {
+	if _, err := snap.Check(); err != nil {
+		return StateResult{}, err
+	}
+	for _, d := range snap.Differences {
+		s.Warn("%s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
+	}
+	var file bytes.Buffer
+	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
+		snap.At.UTC().Truncate(time.Millisecond),
+		snap.Level,
+	}, append(snapshotSources(snap), appliedSources(s.Applied, snap.At)...), s.Recipients, s.Signer)
+	if err == nil {
+		err = s.Upload(ctx, name, file.Bytes())
+	}
+	if err != nil {
+		return StateResult{}, err
+	}
+	return StateResult{
+		Copied: true, Name: name, CreatedAt: written.CreatedAt, Bytes: written.Size,
+		SHA256: written.Digest, Signer: written.Signer,
+	}, nil
+}
+
+func latest(first time.Time, others ...time.Time) time.Time {
+	for _, t := range others {
+		if t.After(first) {
+			first = t
+		}
+	}
+	return first
+}
+
+// CursorStore persists the cursor that marks the last state backup. Store returns the new revision, or a bus.Conflict error if
+// the stored revision differs from its argument's Revision.
+type CursorStore interface {
+	Load(context.Context) (rescue.StateCursor, error)
+	Store(context.Context, rescue.StateCursor) (uint64, error)
+}
+
+// ClusterCursor is a CursorStore that keeps the cursor in the cluster, where all nodes and the backup alert can read it. It
+// requires storage level 8 or later.
+type ClusterCursor struct{ Conn *nats.Conn }
+
+func (c ClusterCursor) Load(ctx context.Context) (rescue.StateCursor, error) {
+	return rescue.LoadStateCursor(ctx, c.Conn)
+}
+
+func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (uint64, error) {
+	return rescue.StoreStateCursor(ctx, c.Conn, cursor)
+}
+
+// FileCursor is a CursorStore that keeps one node's cursor in the file at this path. It is for clusters below storage level 8,
+// which cannot store the cursor. With an empty path nothing is kept, and every run makes a backup.
+type FileCursor string
+
+func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
+	if f == "" {
+		return c, nil
+	}
+	info, err := os.Stat(string(f))
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	data, readErr := os.ReadFile(string(f))
+	if err := cmp.Or(err, readErr); err != nil {
+		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
+	}
+	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
+	if !isValid {
+		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("choose another file with --state")
+	}
+	c.StoredAt = info.ModTime()
+	return c, nil
+}
+
+// isStateCursor tells a stored cursor from other JSON that happens to decode into one.
+func isStateCursor(c rescue.StateCursor) bool {
+	hasContent := c.Digest != "" || !c.PendingSince.IsZero() || c.Disabled
+	return c.V == 1 && hasContent
+}
+
+func (f FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
+	if f == "" {
+		return 0, nil
+	}
+	data, err := json.Marshal(c)
+	if err != nil {
+		return 0, err
+	}
+	return 0, term.WriteFile(string(f), append(data, '\n'), 0o600, true)
+}

@@ -1,0 +1,281 @@
+package importer
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/change"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Limits on an import file. A file that exceeds one is rejected, never truncated.
+const (
+	maxDocuments  = 1_000_000
+	maxLineBytes  = 16 << 10 // bytes; the longest valid document has 3 KiB
+	maxLineErrors = 20       // reading stops after so many refused lines
+)
+
+// Documents is a parsed import file, in which each JSON line describes one user, room or membership.
+type Documents struct {
+	name    string               // file name, for error messages
+	admins  map[bus.UserKey]bool // users of the file who may become admins here
+	users   []userDocument
+	rooms   []roomDocument
+	members []memberDocument
+}
+
+// The parsed lines of an import file. In each document type, line is the 1-based line number.
+type (
+	userDocument struct {
+		line int
+		change.ImportedUser
+	}
+	roomDocument struct {
+		line int
+		change.ImportedRoom
+	}
+	memberDocument struct {
+		line int
+		memberID
+		role    bus.RoomRole
+		removed bool
+	}
+	memberID struct {
+		room bus.RoomID
+		user bus.UserKey
+	}
+)
+
+func (d *Documents) counts() Counts {
+	return Counts{Users: len(d.users), Rooms: len(d.rooms), Members: len(d.members)}
+}
+
+// lineError says why a line is invalid, or which earlier line it contradicts.
+type lineError struct {
+	line   int
+	reason string
+}
+
+// openDocuments opens and parses the import file at path, or stdin if path is "-".
+func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError, error) {
+	if path == "-" {
+		return readDocuments("stdin", stdin())
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, nil, fmt.Errorf("read the documents: %w", err)
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	return readDocuments(path, f)
+}
+
+// readDocuments parses an import file. Each line yields a document or a lineError, except for blank lines, which editors add
+// and which are ignored.
+func readDocuments(name string, from io.Reader) (*Documents, []lineError, error) {
+	d := &Documents{name: name}
+	from, err := decodeText(from)
+	if err != nil {
+		return nil, nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	var refused []lineError
+	lineOf := map[string]int{} // key, handle, room or membership -> the line that has it
+	lines := bufio.NewScanner(from)
+	lines.Buffer(nil, maxLineBytes)
+	n := 0
+	for lines.Scan() && len(refused) < maxLineErrors {
+		n++
+		line := bytes.TrimSpace(lines.Bytes())
+		if len(line) == 0 {
+			continue
+		}
+		if len(d.users)+len(d.rooms)+len(d.members) == maxDocuments {
+			return nil, nil, bus.E(bus.Invalid, "%s has more than %d documents", name, maxDocuments)
+		}
+		uniqueIDs, problems := d.parseLine(line, n)
+		for _, what := range uniqueIDs {
+			if other := lineOf[what]; other > 0 {
+				problems = append(problems, fmt.Sprintf("%s is already on line %d", what, other))
+			}
+			lineOf[what] = n
+		}
+		if len(problems) > 0 {
+			refused = append(refused, lineError{n, strings.Join(problems, "; ")})
+		}
+	}
+	switch err := lines.Err(); {
+	case errors.Is(err, bufio.ErrTooLong):
+		refused = append(refused, lineError{n + 1, fmt.Sprintf("it has more than %d bytes", maxLineBytes)})
+	case err != nil:
+		return nil, nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	return d, refused, nil
+}
+
+// decodeText normalizes the encoding as bus.NormalizeText does. Only files with a byte order mark or in UTF-16 are read into
+// memory; large files come from programs, which write neither.
+func decodeText(from io.Reader) (io.Reader, error) {
+	in := bufio.NewReader(from)
+	if first, _ := in.Peek(2); !slices.ContainsFunc(first, func(b byte) bool { return b == 0 || b >= 0x80 }) {
+		return in, nil // the next read returns any error of Peek
+	}
+	data, err := io.ReadAll(in)
+	return bytes.NewReader(bus.NormalizeText(data)), err
+}
+
+// parseLine parses line number n of an import file and adds its document to d. problems lists the line's errors. uniqueIDs
+// lists the identifiers that the line defines, which no other line may repeat: if two lines disagree about a key, neither can
+// be trusted.
+func (d *Documents) parseLine(line []byte, n int) (uniqueIDs, problems []string) {
+	f, err := parseFields(line)
+	if err != nil {
+		return nil, []string{err.Error()}
+	}
+	switch takeString(f, "kind", oneOf("user", "room", "member")) {
+	case "user":
+		u := userDocument{line: n}
+		u.Key = takeString(f, "sign_pub", bus.ParseUserKey)
+		u.Handle = takeString(f, "handle", bus.ParseHandle)
+		u.Role = takeString(f, "role", bus.ParseRole)
+		u.Status = takeString(f, "status", oneOf(bus.Active, bus.Suspended, bus.Revoked))
+		u.ExpiresAt = f.takeTime("expires_at")
+		d.users = append(d.users, u)
+		uniqueIDs = []string{"the key " + u.Key.NKey(), "the handle " + string(u.Handle)}
+	case "room":
+		r := roomDocument{line: n}
+		r.ID = takeString(f, "room", bus.ParseRoomID)
+		r.Creator = takeString(f, "creator", bus.ParseUserKey)
+		r.Archived = takeString(f, "status", oneOf(bus.RoomActive, bus.RoomArchived)) == bus.RoomArchived
+		r.Durable = f.takeBool("durable")
+		r.Encrypted = f.takeBool("encrypted")
+		r.Description = takeString(f, "description", bus.ParseDescription)
+		if _, given := f.remaining["restrict_queues"]; given { // optional, because older documents lack it
+			r.RestrictQueues = f.takeBool("restrict_queues")
+		}
+		d.rooms = append(d.rooms, r)
+		uniqueIDs = []string{"the room " + string(r.ID)}
+	case "member":
+		m := memberDocument{line: n}
+		m.room = takeString(f, "room", bus.ParseRoomID)
+		m.user = takeString(f, "sign_pub", bus.ParseUserKey)
+		m.role = takeString(f, "role", bus.ParseRoomRole)
+		m.removed = takeString(f, "status", oneOf(bus.Present, bus.Removed)) == bus.Removed
+		d.members = append(d.members, m)
+		uniqueIDs = []string{fmt.Sprintf("the member %s of room %s", m.user, m.room)}
+	default:
+		clear(f.remaining) // without a valid kind the valid fields are unknown
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.remaining)) {
+		f.addProblem(name, errors.New("unknown field"))
+	}
+	if len(f.problems) > 0 {
+		return nil, f.problems
+	}
+	return uniqueIDs, nil
+}
+
+// fieldParser holds the fields of one document that have not been consumed yet, and the errors found so far.
+type fieldParser struct {
+	remaining map[string]any
+	problems  []string
+}
+
+// parseFields parses line as one flat JSON object. It is stricter than json.Unmarshal, which accepts "Role" for "role" and
+// takes the last of two roles.
+func parseFields(line []byte) (*fieldParser, error) {
+	if !utf8.Valid(line) {
+		return nil, errors.New("it is not UTF-8")
+	}
+	if line[0] != '{' || !json.Valid(line) {
+		return nil, errors.New("it is not one complete JSON object; jq -c writes one per line")
+	}
+	f := &fieldParser{remaining: map[string]any{}}
+	d := json.NewDecoder(bytes.NewReader(line))
+	d.UseNumber()    // otherwise a number that is too large for a float would fail here and look like null
+	_, _ = d.Token() // the opening brace; json.Valid has checked the line, so Token cannot fail
+	for d.More() {
+		token, _ := d.Token()
+		name := token.(string)
+		value, _ := d.Token()
+		if _, nested := value.(json.Delim); nested {
+			return nil, fmt.Errorf("%s is a list or an object", term.Quote(name))
+		}
+		if _, twice := f.remaining[name]; twice {
+			return nil, fmt.Errorf("%s appears twice", term.Quote(name))
+		}
+		f.remaining[name] = value
+	}
+	return f, nil
+}
+
+func (f *fieldParser) addProblem(name string, why error) {
+	f.problems = append(f.problems, term.Quote(name)+": "+why.Error())
+}
+
+// takeField removes a field of type T and returns it. A missing field is an error.
+func takeField[T any](f *fieldParser, name string) (v T, ok bool) {
+	value, there := f.remaining[name]
+	delete(f.remaining, name)
+	v, ok = value.(T)
+	switch {
+	case !there:
+		f.addProblem(name, errors.New("missing"))
+	case !ok:
+		f.addProblem(name, fmt.Errorf("not a %T", v))
+	}
+	return v, ok
+}
+
+func (f *fieldParser) takeBool(name string) bool {
+	v, _ := takeField[bool](f, name)
+	return v
+}
+
+// takeString removes the named string field from f and returns it as converted by parse. Errors are recorded in f.
+func takeString[T any](f *fieldParser, name string, parse func(string) (T, error)) (out T) {
+	s, ok := takeField[string](f, name)
+	if !ok {
+		return out
+	}
+	out, err := parse(s)
+	if err != nil {
+		f.addProblem(name, err)
+	}
+	return out
+}
+
+// oneOf returns a parser that accepts only the given words.
+func oneOf[T ~string](words ...T) func(string) (T, error) {
+	return func(s string) (T, error) {
+		if slices.Contains(words, T(s)) {
+			return T(s), nil
+		}
+		return "", fmt.Errorf("%s is not one of %s", term.Quote(s), strings.Trim(fmt.Sprint(words), "[]"))
+	}
+}
+
+// takeTime removes the named field from f and parses it as a time. It returns nil for JSON null.
+func (f *fieldParser) takeTime(name string) *time.Time {
+	if v, there := f.remaining[name]; there && v == nil {
+		delete(f.remaining, name)
+		return nil
+	}
+	at := takeString(f, name, func(s string) (time.Time, error) {
+		at, err := bus.ParseTime(s)
+		if err != nil || at.UTC().Year() > 9999 { // JSON cannot represent later years
+			return at, fmt.Errorf("%s is neither null nor a time such as 2027-01-31T12:00:00Z", term.Quote(s))
+		}
+		return at.UTC(), nil
+	})
+	return &at
+}

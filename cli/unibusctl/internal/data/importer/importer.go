@@ -1,0 +1,317 @@
+// Package importer imports users, rooms and memberships from another system.
+//
+// It reads documents, one JSON object per line, with the field names and values
+// of unibus. The operator translates the data of the old system into them first,
+// with ordinary tools (docs/operate/database-import.md). If one line of a file is
+// invalid, the whole file is refused.
+//
+// The plan depends only on the file and on the state of this cluster. An import
+// creates records that this cluster never had, in their final state. It also
+// revokes users who are revoked in the other system. It changes nothing else: a
+// user who is revoked here stays revoked, and only users whom the operator names
+// become admins.
+package importer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Options says what to import, and whether to write it.
+type Options struct {
+	File    string        // "-" is stdin
+	Expect  Counts        // the counts that the file must have; nil: any, in a dry run only
+	Admins  []string      // handles or keys of admins of the other system who become admins here
+	Write   bool          // false: a dry run
+	Partial bool          // write the other documents if some are in conflict
+	Timeout time.Duration // time limit of each change
+}
+
+// Report is the JSON output of an import.
+type Report struct {
+	Source      string                   `json:"source"`
+	DryRun      bool                     `json:"dry_run"`
+	Complete    bool                     `json:"complete"` // no document failed or is in conflict
+	Counts      map[Kind]map[Outcome]int `json:"counts"`
+	Items       []Item                   `json:"items"`
+	NotInSource map[Kind][]string        `json:"only_here"`
+}
+
+// Read parses the import file o.File and checks that it has the numbers of users, rooms and members in o.Expect. It does not
+// contact the cluster.
+func Read(con *term.Console, o Options) (*Documents, error) {
+	if o.Write && o.Expect == nil {
+		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts of the other system")
+	}
+	docs, refused, err := openDocuments(o.File, con.Stdin)
+	if err != nil {
+		return nil, err
+	}
+	if len(refused) > 0 {
+		return nil, reportLineErrors(con, docs.name, refused)
+	}
+	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
+		return nil, bus.E(bus.Invalid, "nothing was changed: %s has %s, and --expect says %s", docs.name, got, o.Expect).
+			WithHint("count in the other system, and write the file again")
+	}
+	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
+		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command that wrote it")
+	}
+	docs.admins, err = docs.resolveAdmins(o.Admins)
+	return docs, err
+}
+
+// Run plans the import, performs it if o.Write is set, and prints a Report. An interrupted import can be resumed by running it
+// again, because the same file yields the same plan minus the finished changes.
+func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documents, o Options) error {
+	p := &planner{state: live.View.State(), docs: docs}
+	wanted := map[bus.Handle]bus.UserKey{}
+	for _, u := range docs.users {
+		if _, _, known := p.state.User(u.Key); !known {
+			wanted[u.Handle] = u.Key
+		}
+	}
+	var err error
+	if p.refusedHandles, err = live.Store.RefusedHandles(ctx, wanted); err != nil {
+		return err
+	}
+	p.plan()
+	r := &Report{Source: docs.name, Items: p.items, NotInSource: p.notInSource}
+	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
+	isBlocked := r.countConflicts() > 0 && !o.Partial
+	r.DryRun = !o.Write || noAdmin || isBlocked
+	var failed error
+	if !r.DryRun {
+		failed = r.write(ctx, con, live, o.Timeout)
+	}
+	conflicts := r.countConflicts() // a write can add conflicts
+	r.Counts = countOutcomes(r.Items)
+	r.Complete = conflicts == 0 && failed == nil
+	if err := r.print(con); err != nil {
+		return err
+	}
+	switch {
+	case failed != nil:
+		return failed
+	case noAdmin:
+		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").
+			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
+	case conflicts > 0 && r.DryRun:
+		return bus.E(bus.Conflict, "nothing was changed: %d documents are in conflict",
+			conflicts).WithHint("see the report for each of them; --partial writes the others")
+	case conflicts > 0 && !o.Partial:
+		return bus.E(bus.Conflict, "%d documents are in conflict, the others are written",
+			conflicts).WithHint("see the report for each of them")
+	case r.DryRun:
+		con.Infof("nothing was changed. Next: the same with --yes")
+	}
+	return nil
+}
+
+// reportLineErrors returns the first invalid line as an error, which is printed even with --quiet, and prints the other
+// invalid lines.
+func reportLineErrors(con *term.Console, name string, refused []lineError) error {
+	for _, r := range refused[1:] {
+		con.Infof("%s:%d: %s", name, r.line, r.reason)
+	}
+	if len(refused) == maxLineErrors {
+		con.Infof("%s: the lines after that were not read", name)
+	}
+	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line,
+		refused[0].reason).WithHint("unibusctl import --help")
+}
+
+func (r *Report) countConflicts() (n int) {
+	for _, i := range r.Items {
+		if i.Outcome == Conflict {
+			n++
+		}
+	}
+	return n
+}
+
+// progressInterval is the minimum time between progress lines during an import.
+const progressInterval = 3 * time.Second
+
+// writeResult is the result of one change.
+type writeResult struct {
+	bus.Change
+	err error
+}
+
+// write applies the planned changes and waits until the services confirm each. It revokes users first, then creates users,
+// rooms and members; the changes within each stage run concurrently. An item whose record has changed since planning is marked
+// as a conflict. An error that leaves the outcome unknown ends the run. An unconfirmed revocation does not stop later
+// revocations, because they only remove access.
+func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
+	const (
+		stageRevokes = iota
+		stageUsers   // the other kinds follow, in their order
+	)
+	stages := make([][]*Item, stageUsers+len(kinds))
+	var total, done int
+	for n := range r.Items {
+		i := &r.Items[n]
+		stage := stageUsers + slices.Index(kinds, i.Kind)
+		switch i.Outcome {
+		case Revoke:
+			stage = stageRevokes
+		case Create:
+		default:
+			continue
+		}
+		stages[stage] = append(stages[stage], i)
+		total++
+	}
+	var unconfirmed []string
+	lastProgress := con.Now()
+	for stage, items := range stages {
+		concurrency := admin.MaxConcurrentChanges
+		if stage <= stageUsers {
+			concurrency = admin.MaxConcurrentUserChanges
+		}
+		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
+			func(n int) (writeResult, error) {
+				if err := ctx.Err(); err != nil {
+					err = bus.E(bus.Unavailable, "interrupted: %w", err)
+					return writeResult{err: err}, err
+				}
+				// An interrupt does not end a change that has begun.
+				change, err := items[n].write(context.WithoutCancel(ctx), live, timeout)
+				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
+					return writeResult{change, err}, err
+				}
+				return writeResult{change, err}, nil
+			}, func(n int, w writeResult) error {
+				i := items[n]
+				switch code := bus.CodeOf(w.err); {
+				case code == bus.Unavailable || code == bus.Internal:
+					return nil
+				case w.err != nil:
+					i.Outcome = Conflict
+					i.Detail = w.err.Error()
+					return nil
+				}
+				i.Done = true
+				done++
+				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
+					lastProgress = now
+					con.Infof("%d of %d done", done, total)
+				}
+				switch {
+				case w.Verified:
+				case i.Outcome == Revoke && len(w.Waiting) == 0:
+					unconfirmed = append(unconfirmed, i.Name)
+				default:
+					return bus.E(bus.Unavailable, "%s: committed, not proven: still waiting for %s", w.What, strings.Join(w.Waiting, ", "))
+				}
+				return nil
+			})
+		if err != nil {
+			return bus.E(bus.CodeOf(err), "%d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
+		}
+	}
+	if len(unconfirmed) > 0 {
+		return bus.E(bus.Unavailable, "all done, but these revokes are not proven on every node: %s", strings.Join(unconfirmed, ", ")).
+			WithHint("unibusctl user revoke %s --yes proves it again", unconfirmed[0])
+	}
+	return nil
+}
+
+// conflictKey returns a key for item n; changes with the same key do not run concurrently. This limits how many durable
+// rooms are created at a time, because each needs a stream.
+func (i *Item) conflictKey(n int) string {
+	if i.room != nil && i.room.Durable && !i.room.Archived {
+		return fmt.Sprint("stream ", n%admin.MaxConcurrentStreamChanges)
+	}
+	return fmt.Sprint(n)
+}
+
+func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	switch {
+	case i.user != nil:
+		about := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle,
+			i.user.Role, i.user.Status)}
+		return live.Change(ctx, "user.import", about, func() (change.Result, error) { return live.Store.ImportUser(ctx, *i.user) })
+	case i.room != nil:
+		return live.ImportRoom(ctx, *i.room)
+	case i.member != nil:
+		about := bus.AuditEntry{User: i.member.user.NKey(), Room: i.member.room, Detail: "role " + string(i.member.role)}
+		return live.Change(ctx, "room.member.import", about, func() (change.Result, error) {
+			return live.Store.ImportMember(ctx, i.member.room, i.member.user, i.member.role)
+		})
+	}
+	about := bus.AuditEntry{User: i.revoke.NKey(), Detail: "revoked in the system that is imported"}
+	return live.Change(ctx, admin.UserRevoke, about, func() (change.Result, error) { return live.Store.RevokePerson(ctx, i.revoke.Hex()) })
+}
+
+func (r *Report) print(con *term.Console) error {
+	if con.JSON {
+		return con.Print(r, nil)
+	}
+	items := term.NewTable()
+	sums := term.NewTable()
+	items.AppendHeader(table.Row{"kind", "name", "outcome", "", "source"})
+	for _, i := range r.Items {
+		word := string(i.Outcome)
+		if i.Done {
+			word = map[Outcome]string{Create: "created", Revoke: "revoked"}[i.Outcome]
+		}
+		items.AppendRow(table.Row{i.Kind, i.Name, word, i.Detail, i.Source})
+	}
+	header := table.Row{"kind"}
+	for _, o := range outcomes {
+		header = append(header, string(o))
+	}
+	sums.AppendHeader(append(header, "only here"))
+	for _, kind := range kinds {
+		row := table.Row{kind}
+		for _, o := range outcomes {
+			row = append(row, r.Counts[kind][o])
+		}
+		sums.AppendRow(append(row, len(r.NotInSource[kind])))
+	}
+	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(sums) + "\n")
+	for _, kind := range kinds {
+		if names := r.NotInSource[kind]; len(names) > 0 {
+			con.Printf("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
+		}
+	}
+	return nil
+}
+
+// Counts is the number of documents of each kind.
+type Counts map[Kind]int
+
+func (c Counts) String() string {
+	return fmt.Sprintf("users=%d,rooms=%d,members=%d", c[Users], c[Rooms], c[Members])
+}
+
+// ParseCounts parses a list such as users=41,rooms=12. The count of a missing
+// kind is 0.
+func ParseCounts(s string) (Counts, error) {
+	c := Counts{}
+	for part := range strings.SplitSeq(s, ",") {
+		name, number, _ := strings.Cut(part, "=")
+		kind := Kind(strings.TrimSpace(name))
+		n, err := strconv.Atoi(strings.TrimSpace(number))
+		if _, twice := c[kind]; err != nil || n < 0 || twice || !slices.Contains(kinds, kind) {
+			return nil, fmt.Errorf("%s is not a list such as users=41,rooms=12,members=63", term.Quote(s))
+		}
+		c[kind] = n
+	}
+	return c, nil
+}

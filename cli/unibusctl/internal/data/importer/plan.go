@@ -1,0 +1,427 @@
+package importer
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Kind is the type of object that a line of an import file describes: a user, a room or a membership.
+type Kind string
+
+// The kinds, in the order in which an import writes them.
+const (
+	Users   Kind = "users"
+	Rooms   Kind = "rooms"
+	Members Kind = "members"
+)
+
+var kinds = []Kind{Users, Rooms, Members}
+
+// Outcome is what an import does with one line of the import file.
+type Outcome string
+
+// The outcomes.
+const (
+	Create       Outcome = "create"
+	Revoke       Outcome = "revoke"   // revoked in the other system, but not here
+	Unchanged    Outcome = "already"  // identical in this cluster
+	KeptExisting Outcome = "kept"     // differs in this cluster, and is left unchanged
+	Skipped      Outcome = "skipped"  // expired or removed in the source system, so not created
+	Conflict     Outcome = "conflict" // the operator has to decide
+)
+
+var outcomes = []Outcome{Create, Revoke, Unchanged, KeptExisting, Skipped, Conflict}
+
+// Item is the planned action for one line of the import file.
+type Item struct {
+	Kind    Kind    `json:"kind"`
+	Name    string  `json:"name"`
+	Source  string  `json:"source"` // file:line
+	Outcome Outcome `json:"outcome"`
+	Detail  string  `json:"detail"`
+	Done    bool    `json:"done"` // created or revoked by this run
+
+	user   *change.ImportedUser // at most one of these four is set: the record to write, or the user to revoke
+	room   *change.ImportedRoom
+	member *memberDocument
+	revoke bus.UserKey
+}
+
+// planner decides what an import does with each line of the import file. It makes no requests, so the same state and file
+// always yield the same plan.
+type planner struct {
+	state          access.State         // this cluster's state, read after a barrier
+	refusedHandles map[bus.Handle]error // handles that were used in this cluster before, or that an invite reserves
+	docs           *Documents
+
+	names           map[bus.UserKey]bus.Handle // handles by key; this cluster's handle wins over the file's
+	skippedUsers    map[bus.UserKey]string     // users of the file whom the import leaves out, and the reason
+	inConflict      map[any]bool               // users and rooms in conflict; so is every document that depends on them
+	statusAfter     map[bus.UserKey]bus.Status // each user's status after the import
+	roomActiveAfter map[bus.RoomID]bool        // whether each room is active after the import, and so accepts members
+	owners          map[bus.RoomID][]bus.UserKey
+	roomCounts      map[bus.UserKey]int
+	items           []Item
+	notInSource     map[Kind][]string
+}
+
+// plan decides the outcome of every document in the import file, in the order in which they will be written to the cluster.
+func (p *planner) plan() {
+	p.names = map[bus.UserKey]bus.Handle{}
+	p.skippedUsers = map[bus.UserKey]string{}
+	p.statusAfter = map[bus.UserKey]bus.Status{}
+	p.inConflict = map[any]bool{}
+	p.roomActiveAfter = map[bus.RoomID]bool{}
+	p.owners = map[bus.RoomID][]bus.UserKey{}
+	p.roomCounts = map[bus.UserKey]int{}
+	for _, u := range p.docs.users {
+		p.names[u.Key] = u.Handle
+	}
+	for _, u := range p.state.Users() {
+		p.statusAfter[u.Key] = u.Status
+		p.names[u.Key] = u.Handle
+	}
+	for _, r := range p.state.Rooms() {
+		p.roomActiveAfter[r.ID] = r.Status == bus.RoomActive
+	}
+	for _, m := range p.state.Memberships() {
+		if m.Status == bus.Present && p.roomActiveAfter[m.Room] {
+			p.roomCounts[m.User]++
+		}
+	}
+	for _, m := range p.docs.members {
+		if !m.removed && m.role == bus.Owner {
+			p.owners[m.room] = append(p.owners[m.room], m.user)
+		}
+	}
+	slices.SortFunc(p.docs.users, func(x, y userDocument) int { return cmp.Compare(x.Handle, y.Handle) })
+	slices.SortFunc(p.docs.rooms, func(x, y roomDocument) int { return cmp.Compare(x.ID, y.ID) })
+	slices.SortFunc(p.docs.members, func(x, y memberDocument) int {
+		return cmp.Or(cmp.Compare(x.room, y.room), cmp.Compare(p.nameOf(x.user), p.nameOf(y.user)))
+	})
+	for _, u := range p.docs.users {
+		i := p.planUser(u)
+		if i.Outcome == Conflict {
+			delete(p.statusAfter, u.Key)
+			p.inConflict[u.Key] = true
+		}
+		p.add(i, Users, string(u.Handle), u.line)
+	}
+	for _, r := range p.docs.rooms {
+		i := p.planRoom(r)
+		if i.Outcome == Conflict {
+			delete(p.roomActiveAfter, r.ID)
+			p.inConflict[r.ID] = true
+		}
+		p.add(i, Rooms, string(r.ID), r.line)
+	}
+	for _, m := range p.docs.members {
+		p.add(p.planMembership(m), Members, string(m.room)+"/"+p.nameOf(m.user), m.line)
+	}
+	p.listNotInSource()
+}
+
+// missingDependency returns a Conflict item for a document that refers to a user or room which will not exist after the
+// import.
+func (p *planner) missingDependency(what string, id any) Item {
+	if p.inConflict[id] {
+		return newItem(Conflict, "%s is in conflict", what)
+	}
+	return newItem(Conflict, "%s is neither here nor in the file", what)
+}
+
+func (p *planner) nameOf(k bus.UserKey) string { return cmp.Or(string(p.names[k]), k.NKey()) }
+
+func (p *planner) add(i Item, kind Kind, name string, line int) {
+	i.Kind = kind
+	i.Name = name
+	i.Source = fmt.Sprintf("%s:%d", p.docs.name, line)
+	p.items = append(p.items, i)
+}
+
+func newItem(o Outcome, format string, args ...any) Item {
+	return Item{Outcome: o, Detail: fmt.Sprintf(format, args...)}
+}
+
+func (p *planner) planUser(u userDocument) Item {
+	if p.state.Unreadable(u.Key.Hex()) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl user show %s", u.Key)
+	}
+	if current, _, ok := p.state.User(u.Key); ok {
+		return p.planExistingUser(u, current)
+	}
+	if err := bus.CheckReservedHandle(u.Handle, true); err != nil {
+		return newItem(Conflict, "%v: write another one into this line", err)
+	}
+	if owner, _, ok := p.state.UserByHandle(u.Handle); ok && owner.Key != u.Key {
+		return newItem(Conflict, "the handle belongs to %s here: write another one into this line", owner.Key)
+	}
+	if err := p.refusedHandles[u.Handle]; err != nil {
+		return newItem(Conflict, "%v: write another one into this line", err)
+	}
+	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.state.Now) && u.Status != bus.Revoked {
+		p.skippedUsers[u.Key] = "expired there at " + term.FormatTime(u.ExpiresAt)
+		return newItem(Skipped, "%s", p.skippedUsers[u.Key])
+	}
+	made := u.ImportedUser
+	if u.Status == bus.Revoked {
+		made.ExpiresAt = nil
+	}
+	i := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
+	if made.ExpiresAt != nil {
+		i.Detail += ", until " + term.FormatTime(u.ExpiresAt)
+	}
+	if u.Role == bus.Admin && !p.docs.admins[u.Key] {
+		made.Role = bus.Member
+		i.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s", u.Key, u.Status, u.Handle)
+	}
+	if u.Role == bus.Auditor {
+		made.Role = bus.Member
+		i.Detail = fmt.Sprintf("%s, %s; an auditor there, and a member here", u.Key, u.Status)
+	}
+	i.user = &made
+	p.statusAfter[u.Key] = u.Status
+	return i
+}
+
+// planExistingUser plans the import of a user whose key this cluster already has on record. An import never grants such a user
+// access. It only revokes the user if the source system has done so.
+func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
+	next := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
+	admitted := func(o userDocument) bool { return o.Key == next && o.Status != bus.Revoked }
+	switch {
+	case next != (bus.UserKey{}) && u.Status == bus.Revoked && !slices.ContainsFunc(p.docs.users, admitted):
+		i := newItem(Revoke, "replaced here by the key %s, revoked there", next)
+		i.revoke = u.Key
+		return i
+	case current.Status == bus.Revoked && u.Status == bus.Revoked:
+		return newItem(Unchanged, "revoked")
+	case current.Status == bus.Revoked && current.RotatedTo != nil:
+		return newItem(KeptExisting, "moved here to the key %s", *current.RotatedTo)
+	case current.Status == bus.Revoked:
+		return newItem(KeptExisting, "revoked here, which is final; %s there", u.Status)
+	case u.Status == bus.Revoked:
+		p.statusAfter[u.Key] = bus.Revoked
+		i := newItem(Revoke, "%s here, revoked there", current.Status)
+		i.revoke = u.Key
+		return i
+	case u.Status == bus.Suspended && current.Status == bus.Active:
+		return newItem(Conflict, "suspended there, active here: unibusctl user suspend %s", current.Handle)
+	case p.docs.admins[u.Key] && current.Role != bus.Admin:
+		return newItem(Conflict, "a member here already: unibusctl user set %s --role admin", current.Handle)
+	case current.Handle != u.Handle:
+		return newItem(KeptExisting, "called %s here", current.Handle)
+	case current.Status != u.Status:
+		return newItem(KeptExisting, "%s here, %s there", current.Status, u.Status)
+	case current.Role == bus.Admin && u.Role != bus.Admin:
+		return newItem(KeptExisting, "an admin here")
+	case !isSameExpiry(current.ExpiresAt, u.ExpiresAt):
+		return newItem(KeptExisting, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
+	}
+	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
+}
+
+func (p *planner) planRoom(r roomDocument) Item {
+	if p.state.Unreadable(access.RoomKey(r.ID)) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl room show %s", r.ID)
+	}
+	if current, _, ok := p.state.Room(r.ID); ok {
+		return planExistingRoom(r, current)
+	}
+	owners := p.owners[r.ID]
+	if whySkipped := p.skippedUsers[r.Creator]; whySkipped != "" {
+		return newItem(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), whySkipped)
+	}
+	if _, known := p.statusAfter[r.Creator]; !known {
+		return p.missingDependency("its creator "+p.nameOf(r.Creator), r.Creator)
+	}
+	if r.Encrypted && !r.Archived && !slices.Contains(owners, r.Creator) {
+		return newItem(Conflict,
+			"its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
+	}
+	p.roomActiveAfter[r.ID] = !r.Archived
+	i := newItem(Create, "made by %s", p.nameOf(r.Creator))
+	i.room = &r.ImportedRoom
+	if r.Durable {
+		i.Detail += ", durable"
+	}
+	if r.Encrypted {
+		i.Detail += ", encrypted"
+	}
+	if r.Archived {
+		i.Detail += ", archived"
+	} else if len(owners) == 0 {
+		i.Detail += ", without an owner: an admin has to name one"
+	}
+	return i
+}
+
+func planExistingRoom(r roomDocument, current bus.Room) Item {
+	wasCreatedDurable := current.Durable && current.DurableSince == nil
+	switch {
+	case current.Status == bus.RoomArchived && r.Archived:
+		return newItem(Unchanged, "archived")
+	case current.Status == bus.RoomArchived:
+		return newItem(KeptExisting, "archived here, which is final")
+	case r.Archived:
+		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
+	case current.Encrypted != r.Encrypted, wasCreatedDurable && !r.Durable:
+		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed",
+			current.Durable, current.Encrypted, r.Durable, r.Encrypted)
+	case r.Durable && !current.Durable:
+		return newItem(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
+	}
+	for _, d := range current.Settings().Compare(r.Settings()) {
+		switch {
+		case d.Setting == bus.SettingGrantTo: // exported documents do not have this setting
+		case d.IsWider && d.Setting == bus.SettingRestrictQueues:
+			return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
+		case d.IsWider:
+			return newItem(Conflict, "its %s allows more here than there: unibusctl room show %s", d.Setting, r.ID)
+		case d.Setting == bus.SettingDescription:
+			return newItem(KeptExisting, "has another description here")
+		}
+	}
+	return newItem(Unchanged, "active")
+}
+
+func (p *planner) planMembership(m memberDocument) Item {
+	if p.state.Unreadable(access.MemberKey(m.room, m.user)) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl room members %s --all", m.room)
+	}
+	current, _, known := p.state.Membership(m.room, m.user)
+	status, registered := p.statusAfter[m.user]
+	open, exists := p.roomActiveAfter[m.room]
+	whySkipped := p.skippedUsers[m.user]
+	switch {
+	case known && current.Status == bus.Present && current.Role == m.role && !m.removed:
+		return newItem(Unchanged, "%s", m.role)
+	case known && current.Status == bus.Present && m.removed:
+		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
+	case m.removed:
+		return newItem(Skipped, "removed there")
+	case whySkipped != "":
+		return newItem(Skipped, "the user %s", whySkipped)
+	case !registered:
+		return p.missingDependency("the user", m.user)
+	case !exists:
+		return p.missingDependency("the room", m.room)
+	case known && current.Status == bus.Removed:
+		return newItem(KeptExisting, "removed here")
+	case status == bus.Revoked:
+		return newItem(Skipped, "the user is revoked")
+	case !open:
+		return newItem(Skipped, "the room is archived")
+	case known && current.Status == bus.Present:
+		return newItem(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, current.Role, m.room,
+			p.nameOf(m.user), m.role)
+	case p.roomCounts[m.user] >= bus.MaxRoomsPerUser:
+		return newItem(Conflict, "the user would be in more than %d rooms", bus.MaxRoomsPerUser)
+	}
+	p.roomCounts[m.user]++
+	i := newItem(Create, "%s", m.role)
+	i.member = &m
+	return i
+}
+
+// isSameExpiry reports whether two expiries are both nil or less than a second apart.
+func isSameExpiry(a, b *time.Time) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Sub(*b).Abs() < time.Second
+}
+
+func formatExpiry(t *time.Time) string {
+	if t == nil {
+		return "never"
+	}
+	return term.FormatTime(t)
+}
+
+// listNotInSource collects in p.notInSource the cluster's active users, rooms and members that the import file lacks. They
+// were either created in this cluster or deleted in the source system. It skips any kind for which the file has no lines.
+func (p *planner) listNotInSource() {
+	p.notInSource = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
+	inSource := map[any]bool{}
+	for _, u := range p.docs.users {
+		inSource[u.Key] = true
+	}
+	for _, r := range p.docs.rooms {
+		inSource[r.ID] = true
+	}
+	for _, m := range p.docs.members {
+		inSource[m.memberID] = true
+	}
+	only := func(kind Kind, id any, name string) {
+		if p.docs.counts()[kind] > 0 && !inSource[id] {
+			p.notInSource[kind] = append(p.notInSource[kind], name)
+		}
+	}
+	for _, u := range p.state.Users() {
+		if u.Status != bus.Revoked {
+			only(Users, u.Key, string(u.Handle))
+		}
+	}
+	for _, r := range p.state.Rooms() {
+		if r.Status == bus.RoomActive {
+			only(Rooms, r.ID, string(r.ID))
+		}
+	}
+	for _, m := range p.state.Memberships() {
+		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && inSource[m.Room] && u.Status != bus.Revoked {
+			only(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
+		}
+	}
+	for _, names := range p.notInSource {
+		slices.Sort(names)
+	}
+}
+
+// countOutcomes counts the outcomes of each kind.
+func countOutcomes(items []Item) map[Kind]map[Outcome]int {
+	out := map[Kind]map[Outcome]int{}
+	for _, k := range kinds {
+		out[k] = map[Outcome]int{}
+		for _, o := range outcomes {
+			out[k][o] = 0
+		}
+	}
+	for _, i := range items {
+		out[i.Kind][i.Outcome]++
+	}
+	return out
+}
+
+// resolveAdmins returns the keys of the users named by --admins. Each must be an active admin in the import file.
+func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) {
+	admins := map[string]bus.UserKey{}
+	var handles []string
+	for _, u := range d.users {
+		if u.Role == bus.Admin && u.Status == bus.Active {
+			admins[string(u.Handle)] = u.Key
+			admins[u.Key.Hex()] = u.Key
+			admins[u.Key.NKey()] = u.Key
+			handles = append(handles, string(u.Handle))
+		}
+	}
+	out := map[bus.UserKey]bool{}
+	for _, name := range names {
+		k, ok := admins[name]
+		if !ok {
+			slices.Sort(handles)
+			return nil, bus.E(bus.Invalid, "--admins %s: there is no such active admin in %s", term.Quote(name), d.name).
+				WithHint("one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(handles, ", "), "none")))
+		}
+		out[k] = true
+	}
+	return out, nil
+}

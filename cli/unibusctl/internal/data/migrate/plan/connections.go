@@ -1,0 +1,81 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+)
+
+// This file decides how each program connects, and names what it will notice of that.
+
+const proxyGuide = "unibusctl help sidecar"
+
+// planConnections gives a proxy to each program that is not known to manage TLS and a login. A key shows that a program has settings
+// for its security, and a proxy has no WebSocket.
+func (p *planner) planConnections(a *Account) {
+	seen := a.findTLSUse()
+	for _, program := range a.programs {
+		u := program.old
+		hasTLS, isConnected := seen[cmp.Or(u.NKey, u.Name)]
+		if !isConnected {
+			hasTLS = p.old.Server.HasTLS && !p.old.Server.AllowsPlain
+		}
+		hasLogin := u.Login != oldconf.LoginNone && u.Login != oldconf.LoginCertificate
+		isOnlyWebSocket := len(u.ConnectionTypes) > 0 && !slices.Contains(u.ConnectionTypes, "STANDARD")
+		canUseProxy := u.NKey == "" && !isOnlyWebSocket
+		program.UsesProxy = (canUseProxy && !hasTLS) || (!hasLogin && !isOnlyWebSocket)
+		p.explainConnection(program, hasTLS, hasLogin)
+	}
+}
+
+// findTLSUse reports for each connected user whether all their connections have TLS. The empty name stands for all users.
+func (a *Account) findTLSUse() map[string]bool {
+	hasTLS := map[string]bool{}
+	for _, c := range a.connections {
+		for _, user := range []string{c.User, ""} {
+			allHave, isSeen := hasTLS[user]
+			hasTLS[user] = c.TLSVersion != "" && (allHave || !isSeen)
+		}
+	}
+	return hasTLS
+}
+
+func (p *planner) explainConnection(program *Program, hasTLS, hasLogin bool) {
+	about := func(kind Kind, what, instead string) {
+		p.add(Finding{Kind: kind, What: what, Instead: instead, Who: []string{string(program.Handle)}})
+	}
+	const lacksTLS = "The nodes demand TLS, and these programs are not known to use it."
+	switch {
+	case !hasTLS && program.UsesProxy:
+		about(Change, lacksTLS, "Give each the CA and its token if it has such settings. Otherwise run a separate proxy beside each: "+proxyGuide)
+	case !hasTLS:
+		about(Change, lacksTLS, "Give each the CA. One that cannot take it needs a login token and its own proxy, which checks no key: "+proxyGuide)
+	case program.UsesProxy && p.old.Server.VerifiesClients:
+		about(Change, "A client certificate is no login in unibus.", "Give each a proxy that checks it, with --client-ca and --client-name: "+proxyGuide)
+	case program.UsesProxy:
+		about(Change, "These programs expect TLS of their proxy too.", "Give it --tls-cert and --tls-key: "+proxyGuide)
+	}
+	if program.OldLogin == oldconf.LoginNone {
+		about(Change, "Connections without a login: in unibus each belongs to a user.",
+			"These programs share one login token, which a proxy adds for them. To tell them apart, give each an entry in access.yaml.")
+	}
+	switch {
+	case program.UsesProxy && hasLogin:
+		about(MoreRights, "Behind a proxy, the old password or token is no longer checked: whoever reaches the proxy's port has that user's rights.",
+			"Keep each proxy on the loopback interface of its program, or change the program's settings instead.")
+	case program.OldLogin == oldconf.LoginCertificate:
+		about(MoreRights, "A client certificate is no longer checked, unless the proxy has --client-ca. No proxy checks whether it is revoked.",
+			"List only the name of its own user at each proxy.")
+	}
+}
+
+func (p *planner) explainSessions() {
+	p.add(Finding{
+		Kind: Change,
+		What: "Each connection ends after at most 12 hours, also through a proxy. Libraries reconnect by default, " +
+			"and a core subscriber misses what is published in that moment.",
+		Instead: "Let a supervisor restart a program that never reconnects. UNIBUS_USER_TTL makes the sessions of the whole cluster " +
+			"last up to 720h: unibusctl help settings",
+	})
+}

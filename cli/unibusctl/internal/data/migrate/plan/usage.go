@@ -1,0 +1,167 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// takeUsage gives each account its streams and connections.
+func (p *planner) takeUsage() error {
+	for _, u := range p.opts.Usage {
+		p.OldVersion = u.Version
+		seen := p.Accounts
+		if !u.IsSystem {
+			own := p.accountOfLogin(u)
+			if own == nil {
+				return bus.E(bus.Invalid, "a login of --from belongs to no account of these files").
+					WithHint("check that the files and --from are of the same cluster")
+			}
+			seen = []*Account{own}
+		}
+		for _, a := range seen {
+			a.takeUsage(u)
+		}
+		p.explainGaps(u, seen)
+	}
+	var unread []string
+	for _, a := range p.Accounts {
+		if a.Usage == nil {
+			unread = append(unread, string(a.Name))
+		} else {
+			a.Usage.Connections = len(a.connections)
+		}
+	}
+	if len(unread) > 0 {
+		p.add(Finding{
+			Kind: Note, What: "The streams of " + strings.Join(unread, ", ") + " were not read, so the limits may be too low for them.",
+			Instead: "Add --from with a login of the system account, or one for each account.",
+		})
+		p.add(Finding{
+			Kind: Change, What: "Each copied stream gets three replicas. " + replicasEffect +
+				" A mirror or source of a stream in another account gets no share, and so no new messages.",
+			Instead: "With --from, the plan lists those streams and writes those shares.",
+		})
+	}
+	return nil
+}
+
+func (p *planner) accountOfLogin(u oldcluster.Usage) *Account {
+	if u.Account != "" {
+		return p.account(u.Account)
+	}
+	for _, a := range p.Accounts {
+		if slices.ContainsFunc(a.old.Users, func(old oldconf.User) bool { return isUser(old, u.User) }) {
+			return a
+		}
+	}
+	if len(p.Accounts) == 1 {
+		return p.Accounts[0]
+	}
+	return nil
+}
+
+func isUser(u oldconf.User, nameOrKey string) bool {
+	return nameOrKey != "" && nameOrKey == cmp.Or(u.NKey, u.Name)
+}
+
+func (a *Account) takeUsage(u oldcluster.Usage) {
+	if u.StreamsErr == nil {
+		a.streams = slices.DeleteFunc(slices.Clone(u.Streams), func(s oldcluster.Stream) bool { return u.IsSystem && s.Account != a.old.ID })
+		slices.SortFunc(a.streams, func(x, y oldcluster.Stream) int { return cmp.Compare(x.Config.Name, y.Config.Name) })
+		a.Usage = &Usage{Streams: len(a.streams)}
+		for _, s := range a.streams {
+			a.Usage.Bytes += s.State.Bytes
+		}
+	}
+	if u.ConnectionsErr == nil {
+		a.hasConnections = true
+		a.connections = slices.DeleteFunc(slices.Clone(u.Connections), func(c oldcluster.Connection) bool { return u.IsSystem && c.Account != a.old.ID })
+	}
+}
+
+// explainGaps names what a login could not read, and what it has seen that the files lack.
+func (p *planner) explainGaps(u oldcluster.Usage, seen []*Account) {
+	if err := cmp.Or(u.StreamsErr, u.ConnectionsErr); err != nil {
+		p.add(Finding{Kind: Note, What: fmt.Sprintf("The login to %s sees only a part of the usage: %v.", seen[0].OldName, err)})
+	}
+	var accounts []string
+	for _, s := range u.Streams {
+		accounts = append(accounts, s.Account)
+	}
+	for _, c := range u.Connections {
+		accounts = append(accounts, c.Account)
+	}
+	slices.Sort(accounts)
+	for _, id := range slices.Compact(accounts) {
+		if u.IsSystem && id != "$SYS" && p.old.Account(id) == nil {
+			p.add(Finding{
+				Kind: CannotMove, What: fmt.Sprintf("The old cluster has streams or connections in account %s, which these files lack.", id),
+				Instead: "Plan with the files that the servers run with.",
+			})
+		}
+	}
+}
+
+// connectionsOf returns the connections of a program. A user without a name or key is the only one of their account.
+func (a *Account) connectionsOf(u oldconf.User) []oldcluster.Connection {
+	return slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool {
+		return u.Name+u.NKey != "" && !isUser(u, c.User)
+	})
+}
+
+// connectedAs returns who has a connection of a kind, such as mqtt or Leafnode.
+func (p *planner) connectedAs(kind string) (who []string) {
+	isOfKind := func(c oldcluster.Connection) bool { return c.Kind == kind || c.Type == kind }
+	for _, a := range p.Accounts {
+		if count := len(slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool { return !isOfKind(c) })); count > 0 {
+			who = append(who, a.handles(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
+			who = append(who, fmt.Sprintf("%s to %s now", term.Pluralize(count, "connection"), a.Name))
+		}
+	}
+	return who
+}
+
+const replicasEffect = "A program that creates it with its old number of replicas fails with \"name already in use\", " +
+	"and one that updates it changes the number back."
+
+// explainStreams names the settings of streams that will not work in unibus.
+func (p *planner) explainStreams(a *Account) {
+	for _, s := range a.streams {
+		who := []string{a.nameStream(s)}
+		switch had := max(s.Config.Replicas, 1); {
+		case had < replicas:
+			p.add(Finding{
+				Kind: Change, Who: who, What: fmt.Sprintf("A stream with %s gets three. %s", term.Pluralize(had, "replica"), replicasEffect),
+				Instead: "Let the program ask for three. Or copy with --keep-replicas NAME: the loss of one node can then stop the stream.",
+			})
+		case had > replicas:
+			p.add(Finding{
+				Kind: CannotMove, Who: who, What: fmt.Sprintf("A stream with %d replicas gets three, because unibus has three nodes.", had),
+				Instead: "If a program creates or updates the stream, let it ask for three.",
+			})
+		}
+		if s.Config.Persist == "async" {
+			p.add(Finding{
+				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
+				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",
+			})
+		}
+		if place := s.Config.Placement; place != nil && (place.Cluster != "" || len(place.Tags) > 0) {
+			p.add(Finding{
+				Kind: CannotMove, Who: who, What: "A stream's placement does not move: the nodes have no tags, and their cluster has another name.",
+				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
+			})
+		}
+	}
+}
+
+func (a *Account) nameStream(s oldcluster.Stream) string {
+	return "stream " + string(a.Name) + "/" + s.Config.Name
+}

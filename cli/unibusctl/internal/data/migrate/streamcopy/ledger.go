@@ -1,0 +1,106 @@
+package streamcopy
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/jsapi"
+)
+
+// Ledger is a file that says which streams of one account have been copied, and the state of both sides at that time.
+// It has names and numbers, and nothing of any message. Without it, a stream that a rehearsal has copied is copied
+// again, and a final copy is never replaced.
+//
+// The streams cannot carry this in their metadata: nats-server would then refuse a program that creates its stream at each start.
+type Ledger struct {
+	path string
+
+	mu      sync.Mutex
+	records map[string]record
+}
+
+// record describes a copy that has been read back.
+type record struct {
+	Old  fingerprint `json:"old"`  // before its messages were read
+	Copy fingerprint `json:"copy"` // when it was read back, and again when it got its own settings
+	// LastStored is the time of the message with the last sequence, if the copy had that message.
+	LastStored time.Time `json:"last_stored,omitzero"`
+	// CanBeFinal is false if the copy lacks something that the final run would give it. Earlier releases wrote can_be_final, which is
+	// not read: their copies have replicas with different identities.
+	CanBeFinal bool     `json:"can_be_opened"`
+	IsActive   bool     `json:"active"`
+	Notes      []string `json:"notes,omitempty"`
+	// Changes are the settings in which the active copy differs from the old stream.
+	Changes       jsapi.Fields `json:"changes"`
+	KeepsReplicas bool         `json:"keeps_replicas,omitempty"`
+	Took          copyTime     `json:"took,omitzero"`
+	// Unplaced has the positions of the shared consumers whose streams have not been copied yet, by the name of the share.
+	Unplaced map[string]sharedPosition `json:"unplaced,omitempty"`
+}
+
+// describes reports whether s is the recorded copy, and not a later stream of its name.
+func (r record) describes(s *streamInfo) bool {
+	age := s.Created.Sub(r.Copy.Created)
+	hasOtherLast := s.State.LastSeq == r.Copy.LastSeq && s.State.Messages > 0 && !r.LastStored.IsZero() && !s.State.LastTime.Equal(r.LastStored)
+	return age > -creationTolerance && age < stream.ClockTolerance && !hasOtherLast
+}
+
+// OpenLedger reads a ledger. A missing file is an empty one.
+func OpenLedger(path string) (*Ledger, error) {
+	l := &Ledger{path: path}
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &l.records)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, bus.E(bus.Invalid, "cannot read the list of earlier copies in %s: %w", path, err).
+			WithHint("remove that file. migrate copy then refuses the streams that a final run has copied: they are done, so name only the others with --stream")
+	}
+	if l.records == nil {
+		l.records = map[string]record{}
+	}
+	return l, nil
+}
+
+// find returns the record of the stream s in unibus. s may be nil.
+func (l *Ledger) find(s *streamInfo) (record, bool) {
+	if s == nil {
+		return record{}, false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r, ok := l.records[s.name()]
+	if !ok || !r.describes(s) {
+		return record{}, false
+	}
+	return r, true
+}
+
+func (l *Ledger) put(name string, r record) error {
+	return l.change(func() { l.records[name] = r })
+}
+
+func (l *Ledger) remove(name string) error {
+	return l.change(func() { delete(l.records, name) })
+}
+
+func (l *Ledger) change(edit func()) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	edit()
+	data, err := json.Marshal(l.records)
+	if err == nil {
+		err = term.WriteFile(l.path, data, 0o600, true)
+	}
+	if err != nil {
+		return bus.E(bus.Invalid, "cannot write the list of copies: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package streamcopy
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/jsapi"
+)
+
+// This file reads what a cluster says about a stream and its consumers.
+
+// ephemeralThreshold is how long an unused consumer without a durable name lasts by default.
+const ephemeralThreshold = 5 * time.Second
+
+// streamInfo is a stream at one moment.
+type streamInfo struct {
+	jsapi.StreamInfo
+	consumers           []jsapi.ConsumerInfo // the lasting ones
+	hasPassingConsumers bool                 // there are others
+}
+
+func (s *streamInfo) name() string { return s.Config.Name }
+
+func (s *streamInfo) isLeaderless() bool {
+	return s.Cluster.Leader == "" && len(s.Cluster.Replicas) > 0
+}
+
+// fetchState returns a stream without its consumers.
+func fetchState(ctx context.Context, c *streamio.Client, name string, request any) (*streamInfo, error) {
+	const electionTimeout = 20 * time.Second
+	var info *streamInfo
+	err := streamio.Retry(ctx, electionTimeout, func() error {
+		info = &streamInfo{}
+		if err := c.Query(ctx, "STREAM.INFO."+name, request, info); err != nil {
+			return err
+		}
+		if info.isLeaderless() { // this replica may be behind
+			return streamio.ErrNoLeader
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return info, nil
+}
+
+// fetchStream returns a stream with its lasting consumers. The consumers are read first, so that none is ahead of the stream.
+func fetchStream(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
+	consumers, err := c.Consumers(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	info, err := fetchState(ctx, c, name, nil)
+	if err != nil {
+		return nil, err
+	}
+	info.consumers = slices.DeleteFunc(consumers, func(c jsapi.ConsumerInfo) bool { return !isLasting(jsapi.ConsumerConfigOf(c.Config)) })
+	info.hasPassingConsumers = len(info.consumers) < len(consumers)
+	slices.SortFunc(info.consumers, func(a, b jsapi.ConsumerInfo) int { return strings.Compare(a.Name, b.Name) })
+	return info, nil
+}
+
+func (s *streamInfo) consumer(name string) (jsapi.ConsumerInfo, bool) {
+	i := slices.IndexFunc(s.consumers, func(c jsapi.ConsumerInfo) bool { return c.Name == name })
+	if i < 0 {
+		return jsapi.ConsumerInfo{}, false
+	}
+	return s.consumers[i], true
+}
+
+// isLasting is false for a consumer that ends with its program, and for one that a server has made for a mirror or source.
+func isLasting(s jsapi.ConsumerConfig) bool {
+	isEphemeral := s.Durable == "" && s.InactiveThreshold <= ephemeralThreshold
+	return !isEphemeral && !s.Direct && !s.Sourcing
+}
+
+// fingerprint holds the values that are compared to tell whether a stream is unchanged.
+type fingerprint struct {
+	Created   time.Time           `json:"created"`
+	Settings  string              `json:"settings"` // a digest
+	Messages  uint64              `json:"messages"`
+	Bytes     int64               `json:"bytes"`
+	FirstSeq  uint64              `json:"first_seq"`
+	LastSeq   uint64              `json:"last_seq"`
+	Consumers map[string]position `json:"consumers"`
+}
+
+// position holds the values that are compared to tell whether a consumer is unchanged.
+type position struct {
+	Created        int64              `json:"created"`
+	Settings       string             `json:"settings"`
+	Delivered      jsapi.SequencePair `json:"delivered"`
+	AckFloor       jsapi.SequencePair `json:"ack_floor"`
+	Unacknowledged int                `json:"unacknowledged"`
+	Expires        bool               `json:"expires,omitempty"` // the server deletes it if nobody uses it
+}
+
+func (s *streamInfo) fingerprint() fingerprint {
+	f := fingerprint{
+		Created: s.Created, Settings: digestSettings(s.Config.Raw), Consumers: map[string]position{},
+		Messages: s.State.Messages, Bytes: s.State.Bytes, FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
+	}
+	for _, c := range s.consumers {
+		f.Consumers[c.Name] = position{
+			Created: c.Created.UnixNano(), Settings: digestSettings(c.Config), Delivered: c.Delivered, AckFloor: c.AckFloor,
+			Unacknowledged: c.Unacknowledged, Expires: jsapi.ConsumerConfigOf(c.Config).InactiveThreshold > 0,
+		}
+	}
+	return f
+}
+
+// digestSettings leaves out the metadata that a server adds about itself.
+func digestSettings(config json.RawMessage) string {
+	var own struct{ Metadata map[string]string }
+	_ = json.Unmarshal(config, &own) // it is part of a response that was decoded
+	sorted := jsapi.WithFields(config, jsapi.Fields{"metadata": withoutServerMetadata(own.Metadata)})
+	sum := sha256.Sum256(sorted)
+	return hex.EncodeToString(sum[:16])
+}
+
+func withoutServerMetadata(metadata map[string]string) map[string]string {
+	own := map[string]string{}
+	maps.Copy(own, metadata)
+	maps.DeleteFunc(own, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+	return own
+}
+
+func (f fingerprint) equal(other fingerprint) bool {
+	hasSameState := f.Messages == other.Messages && f.Bytes == other.Bytes && f.FirstSeq == other.FirstSeq && f.LastSeq == other.LastSeq
+	return f.Created.Equal(other.Created) && f.Settings == other.Settings && hasSameState && maps.Equal(f.Consumers, other.Consumers)
+}
+
+// hasMovedFrom reports whether the consumer has had a delivery or an acknowledgement. It ignores the numbers that also
+// change when messages expire.
+func (p position) hasMovedFrom(before position, messagesExpire bool) bool {
+	hasAcknowledged := p.Unacknowledged != before.Unacknowledged && !messagesExpire
+	return p.Delivered.Consumer != before.Delivered.Consumer || hasAcknowledged
+}
+
+// takeSettings copies only the settings from a later fingerprint. The other values stay, so that what programs have done meanwhile
+// still shows as a change since the copy.
+func (f *fingerprint) takeSettings(later fingerprint) {
+	f.Settings = later.Settings
+	f.Consumers = maps.Clone(f.Consumers)
+	for name, p := range f.Consumers {
+		p.Settings = later.Consumers[name].Settings
+		f.Consumers[name] = p
+	}
+}

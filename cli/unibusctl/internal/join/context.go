@@ -1,0 +1,194 @@
+package join
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// NATSContext is a context file of the stock nats CLI, with the field names of that
+// program.
+type NATSContext struct {
+	Description string `json:"description"`
+	URL         string `json:"url"`
+	NKey        string `json:"nkey"`
+	Token       string `json:"token,omitempty"` // together with NKey: the name of the application account to log in to
+	CA          string `json:"ca"`
+	InboxPrefix string `json:"inbox_prefix"`
+	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway
+}
+
+// SetUser sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
+func (n *NATSContext) SetUser(key bus.UserKey) {
+	n.InboxPrefix = bus.InboxPrefix(key)
+	n.APIPrefix = bus.JetStreamPrefix(key)
+}
+
+// SetUserUnlessInAccount is like SetUser, but keeps the default prefixes of NATS if the user's key leads to an application
+// account. Such an account has no gateway, and replies arrive on _INBOX, or in the private inbox that the user's grant for the
+// account names. grants are searched for that grant.
+func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
+	if u.DefaultAccount == "" {
+		n.SetUser(u.SignPub)
+	}
+	for _, g := range grants {
+		if g.Account == u.DefaultAccount {
+			n.InboxPrefix = g.Inbox
+		}
+	}
+}
+
+// RotateContexts updates the nats CLI contexts after a user's key has been replaced, and returns the names of those it
+// changed. In each context for the key from, it sets the inbox and JetStream prefixes of the key to, and keeps all other
+// fields. The old key is revoked, so the contexts work again as soon as their key file holds the new one.
+func RotateContexts(con *term.Console, from, to bus.UserKey) (names []string, err error) {
+	dir, err := natsConfigDir(con.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	dir = filepath.Join(dir, "context")
+	entries, _ := os.ReadDir(dir) // without the directory there are no contexts
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		name, isContext := strings.CutSuffix(entry.Name(), ".json")
+		data, err := bus.ReadText(path)
+		var fields map[string]any
+		if !isContext || err != nil || json.Unmarshal(data, &fields) != nil || fields["inbox_prefix"] != bus.InboxPrefix(from) {
+			continue
+		}
+		fields["inbox_prefix"] = bus.InboxPrefix(to)
+		fields["jetstream_api_prefix"] = bus.JetStreamPrefix(to)
+		if data, err = json.MarshalIndent(fields, "", "  "); err == nil {
+			err = term.WriteFile(path, append(data, '\n'), 0o600, true)
+		}
+		if err != nil {
+			return names, err
+		}
+		names = append(names, name)
+	}
+	return names, nil
+}
+
+// Write saves n as a nats CLI context, with absolute file paths, and returns its name and path. If name is empty, it uses
+// unibus-<label>, with a server address appended if a context of another cluster already has that name.
+func (n NATSContext) Write(con *term.Console, label, name string, selected bool) (made, path string, err error) {
+	n.Description = "unibus: " + label
+	for _, p := range []*string{&n.NKey, &n.CA} {
+		if p == &n.CA && n.CA == bus.SystemCA { // the default of the nats CLI
+			n.CA = ""
+			continue
+		}
+		if con.IsStdin(*p) {
+			return "", "", term.Usagef("a context stores file names, so no file can be -")
+		}
+		if *p, err = filepath.Abs(*p); err != nil {
+			return "", "", err
+		}
+	}
+	dir, err := natsConfigDir(con.Getenv)
+	if err != nil {
+		return "", "", err
+	}
+	if name == "" {
+		name = "unibus-" + label
+		if existing, ok := readContext(dir, name); ok && !n.sharesServerWith(existing) {
+			name = withServerSuffix(name, n.URL)
+		}
+	}
+	if _, err := ParseContextName(name); err != nil {
+		return "", "", err
+	}
+	value, err := json.MarshalIndent(n, "", "  ")
+	if err != nil {
+		return "", "", err
+	}
+	path = filepath.Join(dir, "context", name+".json")
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return "", "", fmt.Errorf("cannot create the directory of contexts: %w", err)
+	}
+	if err := term.WriteFile(path, append(value, '\n'), 0o600, true); err != nil {
+		return "", "", err
+	}
+	if selected || !term.Exists(filepath.Join(dir, "context.txt")) { // an existing selection stays
+		if err := term.WriteFile(filepath.Join(dir, "context.txt"), []byte(name), 0o600, true); err != nil {
+			return "", "", err
+		}
+	}
+	return name, path, nil
+}
+
+// WouldChangeUser reports whether Write would replace a context of this cluster that names another key file.
+func (n NATSContext) WouldChangeUser(con *term.Console, label string) bool {
+	dir, err := natsConfigDir(con.Getenv)
+	if err != nil {
+		return false
+	}
+	existing, ok := readContext(dir, "unibus-"+label)
+	if !ok || !n.sharesServerWith(existing) {
+		return false
+	}
+	ours, err := filepath.Abs(n.NKey)
+	return err == nil && existing.NKey != ours
+}
+
+// readContext reads a context from the configuration directory of the nats CLI. ok is false if it is missing or unreadable.
+func readContext(dir, name string) (n NATSContext, ok bool) {
+	data, err := bus.ReadText(filepath.Join(dir, "context", name+".json"))
+	if err == nil {
+		err = json.Unmarshal(data, &n)
+	}
+	return n, err == nil
+}
+
+// sharesServerWith reports whether two contexts have a server in common, and so belong to the same cluster.
+func (n NATSContext) sharesServerWith(other NATSContext) bool {
+	ours := strings.Split(n.URL, ",")
+	return slices.ContainsFunc(strings.Split(other.URL, ","), func(server string) bool { return slices.Contains(ours, server) })
+}
+
+// withServerSuffix returns name with the first server address in urls appended. It distinguishes names that two clusters would
+// otherwise share.
+func withServerSuffix(name, urls string) string {
+	server, _, _ := strings.Cut(urls, ",")
+	return name + "-" + strings.Trim(nonAlphanumericPattern.ReplaceAllString(strings.TrimPrefix(server, "tls://"), "-"), "-")
+}
+
+var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
+
+// ParseContextName returns s if it is a valid name for a nats CLI context, and a usage error otherwise.
+func ParseContextName(s string) (string, error) {
+	if !contextNamePattern.MatchString(s) {
+		return "", term.Usagef("context name %s is refused: use a-z A-Z 0-9 _ -", term.Quote(s))
+	}
+	return s, nil
+}
+
+var contextNamePattern = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
+
+// natsConfigDir returns the directory in which the nats CLI looks:
+// $XDG_CONFIG_HOME/nats, or else .config/nats in the home directory that the password
+// database names.
+func natsConfigDir(getenv func(string) string) (string, error) {
+	if x := getenv("XDG_CONFIG_HOME"); x != "" {
+		return filepath.Join(x, "nats"), nil
+	}
+	me, err := user.Current()
+	if err != nil {
+		return "", fmt.Errorf("cannot find the home directory: %w", err)
+	}
+	return filepath.Join(me.HomeDir, ".config", "nats"), nil
+}
+
+// ContextDir returns the directory with the contexts of the nats CLI.
+func ContextDir(getenv func(string) string) (string, error) {
+	dir, err := natsConfigDir(getenv)
+	return filepath.Join(dir, "context"), err
+}

@@ -1,0 +1,346 @@
+package join
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file implements single sign-on (OIDC). The browser shows the provider's login page and is redirected to a
+// listener on this machine. Over ssh the browser runs on another machine, so the user pastes the redirect URL instead.
+
+// FindSSOProfile selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
+// new one. name and file are as for FindProfile.
+func (s *Session) FindSSOProfile(name, file string) error {
+	urls := nodes.SplitURLs(s.URLs)
+	if name == "" {
+		sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(urls)), ",")))
+		name = tempProfilePrefix + hex.EncodeToString(sum[:8])
+		all, err := client.Profiles(s.Getenv)
+		if err != nil {
+			return err
+		}
+		same := func(p client.Profile) bool { return sharesURL(p.APIURLs, urls) && term.Exists(p.SignIn()) }
+		if i := slices.IndexFunc(all, same); i >= 0 {
+			name = all[i].Name
+		}
+	}
+	dir, err := client.ProfileDir(s.Getenv, name)
+	if err != nil {
+		return err
+	}
+	p := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
+	if file == "-" || s.IsStdin(file) {
+		return term.Usagef("a profile keeps the name of the file with your key: it cannot be -")
+	}
+	if file != "" {
+		if p.Identity, err = filepath.Abs(file); err != nil {
+			return err
+		}
+	}
+	switch existing, err := client.OpenProfile(s.Getenv, dir); {
+	case err == nil && !sharesURL(existing.APIURLs, urls):
+		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
+	case err == nil:
+		p = existing
+	case bus.CodeOf(err) != bus.NotFound:
+		return err
+	}
+	p.CA = filepath.Join(dir, "ca.crt")
+	p.APIURLs = urls
+	p.NATSURLs = nodes.SplitURLs(s.NATSURL)
+	s.Profile = p
+	return nil
+}
+
+// Authorization holds the result of an OIDC authorization, before it is presented to the cluster.
+type Authorization struct {
+	clientConfig bus.SSOClientConfig
+	provider     client.Provider
+	tokens       client.Tokens
+}
+
+// signInTimeout limits how long the user may take on the provider's login page.
+const signInTimeout = 10 * time.Minute
+
+// Authorize runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
+func (s *Session) Authorize(ctx context.Context, api *client.Client) (auth Authorization, err error) {
+	if auth.clientConfig, err = api.SSOOffer(ctx); err != nil {
+		return auth, err
+	}
+	if auth.provider, err = client.FindProvider(ctx, auth.clientConfig); err != nil {
+		return auth, err
+	}
+	return auth, s.authorize(ctx, &auth, bus.SSONonce(api.Key(), auth.clientConfig.Challenge))
+}
+
+// authorize lets the user sign in at auth.provider, and stores the tokens in auth.
+func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce string) error {
+	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
+	defer cancel()
+	listener, err := listenForRedirect(ctx, auth.clientConfig.Redirect)
+	if err != nil {
+		return err
+	}
+	defer listener.Close() //nolint:errcheck // the command ends
+	state := rand.Text()
+	verifier := oauth2.GenerateVerifier()
+	callbacks := make(chan url.Values)
+	go listener.serve(ctx, state, callbacks)
+	go s.readPastedRedirects(ctx, state, callbacks)
+	for {
+		page, err := auth.loginURL(listener.uri, state, nonce, verifier)
+		if err != nil {
+			return err
+		}
+		response, err := s.waitForRedirect(ctx, page, callbacks)
+		if err != nil {
+			return err
+		}
+		if response.Get("error") == "invalid_scope" && auth.dropGuessedScope() {
+			s.Infof("the provider does not give this client the scope groups: trying without it")
+			continue
+		}
+		if err := s.checkRedirect(response, auth.provider); err != nil {
+			return err
+		}
+		auth.tokens, err = auth.provider.Exchange(ctx, url.Values{
+			"grant_type": {"authorization_code"}, "code": {response.Get("code")},
+			"redirect_uri": {listener.uri}, "code_verifier": {verifier},
+		})
+		auth.provider.BasicAuth = auth.tokens.BasicAuth
+		return err
+	}
+}
+
+// loginURL returns the address of the provider's login page.
+func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (string, error) {
+	params, err := url.ParseQuery(a.clientConfig.Params)
+	if err != nil {
+		return "", bus.E(bus.Invalid, "invalid parameters for the provider's login page: %w",
+			err).WithHint("ask an admin: params in the access file")
+	}
+	config := oauth2.Config{
+		ClientID: a.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: a.provider.PageURL},
+		RedirectURL: redirect, Scopes: strings.Fields(a.provider.Scopes),
+	}
+	page, err := url.Parse(config.AuthCodeURL(state, oidc.Nonce(nonce), oauth2.S256ChallengeOption(verifier)))
+	if err != nil {
+		return "", bus.E(bus.Invalid, "the provider's login page has no valid address: %w", err)
+	}
+	maps.Copy(params, page.Query()) // options of package oauth2 cannot repeat a parameter, such as resource
+	page.RawQuery = params.Encode()
+	return page.String(), nil
+}
+
+// dropGuessedScope removes the scope groups, unless an admin has asked for it, and reports whether it did. Keycloak lists the
+// scopes of the whole realm, and refuses those that are not assigned to the client.
+func (a *Authorization) dropGuessedScope() bool {
+	scopes := strings.Fields(a.provider.Scopes)
+	i := slices.Index(scopes, "groups")
+	if i < 0 || a.clientConfig.Scopes != "" {
+		return false
+	}
+	a.provider.Scopes = strings.Join(slices.Delete(scopes, i, i+1), " ")
+	return true
+}
+
+// waitForRedirect opens the login page, and returns the parameters of the address at which the browser ends.
+func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
+	s.Infof("sign in with single sign-on, on this machine or another one:")
+	s.Infof("%s", page)
+	s.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
+	s.openBrowser(ctx, page)
+	select {
+	case response := <-callbacks:
+		return response, nil
+	case <-ctx.Done():
+		return nil, bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(s.Command))
+	}
+}
+
+// readPastedRedirects sends the parameters of each redirect URL that the user pastes to callbacks.
+func (s *Session) readPastedRedirects(ctx context.Context, state string, callbacks chan<- url.Values) {
+	for lines := bufio.NewScanner(s.In); lines.Scan() && ctx.Err() == nil; {
+		u, err := url.Parse(strings.TrimSpace(lines.Text()))
+		if err != nil || u.Query().Get("state") != state {
+			if strings.TrimSpace(lines.Text()) != "" {
+				s.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
+			}
+			continue
+		}
+		select {
+		case callbacks <- u.Query():
+		case <-ctx.Done():
+		}
+		if u.Query().Has("code") {
+			return
+		}
+	}
+}
+
+// checkRedirect returns an error unless the provider's redirect has an authorization code.
+func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
+	if by := response.Get("iss"); by != "" && by != p.Issuer {
+		return bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(s.Command))
+	}
+	if response.Get("code") != "" {
+		return nil
+	}
+	refusal := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q",
+		cmp.Or(response.Get("error_description"), response.Get("error"), "no reason"))
+	switch response.Get("error") {
+	case "invalid_scope":
+		return refusal.WithHint("an admin gives the client the scopes %s at the provider, or sets scopes in the section sso", p.Scopes)
+	case "unauthorized_client", "unsupported_response_type":
+		return refusal.WithHint("an admin allows the authorization code flow for the client %s at the provider", p.ClientID)
+	case "access_denied":
+		return refusal.WithHint("%s; if it refuses again, an admin assigns your account to the client at the provider",
+			bus.ShellLiteral(s.Command))
+	}
+	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
+}
+
+// redirectListener receives the OIDC redirect from the browser.
+type redirectListener struct {
+	net.Listener
+	uri string
+}
+
+// listenForRedirect listens on the port of the redirect URL, or on a free port if the URL names none. Providers accept
+// any loopback port in that case.
+func listenForRedirect(ctx context.Context, redirect string) (*redirectListener, error) {
+	u, err := url.Parse(redirect)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "invalid redirect URI for the provider: %w",
+			err).WithHint("ask an admin: redirect in the access file")
+	}
+	host := u.Hostname()
+	if host == "localhost" {
+		host = "127.0.0.1"
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, cmp.Or(u.Port(), "0")))
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "cannot listen for the browser's redirect on %s: %w", redirect,
+			err).WithHint("end the program that uses this port, and repeat the command")
+	}
+	_, port, _ := net.SplitHostPort(l.Addr().String())
+	u.Host = net.JoinHostPort(u.Hostname(), port)
+	u.Path = cmp.Or(u.Path, "/")
+	return &redirectListener{l, u.String()}, nil
+}
+
+// serve accepts the browser's OIDC redirect and sends its query parameters to callbacks. Any web page can send the browser to
+// this listener, so only a request with the expected state parameter is accepted.
+func (l *redirectListener) serve(ctx context.Context, state string, callbacks chan<- url.Values) {
+	s := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		w.Header().Set("Connection", "close")
+		if r.URL.Query().Get("state") != state {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		_, _ = w.Write([]byte("unibusctl goes on in your terminal. You can close this page.\n"))
+		_ = http.NewResponseController(w).Flush()
+		select {
+		case callbacks <- r.URL.Query():
+		case <-ctx.Done():
+		}
+	})}
+	_ = s.Serve(l) // until the listener is closed
+}
+
+// openBrowser opens the page in the person's browser, if there is one on this machine.
+func (s *Session) openBrowser(ctx context.Context, page string) {
+	program := strings.Fields(strings.Split(s.Getenv("BROWSER"), ":")[0])
+	if len(program) == 0 {
+		program = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
+	}
+	if len(program) == 0 {
+		if s.Getenv("DISPLAY") == "" && s.Getenv("WAYLAND_DISPLAY") == "" {
+			return
+		}
+		program = []string{"xdg-open"}
+	}
+	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...)
+	term.SetProcessGroup(browser)
+	if err := browser.Start(); err != nil {
+		s.Infof("no browser was started: %v", err)
+		return
+	}
+	go func() { _ = browser.Wait() }()
+}
+
+// SignIn registers the profile's key for the SSO account, or refreshes the access of its existing user.
+func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authorization) (r Result, err error) {
+	if err := s.Profile.Save(); err != nil {
+		return r, err
+	}
+	in := bus.SignIn{IDToken: auth.tokens.ID, Challenge: auth.clientConfig.Challenge, Handle: s.Handle, Replace: s.Replace}
+	if auth.clientConfig.Userinfo {
+		in.AccessToken = auth.tokens.Access
+	}
+	r.Change, err = api.SignIn(ctx, in)
+	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
+		return r, bus.E(bus.Unauthenticated, "the nodes do not accept the provider's token").
+			WithHint("%s; if they refuse again, an admin finds the reason with unibusctl sso test, or journalctl -u unibus-membership",
+				bus.ShellLiteral(s.Command))
+	}
+	if err == nil {
+		r.User, err = api.Me(ctx)
+	}
+	if err == nil {
+		err = s.renameAndSelectProfile(string(r.User.Handle))
+	}
+	r.Profile = s.Profile.Name
+	r.Identity = s.Profile.Identity
+	r.CA = s.Profile.CA
+	if err != nil {
+		return r, err
+	}
+	session := client.SSOSession{V: 1, User: api.Key(), Provider: auth.provider}
+	if auth.clientConfig.Renews {
+		session.Refresh = auth.tokens.Refresh
+	}
+	if r.User.ExpiresAt != nil {
+		session.MarkRefreshed(s.Now(), *r.User.ExpiresAt)
+		s.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(auth.clientConfig, session))
+	}
+	return r, session.Save(s.Profile.SignIn())
+}
+
+// refreshAdvice returns the text that tells the user what to do before their access expires.
+func refreshAdvice(o bus.SSOClientConfig, session client.SSOSession) string {
+	switch {
+	case session.Refresh != "":
+		return ", and unibus refreshes it while it is used on this machine"
+	case o.Renews:
+		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)",
+			"scopes in the access file")
+	}
+	return "; then run unibusctl join again"
+}

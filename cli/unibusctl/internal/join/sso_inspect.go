@@ -1,0 +1,53 @@
+package join
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// inspection is a node's response to POST /v1/sso/test.
+type inspection struct {
+	Rejected, Claims, Userinfo string
+	Handle                     bus.Handle
+	Groups                     []string
+	Unreachable                bool
+	HasGroups                  bool `json:"has_groups"`
+	GroupsUnreadable           bool `json:"groups_unreadable"`
+}
+
+// inspect asks a node what it would read from the tokens under the settings. nonce is empty for refreshed tokens.
+func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettings, t client.Tokens, nonce string) (inspection, error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	// The node does not need these fields, and the size of a request is limited.
+	settings.Groups = []bus.SSOGroup{}
+	settings.Previous = nil
+	request := map[string]any{"sso": settings, "id_token": t.ID}
+	if nonce != "" {
+		request["nonce"] = nonce
+	}
+	if settings.UsesUserinfo() {
+		request["access_token"] = t.Access
+	}
+	body, err := json.Marshal(request)
+	if err != nil {
+		return inspection{}, err
+	}
+	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
+	if status == http.StatusNotFound {
+		return inspection{}, bus.E(bus.Conflict, "the node's release does not support this test").WithHint("unibusctl help upgrade")
+	}
+	if err == nil {
+		err = client.ErrorOf(status, header, response)
+	}
+	var out struct{ Test inspection }
+	if err == nil {
+		err = json.Unmarshal(response, &out)
+	}
+	return out.Test, err
+}

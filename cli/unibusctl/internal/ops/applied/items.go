@@ -1,0 +1,147 @@
+package applied
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// Kind is the first word of an Item. Records and seen files store it, so none may be renamed.
+type Kind string
+
+// These kinds come from nodes.env and nats.conf.
+const (
+	Account  Kind = "account"
+	Share    Kind = "share"
+	Node     Kind = "node"
+	Setting  Kind = "setting"
+	NATSConf Kind = "nats.conf"
+)
+
+// The values of these kinds are digests of files that are not in Git.
+const (
+	Key       Kind = "key"
+	Offsite   Kind = "offsite" // a secret of the site that keeps the backups
+	CA        Kind = "ca"
+	Program   Kind = "program"
+	Templates Kind = "templates"
+)
+
+// Rollback is the kind of the item whose value names the last rollback.
+const Rollback Kind = "rollback"
+
+// Item names one part of a configuration, such as "account shop".
+type Item string
+
+// Item returns the item of this kind with a name, which is empty if the kind has only one.
+func (k Kind) Item(name string) Item { return Item(strings.TrimSpace(string(k) + " " + name)) }
+
+// IsDeclared reports whether items of this kind come from nodes.env or nats.conf.
+func (k Kind) IsDeclared() bool {
+	return slices.Contains([]Kind{Account, Share, Node, Setting, NATSConf}, k)
+}
+
+func (i Item) Kind() Kind {
+	kind, _, _ := strings.Cut(string(i), " ")
+	return Kind(kind)
+}
+
+func (i Item) Name() string {
+	_, name, _ := strings.Cut(string(i), " ")
+	return name
+}
+
+// Items is a configuration. No value is empty. Comments, the order of rows and their numbers are not part of it.
+type Items map[Item]string
+
+// Files are the two files that operators edit.
+type Files struct {
+	Inventory string `json:"nodes_env"`
+	NATSConf  string `json:"nats_conf"`
+}
+
+// Items returns the items that the files declare. inv is the parsed f.Inventory.
+func (f Files) Items(inv *nodes.Inventory) Items {
+	items := Items{}
+	for key, value := range nodes.InventorySettings([]byte(f.Inventory)) {
+		items[Setting.Item(key)] = value
+	}
+	for _, n := range inv.Nodes {
+		n.SSH = "" // each operator may have a login of their own
+		items[Node.Item(n.Name)] = strings.TrimPrefix(n.Row(), n.Name+" ") + n.Ports.Unusual()
+	}
+	for _, a := range inv.Accounts {
+		items.addAccount(a)
+	}
+	items.addShares(inv.Shares)
+	return items.WithNATSConf(f.NATSConf)
+}
+
+func (items Items) addAccount(a nodes.Account) {
+	items[Account.Item(string(a.Name))] = strings.TrimPrefix(a.Row(), string(a.Name)+" ")
+}
+
+func (items Items) addShares(shares []bus.AppShare) {
+	for _, s := range shares {
+		items[Share.Item(s.String())] = "on"
+	}
+}
+
+// Without returns a copy that lacks the items of some kinds.
+func (items Items) Without(kinds ...Kind) Items {
+	rest := Items{}
+	for item, value := range items {
+		if !slices.Contains(kinds, item.Kind()) {
+			rest[item] = value
+		}
+	}
+	return rest
+}
+
+// WithMetadata returns a copy with the accounts and shares in the metadata of a server.
+func (items Items) WithMetadata(metadata map[string]string) Items {
+	loaded := items.Without(Account, Share)
+	for name, limits := range sys.AppAccountsIn(metadata) {
+		loaded.addAccount(nodes.Account{Name: name, Limits: limits})
+	}
+	loaded.addShares(sys.AppSharesIn(metadata))
+	return loaded
+}
+
+// WithNATSConf returns a copy with the settings in a text of nats.conf.
+func (items Items) WithNATSConf(text string) Items {
+	var lines []string
+	for line := range strings.Lines(text) {
+		line = strings.TrimSpace(line)
+		if line != "" && !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "//") {
+			lines = append(lines, line)
+		}
+	}
+	with := items.Without(NATSConf)
+	if len(lines) > 0 {
+		with[NATSConf.Item("")] = strings.Join(lines, "\n")
+	}
+	return with
+}
+
+// differing returns the items that two configurations do not have alike, sorted.
+func differing(a, b Items) []Item {
+	all := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(item Item) bool { return a[item] == b[item] })
+}
+
+// Digest returns a short digest of data, or "" if there are none.
+func Digest(data []byte) string {
+	if len(data) == 0 {
+		return ""
+	}
+	sum := sha256.Sum256(data)
+	return hex.EncodeToString(sum[:8])
+}

@@ -1,0 +1,215 @@
+// Package declare edits the accounts and shares of an inventory. The same edits serve a cluster on one machine and one on three,
+// which differ only in how they apply the result.
+package declare
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Cluster is a cluster whose inventory a command can change.
+type Cluster interface {
+	// Change lets edit change a draft of the inventory, and applies that. It asks before an account or a share ends. A change that
+	// is refused leaves the file as it was.
+	Change(ctx context.Context, edit func(*Draft) error) error
+	// Loaded returns the accounts and shares that any running server has.
+	Loaded(ctx context.Context) (nodes.AccountRows, error)
+	// Command completes words such as "account add shop" to a command for this cluster.
+	Command(words string) bus.ShellLiteral
+}
+
+// Draft is a change of an inventory that is not saved yet.
+type Draft struct {
+	nodes.AccountRows                      // as they will be
+	File              *nodes.InventoryFile // for changes of other keys
+	Before            *nodes.Inventory
+
+	console *term.Console
+	cluster Cluster
+}
+
+// Edit returns the draft that edit makes of the inventory in path. Its File has all changes, and is valid.
+func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
+	file, err := nodes.OpenInventory(path)
+	if err != nil {
+		return nil, err
+	}
+	before, err := file.Parse()
+	if err != nil {
+		return nil, err
+	}
+	d := &Draft{File: file, Before: before, console: c, cluster: cluster}
+	d.Accounts = slices.Clone(before.Accounts)
+	d.Shares = slices.Clone(before.Shares)
+	if err := edit(d); err != nil {
+		return nil, err
+	}
+	if err := file.Declare(d.AccountRows); err != nil {
+		return nil, err
+	}
+	after, err := file.Parse()
+	if err != nil {
+		return nil, err
+	}
+	const raised = "This raises %s to %d. Delete it from the inventory to have it computed."
+	if after.SetsAccountsDisk && after.AccountsDiskGB > before.AccountsDiskGB {
+		c.Infof(raised, nodes.AccountsDiskKey, after.AccountsDiskGB)
+	}
+	if after.SetsAccountsMemory && after.AccountsMemoryMB > before.AccountsMemoryMB {
+		c.Infof(raised, nodes.AccountsMemoryKey, after.AccountsMemoryMB)
+	}
+	return d, nil
+}
+
+// RequireAccount returns an error unless the inventory has an account.
+func (d *Draft) RequireAccount(name bus.AppAccount) error {
+	if d.Has(name) {
+		return nil
+	}
+	return d.noAccountError(name).WithHint("%s", d.cluster.Command(bus.Command("account add %s", name)))
+}
+
+func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
+	return bus.E(bus.NotFound, "there is no account %s in %s", name, d.Before.Path)
+}
+
+// PutAccount declares an account. limits maps keys of its row, such as disk, to their values. Of an account that exists, only
+// these change.
+func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (nodes.Account, error) {
+	account, exists := d.Before.Account(name)
+	if !exists {
+		account = nodes.Account{Name: name, Limits: nodes.NewAccountLimits()}
+	}
+	for _, key := range slices.Sorted(maps.Keys(limits)) {
+		if err := account.SetLimit(key, limits[key]); err != nil {
+			return account, term.Usagef("--%v", err)
+		}
+	}
+	d.Accounts = append(d.accountsWithout(name), account)
+	return account, nil
+}
+
+func (d *Draft) accountsWithout(name bus.AppAccount) []nodes.Account {
+	return slices.DeleteFunc(d.Accounts, func(a nodes.Account) bool { return a.Name == name })
+}
+
+// RemoveAccount removes an account that has no shares.
+func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
+	if !d.Has(name) { // an interrupted run may have changed the inventory, and not yet the servers
+		loaded, err := d.cluster.Loaded(ctx)
+		if err != nil {
+			return err
+		}
+		if !loaded.Has(name) {
+			return d.noAccountError(name).WithHint("unibusctl account list")
+		}
+	}
+	for _, s := range d.Shares {
+		if s.Involves(name) {
+			return bus.E(bus.Conflict, "account %s cannot be removed while it has the share %q", name, s).
+				WithHint("%s", d.cluster.Command(bus.Command("share remove %s %s %s %s", s.From, s.To, "--"+string(s.Kind), s.Name())))
+		}
+	}
+	d.Accounts = d.accountsWithout(name)
+	return nil
+}
+
+// AddShare declares a share, and reports whether it is new.
+func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
+	if slices.Contains(d.Shares, s) {
+		return false, nil
+	}
+	for _, side := range []bus.AppAccount{s.From, s.To} {
+		if err := d.RequireAccount(side); err != nil {
+			return false, err
+		}
+	}
+	if err := s.ValidateAmong(d.Shares, d.Names()); err != nil {
+		return false, err
+	}
+	d.Shares = append(d.Shares, s)
+	return true, d.confirmIndirectShares()
+}
+
+// AddedShares returns the shares that the draft adds to the inventory.
+func (d *Draft) AddedShares() []bus.AppShare { return nodes.SharesNotIn(d.Before.Shares, d.Shares) }
+
+// confirmIndirectShares asks before shares are added that connect two accounts which none of them names together.
+func (d *Draft) confirmIndirectShares() error {
+	if !nodes.WarnOfIndirectShares(d.console, d.Before.Shares, d.AddedShares()) {
+		return nil
+	}
+	return d.console.Confirm("let a third account read these requests?")
+}
+
+// RemoveShare removes a share. If s.As is empty, s matches the share under any name in the importer.
+func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
+	isMeant := func(other bus.AppShare) bool {
+		if s.As == "" {
+			other.As = ""
+		}
+		return other == s
+	}
+	if !slices.ContainsFunc(d.Shares, isMeant) { // as in RemoveAccount
+		loaded, err := d.cluster.Loaded(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(loaded.Shares, isMeant) {
+			return bus.E(bus.NotFound, "there is no share %q", s).WithHint("unibusctl share list")
+		}
+	}
+	d.Shares = slices.DeleteFunc(d.Shares, isMeant)
+	return nil
+}
+
+// Import declares the accounts and shares of rows. It removes nothing, and a second run changes nothing.
+func (d *Draft) Import(rows nodes.AccountRows) error {
+	for _, a := range rows.Accounts {
+		d.Accounts = append(d.accountsWithout(a.Name), a)
+	}
+	for _, s := range rows.Shares {
+		if !slices.Contains(d.Shares, s) {
+			d.Shares = append(d.Shares, s)
+		}
+	}
+	if err := bus.ValidateShares(d.Shares, d.Names()); err != nil {
+		return err
+	}
+	for _, a := range rows.Accounts {
+		if err := d.confirmExistingAccount(a); err != nil {
+			return err
+		}
+	}
+	return d.confirmIndirectShares()
+}
+
+// confirmExistingAccount asks before an import changes the limits or the shares of an account that the cluster has. It may be
+// a namesake from another installation.
+func (d *Draft) confirmExistingAccount(a nodes.Account) error {
+	present, exists := d.Before.Account(a.Name)
+	if !exists {
+		return nil
+	}
+	d.console.Infof("The cluster has an account %s. If the file means another one, repeat migrate plan with --rename.", a.Name)
+	var changes []string
+	if present.Limits != a.Limits {
+		changes = append(changes, fmt.Sprintf("change it from %q to %q", present.Row(), a.Row()))
+	}
+	for _, s := range d.AddedShares() {
+		if s.Involves(a.Name) {
+			changes = append(changes, fmt.Sprintf("add the share %q", s))
+		}
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	return d.console.Confirm(fmt.Sprintf("account %s exists already: %s?", a.Name, strings.Join(changes, ", and ")))
+}

@@ -1,0 +1,178 @@
+package deploy
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"debug/elf"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Sources names the directories with the files for the nodes.
+type Sources struct {
+	Secrets string // the output of config init
+	PKI     string // the output of pki init and pki issue
+	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
+	Units   string // empty: deploy/systemd, here or beside the directory of the programs, or the installed package
+
+	KeepsPrograms bool // programs and units stay as they are on the nodes
+
+	root string // filesystem root of the installed package; empty means /
+}
+
+// DefaultUnitsDir is the default directory of the systemd units, relative to a source checkout.
+const DefaultUnitsDir = "deploy/systemd"
+
+// programPaths maps each program's file name in Sources.Bin to its install path on a node. nats-server avoids /usr/sbin, where
+// the distribution installs its own, outdated version.
+var programPaths = map[string]string{
+	"unibusctl":          "/usr/bin/unibusctl",
+	"unibus-authcallout": "/usr/sbin/unibus-authcallout",
+	"unibus-membership":  "/usr/sbin/unibus-membership",
+	"nats-server":        "/usr/lib/unibus/nats-server",
+}
+
+// stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
+const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
+
+// declaredBackupDropinDir is that of the declared backups, which releases up to level 10 do not have.
+const declaredBackupDropinDir = "/usr/lib/systemd/system/unibus-backup@.service.d"
+
+// unitFiles maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
+// installed.
+var unitFiles = []struct{ pattern, dir string }{
+	{"*.service", "/usr/lib/systemd/system"},
+	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
+	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
+	{"unibus-backup.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup.service.d"},
+	{"unibus-backup-state.service.d/*.conf", stateBackupDropinDir},
+	{"unibus-backup@.service.d/*.conf", declaredBackupDropinDir},
+	{"*.path", "/usr/lib/systemd/system"},
+	{"*.target", "/usr/lib/systemd/system"},
+	{"*.timer", "/usr/lib/systemd/system"},
+	{"sysusers.d/*.conf", "/usr/lib/sysusers.d"},
+	{"tmpfiles.d/*.conf", "/usr/lib/tmpfiles.d"},
+	{"dropins/*.conf", "/usr/share/unibus/dropins"},
+}
+
+// commonFiles returns the files that are the same on every node: programs and units.
+// arch is the architecture of the programs, as uname -m prints it.
+func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
+	bin := s.Bin
+	if bin == "" {
+		self, err := os.Executable()
+		if err != nil {
+			return nil, "", fmt.Errorf("find the programs: %w", err)
+		}
+		bin = filepath.Dir(self)
+	}
+	for name, target := range programPaths {
+		f, err := readFile(filepath.Join(bin, name), target, 0o755)
+		if errors.Is(err, fs.ErrNotExist) && s.Bin == "" { // the package puts each program where a node has it
+			f, err = readFile(s.installedPath(target), target, 0o755)
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, "", bus.E(bus.NotFound, "%s is missing", filepath.Join(bin, name)).WithHint("make build, or --bin DIR")
+		}
+		if err != nil {
+			return nil, "", err
+		}
+		machine, err := binaryArch(f.Data)
+		switch {
+		case err != nil:
+			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err).WithHint("build it with GOOS=linux")
+		case arch != "" && machine != arch:
+			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch,
+				machine).WithHint("make build")
+		}
+		arch = machine
+		files = append(files, f)
+	}
+	units := cmp.Or(s.Units, DefaultUnitsDir)
+	if beside := filepath.Join(bin, "..", DefaultUnitsDir); s.Units == "" && !term.Exists(units) && term.Exists(beside) {
+		units = beside
+	}
+	for _, u := range unitFiles {
+		dir := units
+		pattern := u.pattern
+		if _, err := os.Stat(dir); s.Units == "" && errors.Is(err, fs.ErrNotExist) {
+			dir = s.installedPath(u.dir)
+			pattern = path.Base(u.pattern)
+			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
+				pattern = strings.Replace(pattern, "*", "unibus*", 1)
+			}
+		}
+		names, err := fs.Glob(os.DirFS(dir), pattern) // the path may have brackets
+		if err != nil {
+			return nil, "", fmt.Errorf("find the units: %w", err)
+		}
+		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
+		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
+		if len(names) == 0 && !isOptional {
+			return nil, "", bus.E(bus.NotFound, "there is no %s",
+				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
+		}
+		for _, name := range names {
+			f, err := readFile(filepath.Join(dir, name), path.Join(u.dir, path.Base(name)), 0o644)
+			if err != nil {
+				return nil, "", err
+			}
+			files = append(files, f)
+		}
+	}
+	return files, arch, nil
+}
+
+// Version names the release of the programs. own is that of the running unibusctl.
+func (s Sources) Version(ctx context.Context, own string) string {
+	if s.Bin == "" {
+		return cmp.Or(own, "this release")
+	}
+	program, _ := filepath.Abs(filepath.Join(s.Bin, "unibusctl"))
+	output, _ := exec.CommandContext(ctx, program, "--version").Output() // it may be for another architecture
+	if words := strings.Fields(string(output)); len(words) > 1 {
+		return words[1]
+	}
+	return "the programs in " + s.Bin
+}
+
+// installedPath returns the local path of target, a file of the installed unibus package.
+func (s Sources) installedPath(target string) string {
+	return filepath.Join(cmp.Or(s.root, "/"), target)
+}
+
+func readFile(name, target string, mode fs.FileMode) (nodes.File, error) {
+	data, err := os.ReadFile(name)
+	if err != nil {
+		return nodes.File{}, fmt.Errorf("read a file to deploy: %w", err)
+	}
+	return nodes.File{Name: target, Mode: mode, Data: data}, nil
+}
+
+// binaryArch returns the architecture of a program, as uname -m prints it. Without
+// this check a program for another architecture would fail only at the restart.
+func binaryArch(program []byte) (string, error) {
+	f, err := elf.NewFile(bytes.NewReader(program))
+	if err != nil {
+		return "", errors.New("is not a program for Linux")
+	}
+	switch f.Machine {
+	case elf.EM_X86_64:
+		return "x86_64", nil
+	case elf.EM_AARCH64:
+		return "aarch64", nil
+	}
+	return "", fmt.Errorf("is for an architecture that unibus does not support (%s)", f.Machine)
+}

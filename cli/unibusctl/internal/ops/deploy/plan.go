@@ -1,0 +1,207 @@
+package deploy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// nodeReport describes one node in the JSON output of `deploy plan`, `deploy stage` and `deploy rollback`.
+type nodeReport struct {
+	Node    string       `json:"node"`
+	SSH     string       `json:"ssh"`
+	Changes []fileChange `json:"changes"`
+	Restart []string     `json:"restart"` // running units that need a restart to use the new files
+	Backup  string       `json:"backup"`
+}
+
+// fileChange is one file that a command installs, restores or removes.
+type fileChange struct {
+	Path   string `json:"path"`
+	Action string `json:"what"` // create, replace, owner; restore, remove
+}
+
+// newReport returns the report on a node: the changed files and, if the node is
+// running, the units that need a restart.
+func (h *host) newReport(changes []fileChange, running bool) nodeReport {
+	n := nodeReport{Node: h.Name, SSH: h.SSH, Changes: changes, Restart: []string{}, Backup: h.backupID}
+	if running {
+		n.Restart = unitsToRestart(changes)
+	}
+	return n
+}
+
+// unitsToRestart lists the units that read one of the changed files only at their start,
+// in the order in which they must stop.
+func unitsToRestart(changes []fileChange) []string {
+	out := []string{}
+	for _, r := range []struct {
+		unit  string
+		reads []string
+	}{
+		{"unibus-membership", []string{"/usr/sbin/unibus-membership", "/etc/unibus/membership.env", "/etc/unibus/tls/client-ca.crt", "/etc/unibus/creds/membership-"}},
+		{"unibus-authcallout", []string{"/usr/sbin/unibus-authcallout", "/etc/unibus/authcallout.env", "/etc/unibus/tls/client-ca.crt", "/etc/unibus/creds/authcallout-", "/etc/unibus/creds/issuer", "/etc/unibus/creds/xkey"}},
+		{"unibus-nats", []string{"/usr/lib/unibus/nats-server", "/etc/unibus/nats/", "/etc/unibus/tls/server.", "/etc/unibus/tls/route.", "/etc/unibus/tls/cluster-ca.crt"}},
+	} {
+		reads := append(r.reads, unitFile(r.unit))
+		if slices.ContainsFunc(changes, func(c fileChange) bool {
+			return slices.ContainsFunc(reads, func(p string) bool { return strings.HasPrefix(c.Path, p) })
+		}) {
+			out = append(out, r.unit)
+		}
+	}
+	return out
+}
+
+// unitFile returns the path of a unit. It is also the prefix of the unit's drop-ins.
+func unitFile(unit string) string { return "/usr/lib/systemd/system/" + unit + ".service" }
+
+// rolloutCommand returns the `cluster rollout` subcommand that activates the staged files: "restart" if the systemd unit of a
+// running service has changed, and "upgrade" otherwise. An upgrade cannot detect changed units, because a process does not
+// reveal the unit file that started it.
+func rolloutCommand(all []nodeReport) string {
+	for _, n := range all {
+		for _, unit := range n.Restart {
+			if slices.ContainsFunc(n.Changes, func(c fileChange) bool { return strings.HasPrefix(c.Path, unitFile(unit)) }) {
+				return "restart"
+			}
+		}
+	}
+	return "upgrade"
+}
+
+func (h *host) fileChanges() []fileChange {
+	changes := []fileChange{}
+	for _, c := range h.probe.Changes {
+		changes = append(changes, fileChange{c.Target.Path, c.Action})
+	}
+	return changes
+}
+
+// nextCommand returns the mildest command that activates the files of a stage. Call it before they are installed.
+func (d *deployment) nextCommand() string {
+	var restarted []nodeReport
+	needsStart, needsOrder := false, false
+	for _, h := range d.hosts {
+		needsStart = needsStart || h.level == 0
+		if len(h.restartMarks()) > 0 {
+			restarted = append(restarted, h.newReport(h.fileChanges(), true))
+		}
+		accounts := nodeconf.DeclaredAccounts(h.present[nodeconf.AccountsConf])
+		hasAccount := func(name bus.AppAccount) bool { return !h.isDeployed() || slices.Contains(accounts, name) }
+		needsOrder = needsOrder || nodes.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
+	}
+	activate := "unibusctl cluster rollout reload"
+	switch {
+	case len(restarted) > 0:
+		activate = "unibusctl cluster rollout " + rolloutCommand(restarted)
+	case needsOrder:
+		activate = "unibusctl cluster apply, which loads a new account before its share"
+	}
+	if needsStart {
+		return bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path) + "; on nodes that are running: " + activate
+	}
+	return activate
+}
+
+func (d *deployment) printPlan(ctx context.Context, done bool, next string) error {
+	all := []nodeReport{}
+	total := 0
+	for _, h := range d.hosts {
+		changes := h.fileChanges()
+		total += len(changes)
+		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
+	}
+	if d.JSON {
+		return d.Print(map[string]any{"done": done, "nodes": all}, nil)
+	}
+	for i, h := range d.hosts {
+		if len(h.probe.Changes) == 0 {
+			d.Printf("%s: nothing differs", h.Name)
+			continue
+		}
+		if !done {
+			if err := d.printDiff(ctx, h); err != nil {
+				return err
+			}
+		}
+		for _, unit := range all[i].Restart {
+			if slices.ContainsFunc(h.restartMarks(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
+				d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
+			}
+		}
+	}
+	switch {
+	case total == 0:
+	case done:
+		d.Infof("Next: %s", next)
+	default:
+		d.Infof("Nothing was changed. Next: unibusctl deploy stage ... --yes")
+	}
+	return nil
+}
+
+// isText reports whether a diff of the file is readable and shows no secret.
+func isText(c nodes.Change) bool { return !c.Target.Secret && !bytes.ContainsRune(c.Data, 0) }
+
+// printDiff lists each file that differs. For text it also prints the output of
+// `diff -u`.
+func (d *deployment) printDiff(ctx context.Context, h *host) error {
+	var wanted []string
+	for _, c := range h.probe.Changes {
+		if c.Action == "replace" && isText(c) {
+			wanted = append(wanted, c.Name)
+		}
+	}
+	deployed, err := h.Read(ctx, wanted...)
+	if err != nil {
+		return err
+	}
+	for _, c := range h.probe.Changes {
+		note := ""
+		if c.Target.Secret {
+			note = ", secret"
+		}
+		d.Printf("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
+		old, ok := deployed[c.Name]
+		if !ok || bytes.ContainsRune(old, 0) {
+			continue
+		}
+		out, err := d.runDiff(ctx, h.Name+":"+c.Target.Path, old, c.Data)
+		if err != nil {
+			return err
+		}
+		d.PrintText(out)
+	}
+	return nil
+}
+
+// runDiff runs the diff program of this machine. If there is none, the plan lists
+// only the names of the files.
+func (d *deployment) runDiff(ctx context.Context, label string, before, after []byte) (string, error) {
+	program, err := exec.LookPath("diff")
+	if err != nil {
+		return "", nil // a plan is useful without diffs too
+	}
+	a := filepath.Join(d.workDir, "old")
+	b := filepath.Join(d.workDir, "new")
+	if err := errors.Join(os.WriteFile(a, before, 0o600), os.WriteFile(b, after, 0o600)); err != nil {
+		return "", fmt.Errorf("compare: %w", err)
+	}
+	out, err := exec.CommandContext(ctx, program, "-u", "--label", label, "--label", "new", a, b).Output()
+	var exit *exec.ExitError
+	if err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) {
+		return "", fmt.Errorf("compare with diff: %w", err)
+	}
+	return string(out), nil
+}

@@ -1,0 +1,92 @@
+package deploy
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+)
+
+const newerKeysHint = "if another operator has replaced keys: unibusctl recovery use FILE, with their new file; or else: "
+
+// trustReport lists the secrets and CAs about to be deployed that one node does not recognize.
+type trustReport struct {
+	node           string
+	unknownSecrets []string // names of the secrets that it does not know
+	untrustedCAs   []string // names of the CAs that it does not trust
+}
+
+// checkSecretsAndCAs returns an error if the cluster does not know the secrets that are about to be
+// staged, or has rotated out one of the CAs. A node that restarts with such secrets is cut off from
+// the cluster, and whoever has the key of such a CA would be trusted again.
+func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) error {
+	reports, err := nodes.MapConcurrently(d.all, func(h *host) (*trustReport, error) {
+		if h.err != nil {
+			return nil, nil // it has not answered before, and does not change
+		}
+		report, err := readTrustReport(ctx, h.Host, sources)
+		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
+			return nil, nil // this node does not change, and the others are enough
+		}
+		return report, err
+	})
+	if err != nil {
+		return err
+	}
+	reports = slices.DeleteFunc(reports, func(report *trustReport) bool { return report == nil })
+	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.unknownSecrets }); len(what) > 0 {
+		return bus.E(bus.Conflict, "%s has a different %s than %s: a node that restarts with it would be cut off", sources.Secrets,
+			strings.Join(what, ", "), strings.Join(by, ", ")).
+			WithHint(newerKeysHint+"unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
+	}
+	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.untrustedCAs }); len(what) > 0 {
+		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key",
+			sources.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
+			WithHint(newerKeysHint+"use the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
+				sources.PKI, d.inventory.Path)
+	}
+	return nil
+}
+
+// readTrustReport reads a node's secrets and certificates, and reports which secrets and CAs in sources the node does not
+// recognize. It returns nil for a node that was never deployed.
+func readTrustReport(ctx context.Context, h *nodes.Host, sources Sources) (*trustReport, error) {
+	files, err := h.Read(ctx, slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles())...)
+	if err != nil || len(files) == 0 {
+		return nil, err
+	}
+	report := &trustReport{node: h.Name}
+	if report.unknownSecrets, err = nodeconf.ParseNodeSecrets(files).Unknown(sources.Secrets); err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(files, func(name string, _ []byte) bool { return !slices.Contains(pki.CertificateFiles(), name) })
+	state, err := pki.ReadNodeCerts(h.Name, files)
+	if err != nil {
+		return report, nil // the stage repairs a damaged file
+	}
+	report.untrustedCAs, err = state.UntrustedCAs(pki.Dir(sources.PKI))
+	return report, err
+}
+
+// missingOnMajority returns the names that a majority of nodes lack, and those nodes. A minority is tolerated, because
+// a single node may have been down during a rotation.
+func missingOnMajority(reports []*trustReport, lacks func(*trustReport) []string) (what, by []string) {
+	count := map[string]int{}
+	for _, report := range reports {
+		for _, name := range lacks(report) {
+			count[name]++
+		}
+	}
+	maps.DeleteFunc(count, func(_ string, n int) bool { return 2*n <= len(reports) })
+	for _, report := range reports {
+		if slices.ContainsFunc(lacks(report), func(name string) bool { return count[name] > 0 }) {
+			by = append(by, report.node)
+		}
+	}
+	return slices.Sorted(maps.Keys(count)), by
+}

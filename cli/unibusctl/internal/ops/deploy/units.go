@@ -1,0 +1,119 @@
+package deploy
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Start starts the units on the nodes, and enables them at boot. Without --yes it is a dry run.
+func Start(ctx context.Context, c *term.Console, o Options) error {
+	d, err := newDeployment(c, o)
+	if err != nil {
+		return err
+	}
+	if !c.Yes {
+		for _, h := range d.hosts {
+			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
+		}
+		c.Infof("Nothing was changed. Next: the same with --yes")
+		return nil
+	}
+	for _, h := range d.hosts {
+		if _, err := h.Run(ctx, "start"); err != nil {
+			return err
+		}
+	}
+	isReady := len(d.hosts) == len(d.all) && d.waitUntilServing(ctx) // some nodes alone may have no quorum
+	if err := d.reportUnits(ctx); err != nil {
+		return err
+	}
+	if isReady {
+		c.Infof("All %d nodes are ready.", len(d.hosts))
+	} else {
+		c.Infof("The nodes become ready once they have connected to each other. Next: unibusctl cluster wait")
+	}
+	return nil
+}
+
+const (
+	startTimeout      = time.Minute
+	startPollInterval = time.Second
+)
+
+// waitUntilServing reports whether all services serve in time. Until the servers have met and made the streams, the services
+// complain of faults that need no repair.
+func (d *deployment) waitUntilServing(ctx context.Context) bool {
+	ctx, cancel := d.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	isWaiting := func(status string) bool { return status != "answering" && !strings.HasPrefix(status, "serving") }
+	for _, h := range d.hosts {
+		for {
+			output, err := h.Run(ctx, "statuses")
+			if err == nil && !slices.ContainsFunc(output.All("status"), isWaiting) {
+				break
+			}
+			if err != nil || stream.Pause(ctx, startPollInterval) != nil {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// Status shows each unit of each node. It returns an error unless all units run.
+func Status(ctx context.Context, c *term.Console, o Options) error {
+	d, err := newDeployment(c, o)
+	if err != nil {
+		return err
+	}
+	return d.reportUnits(ctx)
+}
+
+// unitReport is one systemd unit in the JSON output of `deploy start` and `deploy status`. An unreachable node is reported as
+// a single unit named "-", with the state "unreachable" and the error as its status.
+type unitReport struct {
+	Node string `json:"node"`
+	nodes.Unit
+}
+
+// reportUnits prints the state of each node's systemd units. An unreachable node gets a row too.
+func (d *deployment) reportUnits(ctx context.Context) error {
+	all := []unitReport{}
+	faultyNode := ""
+	for _, h := range d.hosts {
+		response, err := h.Run(ctx, "report")
+		if err != nil {
+			all = append(all, unitReport{h.Name, nodes.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
+			faultyNode = h.Name
+			continue
+		}
+		if id := response.Get("unfinished"); id != "" {
+			d.Infof("WARNING: %s: stage %s was interrupted: stage again, or roll back", h.Name, id)
+		}
+		for _, u := range response.Units() {
+			if u.State != "active" {
+				faultyNode = h.Name
+			}
+			all = append(all, unitReport{h.Name, u})
+		}
+	}
+	err := d.Print(map[string]any{"units": all}, func(t table.Writer) {
+		t.AppendHeader(table.Row{"node", "unit", "state", "restarts", "replaced since", "status"})
+		for _, u := range all {
+			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.StaleReason, u.Status})
+		}
+	})
+	if err == nil && faultyNode != "" {
+		return bus.E(bus.Unavailable, "some units of %s are not running", faultyNode).WithHint("on the node: journalctl -u 'unibus-*'")
+	}
+	return err
+}

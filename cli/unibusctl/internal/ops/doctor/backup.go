@@ -1,0 +1,79 @@
+package doctor
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/backups"
+)
+
+// checkBackups checks full and state backups. Only the nodes know what is declared, and they tell only an admin or auditor.
+func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
+	var status *bus.BackupStatus
+	if c.Backups != nil {
+		status = c.Backups(ctx)
+	}
+	if status != nil {
+		c.checkFullBackups(*status)
+	}
+	switch {
+	case status == nil || !status.HasCommand:
+		c.checkStateBackups(ctx, live)
+	case backups.HasProblem(*status, backups.StateLate):
+		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
+	default:
+		c.addCheck(term.OK, "cluster", "backup.state", "", "every change that is five minutes old is copied")
+	}
+}
+
+func (c *checker) checkFullBackups(s bus.BackupStatus) {
+	i := slices.IndexFunc(s.Problems, func(p bus.BackupProblem) bool { return p.Kind != backups.StateLate })
+	switch {
+	case i >= 0:
+		c.addCheck(term.Warning, "cluster", "backup.full", s.Problems[i].Next, "%s", s.Problems[i].What)
+	case s.MaxAgeSeconds > 0 && s.Newest != nil:
+		c.addCheck(term.OK, "cluster", "backup.full", "", "the newest is %s old", term.FormatDuration(c.Now().Sub(s.Newest.CreatedAt)))
+	}
+}
+
+// checkStateBackups checks that changes reach the off-site backup. A cluster without state backups
+// is not broken, so it only gets a recommendation, which does not affect the exit code.
+func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
+	if live.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
+		return
+	}
+	const next = "journalctl -u unibus-backup-state.service, on each node"
+	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
+	var writes rescue.Writes
+	if err == nil && cursor.Enabled() {
+		writes, err = cursor.WritesAfter(ctx, live.Conn)
+	}
+	switch oldest := cursor.OldestChange(writes, live.View.State()); {
+	case err != nil:
+		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.Command != "": // only the nodes can judge those
+	case !cursor.Enabled():
+		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
+	case oldest.IsZero():
+		c.addCheck(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
+	default:
+		severity := term.OK
+		age := max(0, c.Now().Sub(oldest))
+		if age > backups.MaxStateLag {
+			severity = term.Warning
+		}
+		c.addCheck(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))
+	}
+}
+
+func (c *checker) addRecommendation(what string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.recommendations = append(c.recommendations, what)
+}

@@ -1,0 +1,355 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/probe"
+)
+
+const (
+	// Timeout is the time limit for all checks. It allows for a first run from far away, which creates the probe users.
+	Timeout        = 40 * time.Second
+	requestTimeout = 3 * time.Second // limit for one request from nearby
+)
+
+// Check is the result of one health check. Guarantee describes what an OK status proves; any other status means that the
+// guarantee is broken or unconfirmed.
+type Check struct {
+	Status    term.Severity `json:"status"`
+	Node      string        `json:"node"` // "cluster" if the check concerns all nodes
+	Name      string        `json:"check"`
+	Detail    string        `json:"found"`
+	Guarantee string        `json:"proves"`
+	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
+	TimedOut  bool          `json:"timed_out,omitempty"`
+	IsSilent  bool          `json:"-"` // the node's NATS server or API has not answered
+}
+
+// guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
+func guaranteesByCheck() map[string]string {
+	return map[string]string{
+		"nats.tls":         "clients can connect to the server, and it belongs to this cluster",
+		"nats.version":     "clients cannot bypass the auth callout through a known bug",
+		"deny.anonymous":   "a client without a key is refused",
+		"deny.unknown":     "an unknown key is refused, and at once",
+		"deny.revoked":     "a revoked user is refused",
+		"allow.roomless":   "a user without rooms has an inbox and notices, and nothing else",
+		"allow.room":       "a member can use the room, so the auth service answers, and uses the current records",
+		"deny.beyond":      "a member can use nothing but the room",
+		"gateway":          "users can use JetStream and requests on this node, and it can store messages",
+		"room.across":      "a message reaches members on every node",
+		"websocket":        "the same rights hold over WebSocket, where only users can log in",
+		"route.tls":        "a server cannot join the cluster without a certificate of the cluster CA",
+		"cert.client":      "clients will trust the server tomorrow too",
+		"cert.api":         "clients and load balancers will trust the API tomorrow too",
+		"cert.route":       "the nodes will trust each other tomorrow too",
+		"membership":       "the node may serve the API",
+		"clock":            "signatures, leases and expiries mean the same everywhere",
+		"monitor.loopback": "other machines cannot read the monitor and the admin listeners",
+		"listeners":        "every client has to pass the auth callout",
+		"durability":       "acknowledged writes survive a power failure",
+		"config":           "the server runs the configuration on its disk",
+		"callout":          "the node's auth service decides, and its records are current",
+		"callouts":         "a change of access is applied everywhere before it is reported done",
+		"store":            "there is a quorum, and a service can prove that its records are current",
+		"bucket":           "the state survives the loss of a node",
+		"connections":      "the clients of one user do not close each other's connections",
+		"forwards":         "messages reach the programs outside that wait for them",
+		"backup.full":      "a recent backup has all messages",
+		"backup.state":     "a lost site undoes at most five minutes of access changes",
+		"grants":           "nobody has access for longer than whoever granted it could give",
+		"write":            "a revoke can be stored",
+		"records":          "every record can be read",
+		"probe":            "the checks with doctor's own users can run",
+	}
+}
+
+// Options holds the addresses and credentials that the checks use.
+type Options struct {
+	Reach     nodes.Reach      // needs the ops seed; with the sys seed doctor can also ask remote servers about themselves
+	Inventory *nodes.Inventory // nil: examine only the nodes of Reach's URLs
+	Node, Etc string           // compare the configuration in Etc with the one that the server of Node runs; set both or neither
+	Server    string           // nats-server binary for that comparison; empty: found beside this program or on PATH
+	Live      OpenLiveFunc
+	Now       func() time.Time
+
+	Access nodes.Access // for route ports that this machine does not reach
+	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
+	MaySkipRoutes bool
+
+	Backups func(context.Context) *bus.BackupStatus // it and its result may be nil
+}
+
+// OpenLiveFunc opens the control-plane state directly over NATS, authenticating with the operator's key in reach.OpsSeed.
+type OpenLiveFunc func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
+
+// Report is the result of all checks.
+type Report struct {
+	Checks  []Check  // sorted by node and name
+	Nodes   int      // number of examined nodes
+	Skipped []string // checks that were skipped, each with the option that it needs
+
+	Recommended []string // what a healthy cluster should also have; it does not affect Worst
+}
+
+// Worst returns the worst severity of all checks.
+func (r Report) Worst() term.Severity {
+	worst := term.OK
+	for _, c := range r.Checks {
+		worst = worst.Worse(c.Status)
+	}
+	return worst
+}
+
+// Failed lists the checks that are not OK, as "node check".
+func (r Report) Failed() (bad []string) {
+	for _, c := range r.Checks {
+		if c.Status != term.OK {
+			bad = append(bad, c.Node+" "+c.Name)
+		}
+	}
+	return bad
+}
+
+// Run checks every node and the cluster. Checks that are still pending when ctx ends are unknown.
+func Run(ctx context.Context, o Options) Report {
+	c := &checker{Options: o, skipped: map[string]bool{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
+	c.listNodes()
+	c.runChecks(ctx)
+	slices.SortStableFunc(c.checks, func(x, y Check) int {
+		return cmp.Or(cmp.Compare(x.Node, y.Node), cmp.Compare(x.Name, y.Name))
+	})
+	skipped := slices.AppendSeq([]string{}, maps.Keys(c.skipped))
+	slices.Sort(skipped)
+	return Report{Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, Recommended: append([]string{}, c.recommendations...)}
+}
+
+// checker holds the state of one run of all checks. Its methods are safe for concurrent use.
+type checker struct {
+	Options
+	isOutOfTime func() bool
+	roundTrip   atomic.Int64 // to the nearest server, in nanoseconds; 0 until one has answered
+
+	nodes   []*targetNode
+	mu      sync.Mutex
+	checks  []Check
+	skipped map[string]bool
+
+	recommendations []string
+}
+
+// targetNode is a node, with its known addresses.
+type targetNode struct {
+	name, natsURL, apiURL string
+	inventoryEntry        *nodes.Node // its entry in the inventory; nil without an inventory
+	info                  sys.Info    // zero until the server has answered
+	offersWebSocket       chan bool   // gets one value, from checkAPI
+}
+
+func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
+	if s == term.OK {
+		next = ""
+	}
+	c.add(Check{Status: s, Node: node, Name: check, Detail: fmt.Sprintf(format, args...), Hint: next})
+}
+
+func (c *checker) add(check Check) {
+	kind, _, _ := strings.Cut(check.Name, " ") // "bucket KV_UNIBUS_users"
+	check.Guarantee = guaranteesByCheck()[kind]
+	check.Detail = term.OneLine(check.Detail)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checks = append(c.checks, check)
+}
+
+// addPassOrFail records a check as OK, with the detail ok, if why is empty. Otherwise it records it as Critical, with the
+// detail why and the hint next.
+func (c *checker) addPassOrFail(node, check, next, ok, why string) {
+	if why != "" {
+		c.addCheck(term.Critical, node, check, next, "%s", why)
+		return
+	}
+	c.addCheck(term.OK, node, check, "", "%s", ok)
+}
+
+// addSkipped records a check that cannot run because an option is missing.
+func (c *checker) addSkipped(what string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.skipped[what] = true
+}
+
+// listNodes collects the nodes to check from the inventory, or else from the configured URLs.
+func (c *checker) listNodes() {
+	if c.Inventory != nil {
+		for _, entry := range c.Inventory.Nodes {
+			c.nodes = append(c.nodes, &targetNode{name: entry.Name, natsURL: entry.NATSURL(), apiURL: entry.APIURL(), inventoryEntry: &entry})
+		}
+		return
+	}
+	c.addSkipped("route ports, admin listeners and monitors: give --inventory")
+	for i, u := range c.Reach.NATS {
+		n := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
+		if i < len(c.Reach.API) {
+			n.apiURL = c.Reach.API[i]
+		}
+		c.nodes = append(c.nodes, n)
+	}
+}
+
+// runChecks runs all checks, each as soon as it has what it needs: the names of the servers, the control-plane state, or the
+// probe users (test users owned by doctor).
+func (c *checker) runChecks(ctx context.Context) {
+	var work sync.WaitGroup
+	defer work.Wait()
+	identified := make(chan struct{})
+	work.Go(func() {
+		c.forEachNode(func(n *targetNode) {
+			c.checkServer(ctx, n)
+			n.offersWebSocket = make(chan bool, 1)
+		})
+		close(identified)
+		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
+	})
+	work.Go(func() { c.checkStreams(ctx) })
+	probes, err := deriveProbes(c.Reach.OpsSeed)
+	if err != nil {
+		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
+		return
+	}
+	live, err := c.Live(ctx, c.Reach)
+	if err != nil {
+		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", fmt.Errorf("the state cannot be proven current: %w", err))
+		return
+	}
+	defer live.Close()
+	c.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	c.checkRecords(live)
+	<-identified
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	reading.Go(func() { c.checkConnectionLimits(ctx, live) })
+	reading.Go(func() { c.checkForwarders(ctx, live) })
+	reading.Go(func() { c.checkGrants(ctx, live) })
+	reading.Go(func() { c.checkBackups(ctx, live) })
+	reading.Go(func() { c.checkGateways(ctx, live) })
+	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
+		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("the probe users cannot be prepared: %w", err))
+		return
+	}
+	c.checkCalloutLeases(live.View.Holders())
+	work.Go(func() { c.runProbes(ctx, probes) })
+}
+
+func (c *checker) forEachNode(do func(n *targetNode)) {
+	var work sync.WaitGroup
+	for _, n := range c.nodes {
+		work.Go(func() { do(n) })
+	}
+	work.Wait()
+}
+
+// checkStreams checks the health of every stream, and writes to each, because a stream
+// can look healthy and still refuse writes.
+func (c *checker) checkStreams(ctx context.Context) {
+	dialing, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
+	defer cancel()
+	nc, err := c.Reach.DialOps(dialing)
+	if err != nil {
+		if !nodes.IsTimeout(err) {
+			err = fmt.Errorf("no server accepts the ops seed: %w", err)
+		}
+		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", err)
+		return
+	}
+	defer nc.Close()
+	ctx, cancel = context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
+	defer cancel()
+	type write struct {
+		took time.Duration
+		err  error
+	}
+	var writes []write
+	var work sync.WaitGroup
+	work.Go(func() {
+		writes, _ = nodes.MapConcurrently(stream.Names(), func(name string) (write, error) {
+			began := c.Now()
+			err := stream.Probe(ctx, nc, name)
+			return write{c.Now().Sub(began), err}, nil
+		})
+	})
+	reports := stream.SettledHealthOfAll(ctx, nc)
+	work.Wait()
+	for i, h := range reports {
+		c.checkStreamHealth(h)
+		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
+		err := writes[i].err
+		if err != nil {
+			err = fmt.Errorf("takes no write: %w", err)
+		}
+		// The duration reveals a leader that is slow but reports no fault.
+		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
+		c.addResult("cluster", "write "+h.Stream, next, ok, err)
+	}
+}
+
+func (c *checker) checkStreamHealth(h stream.Health) {
+	check := "bucket " + h.Stream
+	next := bus.Command("nats --context unibus-ops stream info %s", h.Stream)
+	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.CurrentReplicas(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
+	switch {
+	case h.Err != nil:
+		if e := new(bus.Error); h.Absent && errors.As(h.Err, &e) {
+			next = e.Hint
+		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
+			next = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
+		}
+		c.addError(term.Critical, "cluster", check, next, h.Err)
+	case h.Leader == "":
+		c.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
+	case h.FollowersCurrent < stream.Replicas-1:
+		c.addCheck(term.Warning, "cluster", check, next, "%s", summary)
+	case h.UsedFraction() >= stream.UsageWarningThreshold:
+		// Suggest a quarter more, but so little that even the smallest account keeps space for a revoke.
+		const maxGrowthMiB = 96
+		limitMiB := h.LimitBytes >> 20
+		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
+		c.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
+	default:
+		c.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
+	}
+}
+
+// probeOptions is like natsOptions, for a login that must be refused. The auth service then records no refusal.
+func (c *checker) probeOptions(more ...nats.Option) []nats.Option {
+	return append(c.natsOptions(more...), nats.Name(probe.NameWithSeed(clientName, c.Reach.OpsSeed, c.Now())))
+}
+
+const clientName = "unibus doctor"
+
+// natsOptions returns the options of every connection: one attempt, to one
+// server.
+func (c *checker) natsOptions(more ...nats.Option) []nats.Option {
+	trust, _ := sys.TLSConfig(c.Reach.CA) // the caller has read this file before
+	return append([]nats.Option{
+		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(c.stepTimeout(requestTimeout)), nats.Name(clientName),
+		nats.IgnoreDiscoveredServers(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
+	}, more...)
+}

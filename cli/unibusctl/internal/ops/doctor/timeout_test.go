@@ -1,0 +1,37 @@
+package doctor
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// The end of the time limit is reported as that, and hides no wrong response.
+func TestTimeLimitIsNoDiagnosis(t *testing.T) {
+	for name, tc := range map[string]struct {
+		err         error
+		isOutOfTime bool
+		want        term.Severity
+		words       string
+		timedOut    bool
+	}{
+		"the run ends":       {deliveryError(1, 3, context.DeadlineExceeded), true, term.Unknown, "has run out", true},
+		"a late violation":   {violationError("ADMITTED"), true, term.Critical, "ADMITTED", false},
+		"only its own":       {deliveryError(1, 3, context.DeadlineExceeded), false, term.Critical, "a route is missing or congested", true},
+		"not even its own":   {deliveryError(0, 3, context.DeadlineExceeded), false, term.Critical, "nodes: context deadline", true},
+		"a lost connection":  {io.EOF, false, term.Critical, "EOF", false},
+		"a refused route":    {unlessRefused(io.EOF), false, term.OK, "fine", false},
+		"an undecided route": {unlessRefused(context.Canceled), true, term.Unknown, "has run out", true},
+	} {
+		c := &checker{isOutOfTime: func() bool { return tc.isOutOfTime }}
+		c.addResult("n1", "room.across", "unibusctl status", "fine", tc.err)
+		got := c.checks[0]
+		namesFlag := strings.Contains(got.Hint, "--timeout")
+		if got.Status != tc.want || !strings.Contains(got.Detail, tc.words) || got.TimedOut != tc.timedOut || namesFlag != tc.timedOut {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

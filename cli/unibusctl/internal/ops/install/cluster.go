@@ -1,0 +1,210 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	startTimeout      = 3 * time.Minute
+	startPollInterval = 500 * time.Millisecond
+)
+
+// Cluster is one installation. Call Inspect first, and then Check, MakeKeys, Install and Start. Only the last two need the
+// inventory on the disk.
+type Cluster struct {
+	*term.Console
+	Inventory *nodes.Inventory
+	Options   deploy.Options
+	Sources   deploy.Sources
+	Rand      io.Reader
+
+	Machines []*nodes.Machine // set by Inspect
+}
+
+// Inspect describes the machines. It returns an error unless each is empty, or has been installed with these secrets.
+func (c *Cluster) Inspect(ctx context.Context) error {
+	hosts, err := c.Inventory.Hosts(nodes.Access{SSHConfig: c.Options.SSHConfig})
+	if err != nil {
+		return err
+	}
+	if c.Machines, err = inspect(ctx, c.Console, hosts); err != nil {
+		return err
+	}
+	owners, err := nodes.MapConcurrently(c.Machines, func(m *nodes.Machine) (owner, error) { return c.ownerOf(ctx, m) })
+	if err != nil {
+		return err
+	}
+	return checkOwners(c.Machines, owners)
+}
+
+// owner says whose secrets a machine has.
+type owner int
+
+const (
+	anotherCluster owner = iota
+	nobody
+	thisCluster
+)
+
+func (c *Cluster) ownerOf(ctx context.Context, m *nodes.Machine) (owner, error) {
+	if m.Name != "" && m.Name != m.Host.Name {
+		return anotherCluster, nil
+	}
+	files, err := m.Host.Read(ctx, nodeconf.NodeSecretFiles()...)
+	if err != nil {
+		return anotherCluster, err
+	}
+	secrets := nodeconf.ParseNodeSecrets(files)
+	if len(secrets) == 0 {
+		return nobody, nil
+	}
+	if unknown, err := secrets.Unknown(c.Sources.Secrets); err != nil || len(unknown) > 0 {
+		return anotherCluster, err
+	}
+	return thisCluster, nil
+}
+
+// checkOwners decides whether an installation may go on with these machines.
+func checkOwners(machines []*nodes.Machine, owners []owner) error {
+	for i, m := range machines {
+		hasUnknownData := owners[i] == nobody && (m.HasStore || m.Name != "")
+		if owners[i] == anotherCluster || hasUnknownData {
+			return occupiedError(m)
+		}
+	}
+	// No node starts before all are installed, so this is not an interrupted installation.
+	if i := slices.Index(owners, nobody); i >= 0 && slices.ContainsFunc(machines, hasStore) {
+		h := machines[i].Host
+		return bus.E(bus.Conflict, "this cluster is installed already, but %s is an empty machine", h.Name).
+			WithHint("for a lost node: unibusctl cluster replace %s %s; for an added one: unibusctl cluster apply", h.Name, h.SSH)
+	}
+	return nil
+}
+
+func occupiedError(m *nodes.Machine) error {
+	if m.Name == "" {
+		return bus.E(bus.Conflict, "%s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
+			WithHint("name an empty machine, or move these directories away")
+	}
+	return bus.E(bus.Conflict, "%s is node %s of a cluster already, and is not overwritten", m.Host.SSH, m.Name).
+		WithHint("name an empty machine; to manage that cluster, use its directory or its recovery file")
+}
+
+func hasStore(m *nodes.Machine) bool { return m.HasStore }
+
+// HasStarted reports whether any node had run before Inspect.
+func (c *Cluster) HasStarted() bool { return slices.ContainsFunc(c.Machines, hasStore) }
+
+// Check prints warnings about the machines and their network, and returns an error if the cluster would not work on them.
+func (c *Cluster) Check(ctx context.Context) error {
+	if c.HasStarted() {
+		return nil
+	}
+	var findings term.Findings
+	for _, m := range c.Machines {
+		findings = append(findings, m.Check(c.Inventory)...)
+	}
+	for _, port := range []struct {
+		address  func(nodes.Node) string
+		severity term.Severity
+	}{
+		{c.Inventory.RouteAddress, term.Critical},
+		{nodes.Node.APIAddress, term.Warning}, // a healthy cluster does without
+	} {
+		blocked, err := blockedLinks(ctx, c.Machines, func(i int) string { return port.address(c.Inventory.Nodes[i]) })
+		if err != nil {
+			return err
+		}
+		for _, l := range blocked {
+			findings = append(findings, term.Finding{
+				Severity: port.severity, File: l.from, Problem: "it does not reach " + l.to,
+				Fix: "check that address, and open the port to the other nodes",
+			})
+		}
+	}
+	return nodes.ReportMachines(c.Console, append(findings, c.checkPublicPorts(ctx)...))
+}
+
+// checkPublicPorts finds the ports for clients that this machine does not reach. Nothing listens yet, so a refusal is good.
+func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
+	findings, _ := nodes.MapConcurrently(c.Inventory.Nodes, func(n nodes.Node) (blocked term.Findings, _ error) {
+		for _, address := range []string{n.NATSAddress(), n.APIAddress()} {
+			switch conn, err := (nodes.Port{Address: address}).Dial(ctx); {
+			case err == nil:
+				_ = conn.Close()
+			case !errors.Is(err, syscall.ECONNREFUSED):
+				blocked = append(blocked, term.Finding{
+					Severity: term.Critical, File: n.Name, Problem: "your machine does not reach " + address,
+					Fix: "open that port to your machine and your users",
+				})
+			}
+		}
+		return blocked, nil
+	})
+	return slices.Concat(findings...)
+}
+
+// Install copies programs and configuration to the machines, unless a node has started.
+func (c *Cluster) Install(ctx context.Context) error {
+	var hosts []*nodes.Host
+	for _, m := range c.Machines {
+		hosts = append(hosts, m.Host)
+	}
+	ctx, unlock, err := nodes.Lock(ctx, c.Console, hosts)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := c.Inspect(ctx); err != nil || c.HasStarted() { // another run may have come first
+		return err
+	}
+	return deploy.Stage(ctx, Silent(c.Console), c.Options, c.Sources)
+}
+
+// Silent returns a console for a command that runs as a step of a confirmed plan: its results and its advice do not apply.
+func Silent(c *term.Console) *term.Console {
+	silent := *c
+	silent.Out = term.NewScreen(io.Discard)
+	silent.Quiet = !c.Verbose
+	silent.Yes = true
+	return &silent
+}
+
+// Start starts the nodes that have never run, and waits until all are ready.
+func (c *Cluster) Start(ctx context.Context) error {
+	fresh := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
+	_, err := nodes.MapConcurrently(fresh, func(m *nodes.Machine) (nodes.ScriptOutput, error) { return m.Host.Run(ctx, "start") })
+	if err != nil {
+		return err
+	}
+	wait, cancel := c.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	for {
+		err := c.Reach().AllReady(ctx)
+		if err == nil {
+			return nil
+		}
+		if stream.Pause(wait, startPollInterval) != nil {
+			return bus.E(bus.Unavailable, "the nodes have not become ready: %w", err).
+				WithHint("check the firewalls, and: unibusctl deploy status --inventory %s", c.Inventory.Path)
+		}
+	}
+}
+
+// Reach returns the addresses and the CA of the cluster.
+func (c *Cluster) Reach() nodes.Reach {
+	return nodes.Reach{CA: pki.Dir(c.Sources.PKI).CACert(pki.ClientCA), Timeout: c.Timeout}.ForInventory(c.Inventory)
+}

@@ -1,0 +1,162 @@
+package install
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// UnfinishedPrefix begins the names of what an installation keeps in the cluster directory until it is done.
+const UnfinishedPrefix = ".unfinished-"
+
+const inventoryFormat = `# The inventory of this cluster. It holds no secret: keep it in Git.
+# After a change, run: unibusctl cluster apply
+
+UNIBUS_CLUSTER=%s
+
+# Clients use a node's public address. The nodes connect to each other at the
+# addresses that ROUTE_NETWORK names: private or public.
+ROUTE_NETWORK=%s
+%s
+# The last three ports listen on 127.0.0.1 only.
+NATS_PORT=%d
+ROUTE_PORT=%d
+API_PORT=%d
+MONITOR_PORT=%d
+MEMBERSHIP_ADMIN_PORT=%d
+AUTHCALLOUT_ADMIN_PORT=%d
+
+# What each node may store for rooms, their files and unibus's own data: 16 or more.
+STORAGE_GB=16
+`
+
+// Inventory returns the text of the inventory of a cluster with this name.
+func (n Network) Inventory(name string) []byte {
+	var rows strings.Builder
+	for i, node := range n.Nodes {
+		fmt.Fprintf(&rows, "NODE_%d=\"%s\"\n", i+1, node.Row())
+	}
+	p := n.Nodes[0].Ports
+	return fmt.Appendf(nil, inventoryFormat, name, n.RouteNetwork, rows.String(),
+		p.NATS, p.Route, p.API, p.Monitor, p.MembershipAdmin, p.AuthcalloutAdmin)
+}
+
+var gitPatternEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, ` `, `\ `)
+
+// IgnoreKeys creates dir if necessary, and completes its .gitignore with the usual names of secrets, and those of the paths that
+// are inside dir.
+func IgnoreKeys(dir string, paths ...string) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	var patterns []string
+	for _, path := range paths {
+		if path, err = filepath.Abs(path); err != nil {
+			return err
+		}
+		if inside, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(inside) && inside != "." {
+			patterns = append(patterns, "/"+gitPatternEscaper.Replace(filepath.ToSlash(inside)))
+		}
+	}
+	patterns = append(patterns, "*.nk", "*.key", "*.pass", "*.age", "*.token", "*.credential", "*.before-fetch*", UnfinishedPrefix+"*")
+	file := filepath.Join(dir, ".gitignore")
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("keep the keys out of Git: %w", err)
+	}
+	lines := strings.Split(strings.ReplaceAll(string(text), "\r\n", "\n"), "\n")
+	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return slices.Contains(lines, pattern) })
+	if len(patterns) == 0 {
+		return nil
+	}
+	if len(text) > 0 {
+		text = append(text, '\n')
+	}
+	text = fmt.Appendf(text, "# The keys of unibus stay out of Git.\n%s\n", strings.Join(patterns, "\n"))
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return fmt.Errorf("make the cluster directory: %w", err)
+	}
+	return term.WriteFile(file, text, 0o644, true)
+}
+
+// MakeKeys makes the secrets, the CAs and the nodes' certificates, as far as they are missing.
+func (c *Cluster) MakeKeys() error {
+	if err := c.makeSecrets(); err != nil {
+		return err
+	}
+	issuer := pki.Issuer{Now: c.Now(), Rand: c.Rand}
+	issue := func(dir string) error {
+		_, _, err := pki.Dir(dir).Issue(issuer, c.Inventory.Path, c.Inventory.Nodes, false)
+		return err
+	}
+	err := fillOnce(c.Sources.PKI, func(dir string) error {
+		if err := pki.Dir(dir).Init(issuer, nil, false); err != nil {
+			return err
+		}
+		return issue(dir)
+	})
+	if err != nil {
+		return err
+	}
+	return issue(c.Sources.PKI)
+}
+
+func (c *Cluster) makeSecrets() error {
+	err := fillOnce(c.Sources.Secrets, func(dir string) error {
+		_, err := nodeconf.Init(dir, c.Rand, false)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return nodeconf.Check(c.Sources.Secrets)
+}
+
+// HasFiles reports whether dir exists, and is not known to be empty.
+func HasFiles(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	return len(entries) > 0 || (err != nil && term.Exists(dir))
+}
+
+// fillOnce has fill write a directory, unless that has files. A new directory appears whole or not at all, because half a set
+// of keys could not be told from a damaged one.
+func fillOnce(dir string, fill func(dir string) error) error {
+	dir = filepath.Clean(dir)
+	switch {
+	case HasFiles(dir):
+		return nil
+	case term.Exists(dir): // it may be an encrypted volume, outside of which no key must be written
+		return fill(dir)
+	}
+	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
+		return fmt.Errorf("make %s: %w", dir, err)
+	}
+	prefix := UnfinishedPrefix + filepath.Base(dir) + "~"
+	pending, err := os.MkdirTemp(filepath.Dir(dir), prefix)
+	if err != nil {
+		return fmt.Errorf("make %s: %w", dir, err)
+	}
+	defer os.RemoveAll(pending) //nolint:errcheck // nothing uses these keys
+	if err := fill(pending); err != nil {
+		return err
+	}
+	if err := os.Rename(pending, dir); err != nil {
+		return fmt.Errorf("make %s: %w", dir, err)
+	}
+	siblings, _ := os.ReadDir(filepath.Dir(dir))
+	for _, entry := range siblings {
+		if strings.HasPrefix(entry.Name(), prefix) { // of a killed run
+			_ = os.RemoveAll(filepath.Join(filepath.Dir(dir), entry.Name()))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,575 @@
+package lint
+
+import (
+	"fmt"
+	"net"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// requiredSetting describes a nats-server setting whose value unibus restricts more than nats-server itself does.
+type requiredSetting struct {
+	path    string // dotted path of the setting; a bar separates aliases
+	isValid func(v *confValue) bool
+	problem string // the error text that follows the setting's name
+	fix     string
+}
+
+func requiredSettings() []requiredSetting {
+	over := func(seconds float64) func(v *confValue) bool {
+		return func(v *confValue) bool { n, ok := v.number(); return ok && n > seconds }
+	}
+	const refusal = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
+	return []requiredSetting{
+		{"server_name", isSet, "is missing: a server of a JetStream cluster does not start without it", "server_name: <the node's name in nodes.env>"},
+		{"system_account|system", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
+		{"tls.timeout", over(4), refusal, "tls { timeout: 10 }"},
+		{"authorization.timeout", over(20), refusal, "authorization { timeout: 25 }"},
+		{"cluster.tls.timeout", over(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
+		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
+		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
+		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and a kick can overtake its notice", "cluster { pool_size: -1 }"},
+		{"client_advertise", isSet, "is missing: clients are told every address of this machine, those of container bridges too, and none that its certificate names", `client_advertise: "<public address of the node in nodes.env>:4250"`},
+		{"jetstream.sync_interval|sync", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
+		{"jetstream.strict", (*confValue).isTrue, "is not true: malformed JetStream requests are guessed at, not refused", "jetstream { strict: true }"},
+		{"jetstream.store_dir|store|storedir", isSet, "is empty: nats-server would store in a temporary directory", "jetstream { store_dir: /var/lib/unibus/jetstream }"},
+	}
+}
+
+func isSet(v *confValue) bool { return v.string() != "" }
+
+func equalTo(want string) func(v *confValue) bool {
+	return func(v *confValue) bool { return v.string() == want }
+}
+
+// forbiddenSetting is a setting that must be missing or off.
+type forbiddenSetting struct {
+	path   string
+	reason string
+}
+
+func forbiddenSettings() []forbiddenSetting {
+	const unguarded = "opens a listener whose connections this bus does not expect"
+	return []forbiddenSetting{
+		{"leafnodes|leaf", unguarded},
+		{"gateway", unguarded},
+		{"websocket|ws", unguarded},
+		{"mqtt", unguarded},
+		{"prof_port", "opens a profiler without a password on every address"},
+		{"no_auth_user", "lets clients in without a key"},
+		{"allow_non_tls", "lets clients in without TLS"},
+		{"default_sentinel", "lets clients in without a key of their own"},
+		{"operator|operators|roots|root|root_operators|root_operator", "turns the static accounts and the auth callout off"},
+		{"resolver|account_resolver|accounts_resolver", "turns the static accounts and the auth callout off"},
+		{"trusted|trusted_keys", "turns the static accounts and the auth callout off"},
+		{"no_system_account|no_system|no_sys_acc", "connections could neither be watched nor closed"},
+		{"authorization.users", "lets clients in past the auth callout"},
+		{"authorization.user|username", "lets clients in past the auth callout"},
+		{"authorization.token", "lets clients in past the auth callout"},
+		{"tls.handshake_first|first|immediate", "a default client cannot connect"},
+		{"tls.insecure", "certificates are not checked"},
+		{"tls.allow_insecure_cipher_suites", "allows ciphers that are broken"},
+		{"tls.verify_and_map", "lets clients in by certificate, without their key"},
+		{"cluster.no_advertise", "a client that was given one node has nowhere to go when that node is away"},
+		{"cluster.tls.handshake_first|first|immediate", "the other nodes cannot connect"},
+		{"cluster.tls.insecure", "any machine could become a node"},
+		{"cluster.tls.allow_insecure_cipher_suites", "allows ciphers that are broken"},
+		{"jetstream.disabled|disable", "this node would hold no data"},
+	}
+}
+
+// checkSettings checks the settings that do not depend on other settings.
+func (l *linter) checkSettings() {
+	for _, required := range requiredSettings() {
+		v := l.setting(required.path)
+		if required.isValid(v) {
+			continue
+		}
+		setting := canonicalPath(required.path)
+		if isSet(v) {
+			setting += ": " + v.text
+		}
+		l.addCritical(l.settingPos(required.path), setting+" "+required.problem, required.fix)
+	}
+	l.checkForbidden()
+	for _, path := range []string{"tls.min_version", "cluster.tls.min_version"} {
+		if v := l.setting(path); v != nil && v.text != "1.2" && v.text != "1.3" {
+			l.addCritical(v.pos, path+" is below TLS 1.2", `min_version: "1.2"`)
+		}
+	}
+	if v := l.setting("trace"); v.isTrue() {
+		l.addFinding(term.Warning, v.pos, "trace writes what users say into the log", "remove it when you are done")
+	}
+}
+
+// CheckForbidden is like CheckFeatures, for the settings that no node may have.
+func CheckForbidden(dir string) term.Findings {
+	l := &linter{dir: filepath.Clean(dir)}
+	if !l.loadConfig() {
+		return nil
+	}
+	l.checkForbidden()
+	l.checkSharing()
+	return l.findings
+}
+
+func (l *linter) checkForbidden() {
+	for _, forbidden := range forbiddenSettings() {
+		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
+			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
+		}
+	}
+}
+
+func isOff(v *confValue) bool {
+	if n, isNumber := v.number(); isNumber {
+		return n == 0
+	}
+	return v.kind == confBool && !v.isTrue()
+}
+
+var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
+
+// canonicalPath reduces each list of aliases in a setting's path to the first, most common one: "cluster.listen|port" becomes
+// "cluster.listen".
+func canonicalPath(path string) string { return aliasSuffixPattern.ReplaceAllString(path, "") }
+
+// checkAccounts checks the auth callout, and the rights of the users in the
+// configuration.
+func (l *linter) checkAccounts() {
+	static := l.staticUsers()
+	if l.checkAuthCallout() {
+		l.checkAuthUsers(static)
+	}
+	for _, u := range static {
+		l.checkStaticUser(u)
+	}
+	l.checkAppAccounts()
+	l.checkStorageLimits()
+	l.checkMappings()
+	l.checkSharing()
+}
+
+const calloutPath = "authorization.auth_callout|auth_hook"
+
+const hintRenderAgain = "render again: unibusctl config render"
+
+// checkAuthCallout checks the auth_callout block. It returns false if there is none.
+func (l *linter) checkAuthCallout() bool {
+	callout := l.setting(calloutPath)
+	if callout == nil {
+		l.addCritical(l.settingPos(calloutPath), "there is no auth_callout: no user of the bus could connect",
+			"remove the block that replaces it, or "+hintRenderAgain)
+		return false
+	}
+	for _, k := range []struct {
+		name  string
+		valid func(string) bool
+		want  string
+	}{
+		{"issuer", nkeys.IsValidPublicAccountKey, "an account's public key (A...)"},
+		{"xkey", nkeys.IsValidPublicCurveKey, "a public curve key (X...); without it requests cross the routes readable"},
+	} {
+		if at := l.settingPos(calloutPath + "." + k.name); !k.valid(callout.lookup(k.name).string()) && !l.hasCriticalAt(at) {
+			l.addCritical(at, fmt.Sprintf("auth_callout.%s is not %s", k.name, k.want),
+				fmt.Sprintf("the public key of creds/%s.nk; %s", k.name, hintRenderAgain))
+		}
+	}
+	if v := callout.lookup("account|acc"); v.string() != "AUTH" {
+		l.addCritical(l.settingPos(calloutPath+".account|acc"),
+			"auth_callout.account is not AUTH: others could read its requests", "account: AUTH")
+	}
+	allowed := callout.lookup("allowed_accounts").strings()
+	slices.Sort(allowed)
+	if !slices.Equal(allowed, []string{"AUTH", "BUS", "WAIT"}) {
+		l.addCritical(l.settingPos(calloutPath+".allowed_accounts"),
+			"auth_callout.allowed_accounts is not [BUS, WAIT, AUTH]: the break-glass keys of SYS and CTRL would depend on the callout, or users on nothing",
+			"allowed_accounts: [BUS, WAIT, AUTH]")
+	}
+	return true
+}
+
+// staticUser is a user defined in the nats-server configuration file rather than authorized by the auth callout.
+type staticUser struct {
+	account     string
+	nkey        string
+	name        string // name of its seed on this node; empty if the node has no such seed
+	pos         confPos
+	permissions *confValue
+}
+
+func (l *linter) staticUsers() []staticUser {
+	names := l.seedNames()
+	var out []staticUser
+	for _, account := range l.accountFields() {
+		for _, u := range usersIn(account.value) {
+			rights := u.lookup("permissions|permission|authorization")
+			if rights == nil {
+				rights = account.value.lookup("default_permissions|default_permission")
+			}
+			key := u.lookup("nkey").string()
+			out = append(out, staticUser{account: account.key, nkey: key, name: names[key], pos: u.pos, permissions: rights})
+		}
+	}
+	return out
+}
+
+func usersIn(account *confValue) (users []*confValue) {
+	for _, list := range account.every("users") {
+		users = append(users, list.list()...)
+	}
+	return users
+}
+
+func (l *linter) accountFields() []confField { return accountsIn(l.conf.root) }
+
+func accountsIn(root *confValue) (accounts []confField) {
+	for _, block := range root.every("accounts") {
+		accounts = append(accounts, block.fields...)
+	}
+	return accounts
+}
+
+// checkAuthUsers compares the auth_users of auth_callout with the users of the accounts. A service that is missing from
+// auth_users is sent to the auth callout, which denies it.
+func (l *linter) checkAuthUsers(static []staticUser) {
+	const path = calloutPath + ".auth_users|users"
+	list := l.setting(path).list()
+	at := l.settingPos(path)
+	users := 0
+	for _, k := range nodeconf.Keys() {
+		isExcused := k.Name == nodeconf.GatewayKey && l.predatesGateway()
+		if k.Prefix == nkeys.PrefixByteUser && !isExcused {
+			users++
+		}
+	}
+	if len(list) < users {
+		l.addCritical(at, fmt.Sprintf("auth_callout.auth_users lists %d keys, and there are %d services and break-glass keys", len(list), users), hintRenderAgain)
+	}
+	seen := map[string]bool{}
+	for _, v := range list {
+		seen[v.text] = true
+		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
+		case !nkeys.IsValidPublicUserKey(v.text):
+			l.addCritical(v.pos, fmt.Sprintf("auth_users lists %s, which is no user's public key (U...)",
+				term.Quote(v.text)), hintRenderAgain)
+		case !slices.ContainsFunc(static, isStatic):
+			l.addCritical(v.pos, "auth_users lists "+v.text+", which is in no account: nobody can connect with it",
+				"remove it, or add the user to its account")
+		}
+	}
+	for _, u := range static {
+		if nkeys.IsValidPublicUserKey(u.nkey) && !seen[u.nkey] {
+			l.addCritical(u.pos, fmt.Sprintf("%s is in no auth_users: the auth callout would be asked for it, and refuse",
+				u), "add its nkey to auth_callout.auth_users")
+		}
+	}
+}
+
+func (u staticUser) String() string {
+	if u.name != "" {
+		return fmt.Sprintf("the user %s in %s", u.name, u.account)
+	}
+	return fmt.Sprintf("the user %s in %s", term.Quote(u.nkey), u.account)
+}
+
+func (l *linter) checkStaticUser(u staticUser) {
+	switch {
+	case !nkeys.IsValidPublicUserKey(u.nkey):
+		l.addCritical(u.pos, fmt.Sprintf("a user in %s has no valid nkey (U...): passwords and tokens can be replayed",
+			u.account), `{ nkey: "U..." }`)
+	case u.account == "AUTH" && u.name != "" && u.name != "authcallout-auth":
+		l.addCritical(u.pos, u.String()+" shares the callout's account, and could read its requests", "move it out of AUTH")
+	case u.isBreakGlass():
+	case !isRestrictive(u.permissions.lookup("publish|pub|import")):
+		l.addCritical(u.pos, u.String()+" may publish anything: an empty list, or none, allows all",
+			"list its subjects in permissions.publish; "+hintRenderAgain)
+	case !isRestrictive(u.permissions.lookup("subscribe|sub|export")):
+		l.addCritical(u.pos, u.String()+" may subscribe to anything: an empty list, or none, allows all",
+			"list its subjects in permissions.subscribe; "+hintRenderAgain)
+	}
+}
+
+// isBreakGlass reports whether u is an operator's emergency user, which may do everything in its account. These are the user
+// sys in account SYS and the user ops in account CTRL. ops is the only CTRL user whose seed is not on the nodes.
+func (u staticUser) isBreakGlass() bool {
+	if u.account == "CTRL" {
+		return u.name == "" || u.name == "ops"
+	}
+	return u.account == "SYS"
+}
+
+// isRestrictive reports whether a publish or subscribe permission forbids any subject. A missing or empty rule allows
+// everything.
+func isRestrictive(rule *confValue) bool {
+	allow := rule.strings()
+	if rule != nil && rule.kind == confMap {
+		if slices.Contains(rule.lookup("deny").strings(), ">") {
+			return true
+		}
+		allow = rule.lookup("allow").strings()
+	}
+	return len(allow) > 0 && !slices.Contains(allow, ">")
+}
+
+// maxStorageFraction is the largest fraction of a node's JetStream storage that all accounts together may fill. The remainder
+// ensures that a revocation can always be stored.
+const maxStorageFraction = 0.7
+
+// checkStorageLimits checks that the accounts' combined storage limits fit within a node's JetStream storage. The server
+// counts all three replicas against an account's limit, so each node stores only a third of it. An application account can put
+// its whole limit on one node, in streams with one replica.
+func (l *linter) checkStorageLimits() {
+	const path = "jetstream.max_file_store|max_file"
+	store, ok := l.setting(path).number()
+	if !ok || store <= 0 {
+		l.addCritical(l.settingPos(path), "jetstream.max_file_store is not set: it would depend on what the disk has free at each start", "max_file_store: 16GB")
+		return
+	}
+	sum := 0.0
+	last := l.settingPos(path)
+	for _, account := range l.accountFields() {
+		js := account.value.lookup("jetstream")
+		if js == nil || isOff(js) || strings.EqualFold(js.text, "disabled") {
+			continue
+		}
+		limit := js.lookup(diskLimitNames)
+		n, ok := limit.number()
+		if _, isApp := bus.AppAccountOf(account.key); isApp {
+			if ok && n > 0 { // checkAppLimits reports an invalid limit
+				sum += n
+				last = limit.pos
+			}
+			continue
+		}
+		if !ok || n < 0 {
+			l.addCritical(js.pos, fmt.Sprintf("account %s may fill the whole store: then nothing can be written, not even a revoke", account.key), "jetstream: { max_file: 6GB }")
+			continue
+		}
+		sum += n / stream.Replicas
+		last = limit.pos
+	}
+	if sum >= maxStorageFraction*store {
+		l.addCritical(last, fmt.Sprintf("the accounts may fill %.0f %% of max_file_store on each node (caps count %d replicas): a full store cannot take a revoke", 100*sum/store, stream.Replicas),
+			fmt.Sprintf("lower max_file of the accounts to under %.0f %% together, or raise max_file_store", 100*maxStorageFraction))
+	}
+}
+
+// checkNetwork checks listeners and routes, and compares them with the inventory if
+// there is one.
+func (l *linter) checkNetwork() {
+	l.checkMonitor()
+	l.checkRoutes()
+	if l.inventory == nil {
+		return
+	}
+	self, ok := l.inventoryNode()
+	if !ok {
+		name := l.setting("server_name")
+		if isSet(name) {
+			l.addCritical(name.pos, fmt.Sprintf("there is no node %s in %s", term.Quote(name.text), l.inventory.Path),
+				"server_name of the node's row, or the right --inventory")
+		}
+		return
+	}
+	if v := l.setting("cluster.name"); isSet(v) && v.text != l.inventory.Cluster && !l.hasCriticalAt(v.pos) {
+		l.addCritical(v.pos, fmt.Sprintf("cluster.name is %s, and %s says %s: this node would not join",
+			term.Quote(v.text), l.inventory.Path, l.inventory.Cluster), "name: "+l.inventory.Cluster)
+	}
+	if v := l.setting("client_advertise"); isSet(v) && v.text != self.NATSAddress() {
+		l.addCritical(v.pos, fmt.Sprintf("client_advertise is %s, and %s says %s: clients would be sent elsewhere",
+			v.text, l.inventory.Path, self.NATSAddress()), hintRenderAgain)
+	}
+	for _, p := range []struct {
+		path string
+		want int
+	}{{"listen|port", self.Ports.NATS}, {"cluster.listen|port", self.Ports.Route}, {"http", self.Ports.Monitor}} {
+		if v := l.setting(p.path); v != nil && portOf(v.text) != p.want {
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s, and %s says port %d", canonicalPath(p.path), v.text,
+				l.inventory.Path, p.want), hintRenderAgain)
+		}
+	}
+}
+
+// inventoryNode returns the inventory's entry for this node.
+func (l *linter) inventoryNode() (nodes.Node, bool) {
+	if l.inventory == nil {
+		return nodes.Node{}, false
+	}
+	n, err := l.inventory.Node(l.setting("server_name").string())
+	return n, err == nil
+}
+
+func portOf(address string) int {
+	if _, port, err := net.SplitHostPort(address); err == nil {
+		address = port
+	}
+	n, err := strconv.Atoi(address)
+	if err != nil {
+		return 0
+	}
+	return n
+}
+
+// checkMonitor checks that the HTTP monitoring port is reachable only from the node itself. The port needs no password and
+// reveals subjects, users and addresses.
+func (l *linter) checkMonitor() {
+	found := false
+	for _, names := range []string{"http", "https", "http_port|monitor_port", "https_port"} {
+		v := l.setting(names)
+		if v == nil || isOff(v) {
+			continue
+		}
+		found = true
+		host, _, err := net.SplitHostPort(v.text)
+		if err != nil {
+			host = l.setting("host|net").string() // without a host the monitor listens on the address for clients
+		}
+		if !nodes.IsLoopback(host) {
+			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", canonicalPath(names), v.text),
+				`http: "127.0.0.1:8222"`)
+		}
+	}
+	if !found {
+		l.addCritical(l.settingPos("http"), "there is no monitor: the services cannot check their server", `http: "127.0.0.1:8222"`)
+	}
+}
+
+// checkRoutes checks that cluster.routes lists every other node once, and not this
+// node.
+func (l *linter) checkRoutes() {
+	list := l.setting("cluster.routes").list()
+	at := l.settingPos("cluster.routes")
+	own := l.ownRouteAddresses()
+	listed := map[string]bool{}
+	for _, v := range list {
+		u, err := url.Parse(v.text)
+		if err != nil || u.Host == "" {
+			continue // nats-server -t reports it, and checkValues checks its content
+		}
+		address := routeKey(u.Host)
+		if slices.Contains(own, address) {
+			l.addCritical(v.pos, "cluster.routes lists this node itself ("+u.Host+"): JetStream may fail to elect a leader", "name the other nodes only")
+			continue
+		}
+		listed[address] = true
+	}
+	self, known := l.inventoryNode()
+	if !known {
+		if want := stream.Replicas - 1; len(listed) != want {
+			l.addCritical(at, fmt.Sprintf("cluster.routes names %d other nodes, not %d", len(listed), want),
+				"name each of the other nodes once")
+		}
+		return
+	}
+	for _, other := range l.inventory.Nodes {
+		address := routeKey(l.inventory.RouteAddress(other))
+		if other.Name != self.Name && !listed[address] {
+			l.addCritical(at, fmt.Sprintf("cluster.routes does not name %s (%s)", other.Name, address), hintRenderAgain)
+		}
+		delete(listed, address)
+	}
+	for address := range listed {
+		l.addCritical(at, fmt.Sprintf("cluster.routes names %s, which is no node of %s", address, l.inventory.Path), hintRenderAgain)
+	}
+}
+
+func routeKey(address string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		host = address
+		port = "6222" // the default of nats-server
+	}
+	return net.JoinHostPort(pki.CanonicalName(host), port)
+}
+
+// ownRouteAddresses returns all addresses under which cluster.routes could list this
+// node. They come from its route certificate and from the inventory.
+func (l *linter) ownRouteAddresses() []string {
+	port := strconv.Itoa(portOf(l.setting("cluster.listen|port").string()))
+	var names []string
+	if cert, err := pki.ReadCert(pki.LeafDir(l.path("tls")).Cert(pki.RouteLeaf)); err == nil {
+		names = pki.Names(cert)
+	}
+	if self, ok := l.inventoryNode(); ok {
+		names = append(names, pki.NodeNames(self, pki.RouteLeaf)...)
+	}
+	var out []string
+	for _, name := range names {
+		out = append(out, net.JoinHostPort(name, port))
+	}
+	return out
+}
+
+var (
+	durationKeyPattern     = regexp.MustCompile(`(?i)(^|_)(timeout|interval|deadline|duration|period|delay|wait)$`)
+	unquotedMinutesPattern = regexp.MustCompile(`^[0-9]+[mM]$`)
+	passwordKeyPattern     = regexp.MustCompile(`(?i)^(.*_)?(password|pass|token)$`)
+	urlPasswordPattern     = regexp.MustCompile(`^[a-z+-]+://[^/@]*:[^/@]*@`)
+	urlVariablePattern     = regexp.MustCompile(`^[a-z+-]+://[^/]*\$`)
+)
+
+// checkValues checks every configuration value for mistakes involving units, variables, passwords, seeds and placeholders.
+func (l *linter) checkValues() {
+	for _, r := range l.conf.replaced {
+		if r.isFeatures(l.path(mainConf)) {
+			continue
+		}
+		l.addFinding(term.Warning, r.newPos, fmt.Sprintf("this %s block replaces the whole one at %s:%d", r.name,
+			r.oldPos.file, r.oldPos.line), "make one block of both")
+	}
+	l.conf.root.walk("", func(key string, v *confValue) {
+		switch {
+		case v.kind == confMap || v.kind == confArray:
+		case v.kind == confNumber && durationKeyPattern.MatchString(key) && unquotedMinutesPattern.MatchString(v.text):
+			if l.hasCriticalAt(v.pos) {
+				return // checkSettings has already reported this value
+			}
+			l.addCritical(v.pos, fmt.Sprintf("%s: %s is a number of millions to nats-server, not minutes", key, v.text),
+				fmt.Sprintf("quote it: %s: %q", key, strings.ToLower(v.text)))
+		case urlVariablePattern.MatchString(v.text):
+			l.addCritical(v.pos, "a $VARIABLE inside a URL stays as it is written: nats-server would send it as the password",
+				"write the password itself, in conf.d/secrets.conf; "+hintRenderAgain)
+		case urlPasswordPattern.MatchString(v.text) && v.pos.file != l.path(nodeconf.SecretsConf):
+			l.addCritical(v.pos, "a password is outside of conf.d/secrets.conf, the only file that others cannot read",
+				"move the URL to conf.d/secrets.conf; "+hintRenderAgain)
+		case isSeed(v.text):
+			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
+				"make new keys (unibusctl config init), and render again")
+		case isShareText(key):
+		case nodes.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
+			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
+		}
+		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {
+			l.checkPasswordFileMode(v.pos)
+		}
+	})
+}
+
+func isSeed(text string) bool {
+	_, _, err := nkeys.DecodeSeed([]byte(text))
+	return err == nil
+}
+
+// checkPasswordFileMode reports a file that holds a password and that others can read. It
+// reports each file once.
+func (l *linter) checkPasswordFileMode(at confPos) {
+	at.line = 0
+	if mode, ok := fileMode(at.file); ok && mode&0o037 != 0 {
+		l.addCritical(at, fmt.Sprintf("%s holds a password and others can read it (mode %04o)", filepath.Base(at.file), mode),
+			bus.Command("chmod 640 %s, and make a new password if others were on this machine", at.file))
+	}
+}

@@ -1,0 +1,215 @@
+package lint
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// serverTimeout limits one run of nats-server, which normally takes milliseconds.
+const serverTimeout = 20 * time.Second
+
+// validateWithServer checks the configuration with nats-server -t.
+func (l *linter) validateWithServer(ctx context.Context, binary string) {
+	binary, err := FindServer(binary)
+	at := confPos{file: l.path(mainConf)}
+	if err != nil {
+		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
+		return
+	}
+	l.checkServerVersion(ctx, binary)
+	if l.conf == nil {
+		return // loadConfig has reported the syntax error
+	}
+	file, remove, err := l.runnableConfig()
+	if err != nil {
+		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "check the temporary directory")
+		return
+	}
+	defer remove()
+	out, err := runServer(ctx, binary, "-t", "-c", file)
+	var failed *exec.ExitError
+	switch {
+	case err == nil && l.running != nil:
+		l.validateReload(ctx, binary, file)
+	case err == nil:
+	case errors.As(err, &failed):
+		l.addServerFindings(l.restorePaths(out, file))
+	default:
+		l.addFinding(term.Unknown, at, "not tried with nats-server: "+err.Error(), "--nats-server BINARY")
+	}
+}
+
+// exitNeedsRestart is the exit code of nats-server -t for a valid configuration that
+// needs a restart instead of a reload.
+const exitNeedsRestart = 3
+
+// validateReload asks nats-server whether a reload can apply the configuration in
+// file.
+func (l *linter) validateReload(ctx context.Context, binary, file string) {
+	at := confPos{file: l.path(mainConf)}
+	running, remove, err := l.running.runnableConfig()
+	if err != nil {
+		l.addFinding(term.Unknown, at, "a reload was not tried: "+err.Error(), "check the temporary directory")
+		return
+	}
+	defer remove()
+	out, err := runServer(ctx, binary, "-t", "-c", running, "--test_reload", file)
+	output, _, _ := strings.Cut(strings.TrimPrefix(l.running.restorePaths(out, running), "nats-server: "), "\n")
+	var failed *exec.ExitError
+	switch {
+	case err == nil:
+	case errors.As(err, &failed) && failed.ExitCode() == exitNeedsRestart:
+		reason, _, _ := strings.Cut(output, ": old=") // the old and new values may be secrets
+		l.addFinding(term.Warning, at, "a reload is refused as a whole: "+reason,
+			"restart the nodes one at a time: unibusctl cluster rollout restart")
+	default:
+		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(output, err.Error()), "check the directory of --against by itself")
+	}
+}
+
+// FindServer returns the path of the nats-server binary: name if it is given, or else the one next to unibusctl, in
+// /usr/lib/unibus or on PATH.
+func FindServer(name string) (string, error) {
+	if name != "" {
+		return exec.LookPath(name)
+	}
+	if self, err := os.Executable(); err == nil {
+		if beside, err := exec.LookPath(filepath.Join(filepath.Dir(self), "nats-server")); err == nil {
+			return beside, nil
+		}
+	}
+	if packaged, err := exec.LookPath("/usr/lib/unibus/nats-server"); err == nil {
+		return packaged, nil
+	}
+	return exec.LookPath("nats-server")
+}
+
+var sha256Pattern = regexp.MustCompile(`[0-9a-f]{64}`)
+
+// Digest returns the digest that nats-server computes for the configuration in a
+// node's directory. A running server reports the digest of its configuration in
+// VARZ. The error contains the message of nats-server.
+func Digest(ctx context.Context, server, dir string) (string, error) {
+	out, err := runServer(ctx, server, "-t", "-c", filepath.Join(dir, filepath.FromSlash(mainConf)))
+	if err != nil {
+		return "", errors.New(cmp.Or(strings.TrimSpace(out), err.Error()))
+	}
+	return sha256Pattern.FindString(out), nil
+}
+
+func runServer(ctx context.Context, binary string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	var out bytes.Buffer
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Stdout = &out
+	cmd.Stderr = &out
+	err := cmd.Run()
+	if ctx.Err() != nil {
+		err = ctx.Err()
+	}
+	return out.String(), err
+}
+
+func (l *linter) checkServerVersion(ctx context.Context, binary string) {
+	at := confPos{file: binary}
+	out, err := runServer(ctx, binary, "--version")
+	m := regexp.MustCompile(`nats-server: v(\S+)`).FindStringSubmatch(out)
+	if err != nil || m == nil {
+		l.addFinding(term.Unknown, at, "does not tell its version", "--nats-server BINARY")
+		return
+	}
+	if !sys.VersionAllowed(m[1]) {
+		l.addCritical(at, fmt.Sprintf("is v%s; the oldest allowed is v%s", m[1], sys.OldestVersion),
+			"install nats-server v"+sys.OldestVersion+" or newer")
+	}
+}
+
+var serverErrorPattern = regexp.MustCompile(`^(.+?):(\d+):\d+: (.*)$`)
+
+// addServerFindings adds a finding for each error in out, the output of nats-server -t. It skips lines that already have a
+// critical finding, because the linter's text is clearer. An error without a line number may duplicate any critical finding,
+// so it is added only if there is none.
+func (l *linter) addServerFindings(out string) {
+	for line := range strings.Lines(out) {
+		at := confPos{file: l.path(mainConf)}
+		problem := strings.TrimPrefix(strings.TrimSpace(line), "nats-server: ")
+		if m := serverErrorPattern.FindStringSubmatch(problem); m != nil {
+			n, _ := strconv.Atoi(m[2])
+			at = confPos{m[1], n}
+			problem = m[3]
+		}
+		mayBeDuplicate := at.line == 0 && l.findings.Worst() == term.Critical
+		if problem == "" || l.hasCriticalAt(at) || mayBeDuplicate {
+			continue
+		}
+		l.addCritical(at, "nats-server refuses it: "+problem, "correct the line; unibusctl config render makes a good one")
+	}
+}
+
+// runnableConfig returns the path of a main configuration file that nats-server can load on this machine. If the configuration
+// refers to certificates in another directory, the result is a temporary copy that refers to those in l.dir. The copy contains
+// the route password, so the caller must call remove.
+func (l *linter) runnableConfig() (file string, remove func(), err error) {
+	etc := l.configuredEtcDir()
+	if etc == "" || sameFile(etc, l.dir) {
+		return l.path(mainConf), func() {}, nil
+	}
+	dir, err := os.MkdirTemp("", "unibus-check-")
+	if err != nil {
+		return "", nil, err
+	}
+	remove = func() { _ = os.RemoveAll(dir) }
+	if err := l.copyConfig(etc, dir); err != nil {
+		remove()
+		return "", nil, err
+	}
+	return filepath.Join(dir, filepath.FromSlash(mainConf)), remove, nil
+}
+
+// restorePaths rewrites paths of the temporary copy made by runnableConfig to the node's real paths.
+func (l *linter) restorePaths(output, file string) string {
+	return strings.ReplaceAll(output, strings.TrimSuffix(file, filepath.FromSlash(mainConf)), l.dir+string(filepath.Separator))
+}
+
+func (l *linter) copyConfig(etc, to string) error {
+	here, err := filepath.Abs(l.dir)
+	if err != nil {
+		return err
+	}
+	var files []nodes.File
+	for _, file := range l.conf.files {
+		name, err := filepath.Rel(l.dir, file)
+		if err != nil || !filepath.IsLocal(name) {
+			return fmt.Errorf("%s is included from outside of %s", file, l.dir)
+		}
+		data, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		data = bytes.ReplaceAll(data, []byte(filepath.Join(etc, "tls")+"/"), []byte(filepath.Join(here, "tls")+"/"))
+		files = append(files, nodes.File{Name: name, Mode: 0o600, Data: data})
+	}
+	_, err = nodes.Install(files, to, false)
+	return err
+}
+
+func sameFile(a, b string) bool {
+	x, errA := os.Stat(a)
+	y, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(x, y)
+}

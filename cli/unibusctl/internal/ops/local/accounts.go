@@ -1,0 +1,185 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// reloadTimeout limits the wait until the servers have loaded a change of the accounts.
+const reloadTimeout = 20 * time.Second
+
+// checkAccountRules refuses accounts that would endanger the rest of the cluster.
+func (c *Cluster) checkAccountRules() error {
+	for _, n := range c.localNodes() {
+		for _, f := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
+			if f.Severity == term.Critical && len(c.inventory.Accounts) > 0 {
+				return bus.E(bus.Invalid, "%s", f.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(f.Fix))
+			}
+		}
+	}
+	return nil
+}
+
+// checkServerAccepts returns an error if nats-server cannot load the configuration. The next start would stop all three nodes.
+func (c *Cluster) checkServerAccepts(ctx context.Context) error {
+	if c.findPrograms() != nil {
+		return nil // without the server nothing can start, and local up says so
+	}
+	for _, n := range c.localNodes() {
+		if err := c.checkServerConfig(ctx, n.Name); err != nil {
+			return bus.E(bus.Invalid, "nats-server refuses the new configuration of %s, so nothing was changed: %w", n.Name, err)
+		}
+	}
+	return nil
+}
+
+// checkServerConfig returns the error with which nats-server refuses the configuration of a node, or nil.
+func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
+	_, err := lint.Digest(ctx, c.programs[natsServer], c.path(node, "etc"))
+	return err
+}
+
+// checkAccountsKept returns an error if a node has streams, in its store or in its running server, of an account that is not kept.
+func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
+	for _, n := range c.localNodes() {
+		streams, err := nodes.StoredAppStreams(c.storeDir(n.Name))
+		if err != nil {
+			return err
+		}
+		if c.isRunning(n.Name, natsServer) && c.losesAccount(n, kept) {
+			running, err := c.runningAppStreams(ctx, n)
+			if err != nil {
+				return err
+			}
+			streams = append(streams, running...)
+		}
+		if err := nodes.CheckAccountsKept(kept, streams); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// losesAccount reports whether the rendered configuration of a node has an account that is not kept.
+func (c *Cluster) losesAccount(n nodes.Node, kept []bus.AppAccount) bool {
+	text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
+	return slices.ContainsFunc(nodeconf.DeclaredAccounts(text), func(a bus.AppAccount) bool { return !slices.Contains(kept, a) })
+}
+
+func monitorOf(n nodes.Node) (*sys.Monitor, error) {
+	return sys.NewMonitor(loopbackURL("http", n.Ports.Monitor))
+}
+
+func (c *Cluster) runningAppStreams(ctx context.Context, n nodes.Node) ([]bus.AppStream, error) {
+	monitor, err := monitorOf(n)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	defer cancel()
+	streams, err := monitor.AppStreams(ctx)
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "the server of %s does not list the streams of its accounts: %w", n.Name, err).
+			WithHint("%s", c.withDir("unibusctl local status"))
+	}
+	return streams, nil
+}
+
+// loadAccounts makes the running servers load the inventory's accounts and shares, all at once: a server discards the subscriptions
+// that the others announce for an account that it does not have yet.
+func (c *Cluster) loadAccounts(ctx context.Context) error {
+	want := sys.AppAccounts{}
+	for _, a := range c.inventory.Accounts {
+		want[a.Name] = a.Limits
+	}
+	running := c.runningServers()
+	for _, n := range running {
+		if err := c.reloadServer(n.Name); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, reloadTimeout))
+	defer cancel()
+	for _, n := range running {
+		monitor, err := monitorOf(n)
+		if err != nil {
+			return err
+		}
+		err = poll(ctx, func() error {
+			varz, err := monitor.Varz(ctx)
+			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares)
+			if err == nil && !isLoaded {
+				err = errors.New(reloadFailure(lastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
+			}
+			return err
+		})
+		if err != nil {
+			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the server of %s has not loaded it: %w", n.Name, err).
+				WithHint("%s, which restarts what has changed", c.withDir("unibusctl local up"))}
+		}
+	}
+	return nil
+}
+
+// reloadLogLines is how far back a server's log is searched for the outcome of a reload.
+const reloadLogLines = 50
+
+// reloadFailure returns the line of a server's log that says why its latest reload has failed, or else the last line. The last line
+// alone would not do, because refused logins soon follow the line that matters.
+func reloadFailure(log string) string {
+	lines := strings.Split(log, "\n")
+	for _, line := range slices.Backward(lines) {
+		if strings.Contains(line, "Reloaded server configuration") {
+			break
+		}
+		if strings.Contains(line, "Failed to reload server configuration") {
+			return line
+		}
+	}
+	return lines[len(lines)-1]
+}
+
+// checkAccountsMove returns an error unless the machines have every account and share of the local cluster.
+func checkAccountsMove(current, target *nodes.Inventory) error {
+	for _, a := range current.Accounts {
+		if _, ok := target.Account(a.Name); !ok {
+			return bus.E(bus.Invalid, "%s lacks the account %s", target.Path, a.Name).
+				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
+		}
+	}
+	return checkSharesMove(current, target)
+}
+
+// checkNoSingleReplicas returns an error if a node that is still on this machine has the only replica of a stream. The node that
+// replaces it starts empty, and can copy only what the other nodes have.
+func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
+	if len(g.inventory.Accounts) == 0 {
+		return nil
+	}
+	var single []bus.AppStream
+	for _, n := range g.localNodes() {
+		streams, err := g.runningAppStreams(ctx, n)
+		if err != nil {
+			return err
+		}
+		single = append(single, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.SingleReplica })...)
+	}
+	if len(single) == 0 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "a stream with one replica would not move with its node: %s", nodes.NameStreams(single)).
+		WithHint("in its account, for each of them: nats stream edit STREAM --replicas 3")
+}

@@ -1,0 +1,155 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const bootstrapTimeout = time.Minute
+
+// bootstrap registers the first admin if the cluster has never had a user, unless noAdmin is set. It reports the cluster's level.
+func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, level stream.Level, err error) {
+	ctx, cancel := context.WithTimeout(ctx, bootstrapTimeout)
+	defer cancel()
+	attempt := func() error {
+		live, err := c.Live(ctx, c.opsReach())
+		if err != nil {
+			return err
+		}
+		defer live.Close()
+		level = live.View.Level()
+		if live.View.State().LastUserSequence() != 0 {
+			return nil
+		}
+		wasEmpty = true
+		if noAdmin {
+			return nil
+		}
+		key, err := c.loadOrCreateAdminKey()
+		if err != nil {
+			return err
+		}
+		_, err = live.Bootstrap(ctx, key, "admin")
+		return err
+	}
+	_ = poll(ctx, func() error { // a busy machine may miss the short timeout of one attempt
+		if err = attempt(); term.ExitCode(err) == term.ExitUnavailable {
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		return false, 0, fmt.Errorf("register the first admin: %w", err)
+	}
+	return wasEmpty, level, nil
+}
+
+// loadOrCreateAdminKey saves a new key before it is registered, because an admin whose seed is lost is useless.
+func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
+	if !term.Exists(c.adminSeedFile()) {
+		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, c.Rand)
+		if err != nil {
+			return bus.UserKey{}, fmt.Errorf("make a key: %w", err)
+		}
+		defer pair.Wipe()
+		seed, _ := pair.Seed() // a new pair has one
+		if err := term.WriteFile(c.adminSeedFile(), seed, 0o600, false); err != nil {
+			return bus.UserKey{}, err
+		}
+	}
+	pair, err := bus.ReadSeed(c.adminSeedFile())
+	if err != nil {
+		return bus.UserKey{}, err
+	}
+	defer pair.Wipe()
+	public, err := pair.PublicKey()
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("%s: %w", c.adminSeedFile(), err)
+	}
+	return bus.ParseUserKey(public)
+}
+
+// saveProfile makes the cluster's directory the profile of its admin. Of an existing profile it changes only the addresses,
+// because the admin may have replaced their key.
+func (c *Cluster) saveProfile() error {
+	p, err := client.OpenProfile(c.Getenv, c.Dir)
+	if bus.CodeOf(err) == bus.NotFound {
+		p = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}
+		err = nil
+	}
+	reach := nodes.Reach{}.ForInventory(c.inventory)
+	isCurrent := slices.Equal(p.APIURLs, reach.API) && slices.Equal(p.NATSURLs, reach.NATS)
+	if err != nil || p.FixedAddresses || isCurrent {
+		return err
+	}
+	p.APIURLs = reach.API
+	p.NATSURLs = reach.NATS
+	p.Nodes = nil
+	return p.Save()
+}
+
+// linkProfile gives the profile a name, "local" or else "local-2" and so on, and selects it unless another one is selected. The
+// name is a link, so the profile disappears with the directory.
+func (c *Cluster) linkProfile() (name string, err error) {
+	for n := 1; ; n++ {
+		name = numberedName(profileName, n)
+		link, err := client.ProfileDir(c.Getenv, name)
+		if err == nil {
+			err = os.MkdirAll(filepath.Dir(link), 0o700)
+		}
+		if err != nil {
+			return "", err
+		}
+		if _, err := os.Stat(link); errors.Is(err, fs.ErrNotExist) { // the name is free, or its cluster was removed
+			_ = os.Remove(link)
+			if err := os.Symlink(c.Dir, link); err != nil && !errors.Is(err, fs.ErrExist) {
+				return "", err
+			}
+		} else if err != nil {
+			return "", err
+		}
+		if isSameFile(link, c.Dir) {
+			break
+		}
+	}
+	if client.SelectedProfile(c.Getenv) == "" {
+		return name, client.SelectProfile(c.Getenv, name)
+	}
+	return name, nil
+}
+
+func numberedName(base string, n int) string {
+	if n == 1 {
+		return base
+	}
+	return fmt.Sprintf("%s-%d", base, n)
+}
+
+func isSameFile(a, b string) bool {
+	x, errX := os.Stat(a)
+	y, errY := os.Stat(b)
+	return errX == nil && errY == nil && os.SameFile(x, y)
+}
+
+// opsReach returns how the operator connects to the nodes on this machine.
+func (c *Cluster) opsReach() nodes.Reach {
+	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
+	for _, n := range c.localNodes() {
+		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))
+	}
+	return reach
+}

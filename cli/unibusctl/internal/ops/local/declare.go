@@ -1,0 +1,165 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Change implements declare.Cluster. It returns when every running server has the change.
+func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
+	return c.withLock(ctx, func() error {
+		if c.inventory == nil {
+			return c.noClusterError()
+		}
+		if len(c.localNodes()) < len(c.inventory.Nodes) {
+			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
+				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
+		}
+		c.warnOfEditedShares()
+		d, err := declare.Edit(c.Console, c, c.inventory.Path, edit)
+		if err != nil {
+			return err
+		}
+		if err := c.confirmRemovals(ctx, d); err != nil {
+			return err
+		}
+		if err := c.applyDraft(ctx, d); err != nil {
+			return err
+		}
+		c.warnOfDeletions(ctx, d.AddedShares())
+		c.warnOfSpace(d.Before)
+		return nil
+	})
+}
+
+// Loaded implements declare.Cluster.
+func (c *Cluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err error) {
+	servers, err := c.readServerMetadata(ctx)
+	for _, metadata := range servers {
+		loaded.AddLoaded(metadata)
+	}
+	return loaded, err
+}
+
+// Command implements declare.Cluster.
+func (c *Cluster) Command(words string) bus.ShellLiteral {
+	if c.IsInUse {
+		return bus.ShellLiteral(term.Program + " " + words)
+	}
+	return c.withDir("unibusctl local " + words)
+}
+
+// confirmRemovals asks before a share or an account ends. It refuses an account that may have streams.
+func (c *Cluster) confirmRemovals(ctx context.Context, d *declare.Draft) error {
+	for _, s := range nodes.SharesNotIn(d.Shares, d.Before.Shares) {
+		if err := c.Confirm(fmt.Sprintf("end the share %q?", s)); err != nil {
+			return err
+		}
+	}
+	for _, name := range slices.DeleteFunc(d.Before.AccountNames(), d.Has) {
+		for _, n := range c.localNodes() {
+			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
+				return bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped: it may have streams there", name, n.Name).
+					WithHint("%s", c.withDir("unibusctl local up"))
+			}
+		}
+		if err := c.checkAccountsKept(ctx, d.Names()); err != nil {
+			return err
+		}
+		if !c.Yes { // show the leftovers before the question is asked
+			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.opsReach(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
+		}
+		if err := c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyDraft applies new accounts before new shares: a share that arrives together with its account would lose messages.
+func (c *Cluster) applyDraft(ctx context.Context, d *declare.Draft) error {
+	if len(d.AddedShares()) == 0 || len(d.Accounts) == len(d.Before.Accounts) {
+		return c.applyFile(ctx, d.File)
+	}
+	if err := c.checkShareLevel(ctx, d.AddedShares()); err != nil {
+		return err
+	}
+	for _, shares := range [][]bus.AppShare{d.Before.Shares, d.Shares} {
+		step, err := nodes.OpenInventory(d.File.Path)
+		if err != nil {
+			return err
+		}
+		if err := step.Declare(nodes.AccountRows{Accounts: d.Accounts, Shares: shares}); err != nil {
+			return err
+		}
+		if err := c.applyFile(ctx, step); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyFile saves the inventory, and makes the running servers load it.
+func (c *Cluster) applyFile(ctx context.Context, file *nodes.InventoryFile) error {
+	if len(c.state.Processes) == 0 { // no server runs, and the next start loads the changes
+		return c.saveAndRender(ctx, file)
+	}
+	before, err := c.digests()
+	if err != nil {
+		return err
+	}
+	if err := c.saveAndRender(ctx, file); err != nil {
+		return err
+	}
+	if err := c.loadAccounts(ctx); err != nil {
+		return err
+	}
+	if err := c.keepCurrent(before); err != nil {
+		return err
+	}
+	return c.warnOfLeftovers(ctx)
+}
+
+// saveAndRender writes the inventory and the configuration. If they are refused, both stay as they were.
+func (c *Cluster) saveAndRender(ctx context.Context, file *nodes.InventoryFile) (err error) {
+	earlier := c.inventory
+	installed := c.installedSpace()
+	if c.inventory, err = file.Parse(); err == nil {
+		err = cmp.Or(c.checkAccountsKept(ctx, c.inventory.AccountNames()), // somebody may have deleted a row
+			c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx))
+	}
+	if err == nil {
+		err = file.Save()
+	}
+	if err != nil {
+		c.inventory = earlier
+		return err
+	}
+	rendered := c.renderedAccounts()
+	if err = c.configure(); err == nil {
+		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx))
+	}
+	if err != nil {
+		c.inventory = earlier
+		return errors.Join(err, file.Restore(), c.configureWith(installed))
+	}
+	return c.noteChangedAccounts(rendered)
+}
+
+// warnOfSpace compares limits that were raised with the disk of this machine, which holds all replicas.
+func (c *Cluster) warnOfSpace(before *nodes.Inventory) {
+	earlierGB, _ := nodes.AccountsSpace(before.Accounts)
+	diskGB, _ := nodes.AccountsSpace(c.inventory.Accounts)
+	if freeGB, isKnown := freeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
+		c.Infof("WARNING: the accounts may store %d GiB, and the disk of %s has %d GiB free", diskGB, c.ShortDir(), freeGB)
+	}
+}

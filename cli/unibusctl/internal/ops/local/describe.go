@@ -1,0 +1,85 @@
+package local
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// Description is the content of cluster.json: everything that a program needs to use the cluster. All paths are absolute.
+type Description struct {
+	Name          string            `json:"name"`
+	NATSURLs      []string          `json:"nats_urls"`
+	APIURLs       []string          `json:"api_urls"`
+	CA            string            `json:"ca"`
+	AdminIdentity string            `json:"admin_identity"`
+	OpsSeed       string            `json:"ops_seed"`
+	SysSeed       string            `json:"sys_seed"`
+	Nodes         []nodeDescription `json:"nodes"` // those on this machine
+}
+
+type nodeDescription struct {
+	Name                string          `json:"name"`
+	Dir                 string          `json:"dir"`
+	NATSURL             string          `json:"nats_url"`
+	APIURL              string          `json:"api_url"`
+	MonitorURL          string          `json:"monitor_url"`
+	MembershipAdminURL  string          `json:"membership_admin_url"`
+	AuthcalloutAdminURL string          `json:"authcallout_admin_url"`
+	PIDs                map[service]int `json:"pids"` // 0: not running
+}
+
+func loopbackURL(scheme string, port int) string {
+	return scheme + "://" + net.JoinHostPort(loopback, strconv.Itoa(port))
+}
+
+func (c *Cluster) describe() Description {
+	reach := nodes.Reach{}.ForInventory(c.inventory)
+	d := Description{
+		Name: c.inventory.Cluster, NATSURLs: reach.NATS, APIURLs: reach.API,
+		CA: c.caFile(), AdminIdentity: c.adminSeedFile(), OpsSeed: c.seedFile("ops"), SysSeed: c.seedFile("sys"),
+	}
+	for _, n := range c.localNodes() {
+		pids := map[service]int{}
+		for _, s := range services() {
+			pids[s] = 0
+			if c.isRunning(n.Name, s) {
+				pids[s] = c.state.Processes[processKey(n.Name, s)].PID
+			}
+		}
+		d.Nodes = append(d.Nodes, nodeDescription{
+			Name: n.Name, Dir: c.path(n.Name), NATSURL: n.NATSURL(), APIURL: n.APIURL(), PIDs: pids,
+			MonitorURL:          loopbackURL("http", n.Ports.Monitor),
+			MembershipAdminURL:  loopbackURL("http", n.Ports.MembershipAdmin),
+			AuthcalloutAdminURL: loopbackURL("http", n.Ports.AuthcalloutAdmin),
+		})
+	}
+	return d
+}
+
+// writeDescription writes cluster.json, and the file env that a shell can source.
+func (c *Cluster) writeDescription() error {
+	if c.inventory == nil {
+		return nil
+	}
+	d := c.describe()
+	if err := c.writeJSON("cluster.json", d); err != nil {
+		return err
+	}
+	var env []byte
+	for _, v := range [][2]string{
+		{"UNIBUS_API_URL", strings.Join(d.APIURLs, ",")},
+		{"UNIBUS_CA", d.CA},
+		{"UNIBUS_IDENTITY", d.AdminIdentity},
+		{"UNIBUS_INVENTORY", c.inventory.Path},
+		{"UNIBUS_LOCAL", c.Dir},
+		{"UNIBUS_NATS_URL", strings.Join(d.NATSURLs, ",")},
+		{"UNIBUS_OPS_SEED", d.OpsSeed},
+	} {
+		env = fmt.Appendf(env, "export %s='%s'\n", v[0], strings.ReplaceAll(v[1], "'", `'\''`))
+	}
+	return c.writeFile("env", env)
+}

@@ -1,0 +1,415 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// GrowOptions describes the cluster of three machines that a local cluster becomes.
+type GrowOptions struct {
+	Inventory  string // path of its inventory; secrets/, pki/ and the admin's key are copied beside it
+	SSHConfig  string // file for ssh -F; may be empty
+	Bin, Units string // as in deploy.Sources
+	Dead       string // a moved node whose earlier machine is permanently switched off; may be empty
+}
+
+// Move is the move of one node to a machine of its own.
+type Move struct {
+	Node string `json:"node"`
+	SSH  string `json:"ssh"`
+	Done bool   `json:"done"`
+}
+
+// GrowResult is the result of Grow.
+type GrowResult struct {
+	Moves   []Move // in the order in which they happen
+	Profile string // name of the admin's new profile; empty without --yes
+}
+
+// growth is one run of Grow.
+type growth struct {
+	*Cluster
+	GrowOptions
+	target *nodes.Inventory
+	hosts  []*nodes.Host // in the order in which they move
+	home   string        // the directory of the target inventory
+}
+
+// Grow moves the nodes to the machines of an inventory, one at a time, while the other two serve. Without --yes it only checks
+// that this can work. After a failure it can be repeated.
+//
+// A moved node starts with an empty store under its old name, and copies the data from the others. It gets its final
+// configuration at once, and so never needs a restart. The nodes that are still here keep their route ports on loopback, and
+// connect to it.
+func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, err error) {
+	g, err := c.planGrowth(o)
+	if err != nil {
+		return result, err
+	}
+	if err := g.checkNoSingleReplicas(ctx); err != nil {
+		return result, err
+	}
+	if err := g.checkMachines(ctx); err != nil {
+		return result, err
+	}
+	g.warnAboutLeftovers()
+	if c.Yes {
+		if err := g.moveAll(ctx); err != nil {
+			return result, err
+		}
+		if result.Profile, err = g.saveOperatorProfile(); err != nil {
+			return result, err
+		}
+	}
+	for _, h := range g.hosts {
+		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
+	}
+	return result, nil
+}
+
+func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
+	if err := c.loadInventory(); err != nil {
+		return nil, err
+	}
+	if c.inventory == nil {
+		return nil, bus.E(bus.NotFound, "there is no cluster in %s", c.Dir).WithHint("name its directory with --dir")
+	}
+	g = &growth{Cluster: c, GrowOptions: o}
+	if g.home, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
+		return nil, err
+	}
+	if isSameFile(g.home, c.Dir) {
+		return nil, term.Usagef("the inventory of the three machines must be outside of %s, which is no longer needed afterwards", c.Dir)
+	}
+	if g.target, err = nodes.ReadInventory(o.Inventory); err != nil {
+		return nil, err
+	}
+	if err := checkTarget(c.inventory, g.target); err != nil {
+		return nil, err
+	}
+	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n nodes.Node) bool { return n.Name == o.Dead }) {
+		return nil, term.Usagef("--dead needs the name of a node, and %s has no %s", o.Inventory, term.Quote(o.Dead))
+	}
+	if g.hosts, err = g.target.Hosts(nodes.Access{SSHConfig: o.SSHConfig}); err != nil {
+		return nil, err
+	}
+	// n1 is last, because it may stay on this machine, where it needs the ports that the local n1 has.
+	slices.SortFunc(g.hosts, func(a, b *nodes.Host) int { return strings.Compare(b.Name, a.Name) })
+	return g, g.checkHome()
+}
+
+// checkTarget returns an error unless the nodes of target can take the places of those of current.
+func checkTarget(current, target *nodes.Inventory) error {
+	names := func(inv *nodes.Inventory) (all []string) {
+		for _, n := range inv.Nodes {
+			all = append(all, n.Name)
+		}
+		slices.Sort(all)
+		return all
+	}
+	switch {
+	case !slices.Equal(names(target), names(current)):
+		return bus.E(bus.Invalid, "%s has the nodes %s, but nodes cannot be renamed: they must be %s", target.Path,
+			strings.Join(names(target), ", "), strings.Join(names(current), ", "))
+	case target.Cluster != current.Cluster:
+		return bus.E(bus.Invalid, "%s needs UNIBUS_CLUSTER=%s: a node with a different cluster name cannot join", target.Path, current.Cluster)
+	case target.StorageGB < current.StorageGB:
+		return bus.E(bus.Invalid, "%s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
+	}
+	for _, n := range target.Nodes {
+		if nodes.IsLoopback(n.Public) || nodes.IsLoopback(target.RouteHost(n)) {
+			return bus.E(bus.Invalid, "%s:%d: %s has a loopback address, which other machines cannot reach", target.Path, n.Line, n.Name)
+		}
+	}
+	return checkAccountsMove(current, target)
+}
+
+// hasMoved reports whether the local node has already made way for the one on h.
+func (g *growth) hasMoved(h *nodes.Host) bool {
+	n, _ := g.inventory.Node(h.Name) // checkTarget has compared the names
+	return n.SSH == h.SSH
+}
+
+// checkMachines returns an error if a machine cannot take its node. It changes nothing.
+func (g *growth) checkMachines(ctx context.Context) error {
+	ownID, _ := os.ReadFile("/etc/machine-id") // without one, a conflict of ports shows at the gate
+	var empty []string                         // nodes that have left this machine, and would start without data
+	for i, h := range g.hosts {
+		probe, err := h.Probe(ctx, nil)
+		if err != nil {
+			return err
+		}
+		if err := h.CheckDeployable(probe); err != nil {
+			return err
+		}
+		if id := strings.TrimSpace(string(ownID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
+			return bus.E(bus.Invalid, "%s:%d: %s is this machine, and only n1 can stay here", g.target.Path, h.Line, h.SSH).
+				WithHint("swap the machines of n1 and %s", h.Name)
+		}
+		output, err := h.Run(ctx, "stored")
+		if err != nil {
+			return err
+		}
+		store := output.Get("store")
+		if store != "" && !g.hasMoved(h) {
+			return bus.E(bus.Conflict, "%s already has data of a node in %s, which would mix with those of this cluster", h.SSH, store).
+				WithHint("choose another machine, or remove unibus from it: unibusctl help uninstall")
+		}
+		earlier, _ := g.inventory.Node(h.Name)
+		if isLocal(earlier) {
+			continue
+		}
+		if store == "" {
+			empty = append(empty, h.Name)
+		}
+		if !g.hasMoved(h) {
+			if err := checkStopped(earlier, tryConnect(ctx, earlier.NATSAddress()), g.Dead == h.Name); err != nil {
+				return err
+			}
+		}
+	}
+	return checkOneEmpty(empty)
+}
+
+// checkOneEmpty returns an error if several nodes would start without data. A repeated run starts all moved nodes before the
+// first gate, and two empty replicas are a majority that can overrule the one with the data.
+func checkOneEmpty(empty []string) error {
+	if len(empty) < 2 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "%s would start without data at the same time, which can lose all data", strings.Join(empty, " and ")).
+		WithHint("put the earlier rows back, start those machines, and change one row for each run")
+}
+
+// checkStopped returns an error unless a moved node is known to be stopped on its earlier machine. connectErr is the result of
+// connecting to it. A timeout proves nothing: the node may still be reachable for the others.
+func checkStopped(earlier nodes.Node, connectErr error, isDeclaredDead bool) error {
+	switch {
+	case connectErr == nil:
+		return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", earlier.Name, earlier.SSH).
+			WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
+	case errors.Is(connectErr, syscall.ECONNREFUSED), isDeclaredDead:
+		return nil
+	}
+	return bus.E(bus.Conflict, "%s has moved to %s, and may still run there: %w", earlier.Name, earlier.SSH, connectErr).
+		WithHint("make sure that it never starts there again, then repeat the command with --dead %s", earlier.Name)
+}
+
+func tryConnect(ctx context.Context, address string) error {
+	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = conn.Close() // nothing was written
+	}
+	return err
+}
+
+// warnAboutLeftovers names what the local cluster has and the grown one will lack.
+func (g *growth) warnAboutLeftovers() {
+	for _, s := range []service{authcallout, membership} {
+		if term.Exists(g.settingsFile(s)) {
+			g.Infof("WARNING: the settings in %s do not move. Enter them on each machine first: systemctl edit --force unibus-%s",
+				g.settingsFile(s), s)
+		}
+	}
+	for _, name := range g.inventory.APIAuthorities {
+		if !slices.Contains(g.target.APIAuthorities, name) {
+			g.Infof("WARNING: API_AUTHORITIES in %s lacks %s, so requests through that load balancer will be refused", g.target.Path, name)
+		}
+	}
+	first, _ := g.inventory.Node("n1")
+	next, _ := g.target.Node("n1")
+	keepsAddress := slices.Contains(next.Addresses(), first.Public) && next.Ports.API == first.Ports.API
+	if isLocal(first) && !keepsAddress {
+		g.Infof("WARNING: no node stays at %s. Profiles that are not used during the move need a new address, and so do webhooks.",
+			first.APIURL())
+	}
+}
+
+func (g *growth) moveAll(ctx context.Context) error {
+	if err := g.stage(ctx); err != nil {
+		return err
+	}
+	for _, h := range g.hosts { // an earlier run may have ended in the middle of a move
+		if n, _ := g.inventory.Node(h.Name); !isLocal(n) {
+			if err := g.switchOver(ctx, h); err != nil {
+				return g.withResumeHint(err, h)
+			}
+		}
+	}
+	if err := g.waitForGate(ctx, 0); err != nil {
+		return bus.E(bus.CodeOf(err), "no node can move while the cluster is not healthy: %w", err).
+			WithHint("%s", g.withDir("unibusctl local status"))
+	}
+	for _, h := range g.hosts {
+		if g.hasMoved(h) {
+			continue
+		}
+		if err := g.checkNoSingleReplicas(ctx); err != nil { // programs go on creating streams
+			return err
+		}
+		began := g.Now()
+		g.Infof("%s: moving to %s", h.Name, h.SSH)
+		err := g.switchOver(ctx, h)
+		if err == nil {
+			err = g.waitForGate(ctx, rollout.NewNodeTimeout)
+		}
+		if err != nil {
+			return g.withResumeHint(err, h)
+		}
+		g.Infof("%s: has all data, after %s", h.Name, term.FormatDuration(g.Now().Sub(began).Round(time.Second)))
+	}
+	return nil
+}
+
+func (g *growth) withResumeHint(err error, h *nodes.Host) error {
+	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; the other two nodes still serve: %w",
+		h.Name, err).
+		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
+}
+
+// stage installs programs and configuration on all machines. It starts nothing.
+func (g *growth) stage(ctx context.Context) error {
+	if err := g.copyKeys(); err != nil {
+		return err
+	}
+	for _, n := range g.target.Nodes {
+		if _, err := g.homePKI().Ensure(g.issuer(), g.target, n); err != nil {
+			return err
+		}
+	}
+	g.Infof("Installing programs and configuration on the three machines ...")
+	silent := *g.Console // its diff and its next steps are those of a new cluster
+	silent.Out = term.NewScreen(io.Discard)
+	silent.Quiet = true
+	silent.JSON = true
+	return deploy.Stage(ctx, &silent, deploy.Options{Inventory: g.Inventory, SSHConfig: g.SSHConfig},
+		deploy.Sources{Secrets: g.inHome("secrets"), PKI: string(g.homePKI()), Bin: g.Bin, Units: g.Units})
+}
+
+// switchOver stops the local node, and only then starts its successor: two servers must never have the same name.
+func (g *growth) switchOver(ctx context.Context, h *nodes.Host) error {
+	row := h.Node
+	row.Private = g.target.RouteHost(h.Node) // the local inventory routes over private addresses
+	if err := g.retireAsOwner(row); err != nil {
+		return err
+	}
+	if err := g.loadInventory(); err != nil {
+		return err
+	}
+	_, err := h.Run(ctx, "start")
+	return err
+}
+
+// retireAsOwner runs Retire in a process of the directory's owner, because root grows the cluster of the service. An interrupt
+// does not reach that process.
+func (g *growth) retireAsOwner(successor nodes.Node) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	dir, err := os.Stat(g.Dir)
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command(self, "local", "node", "--quiet", "--dir", g.Dir, "retire", successor.Name, formatRow(successor))
+	cmd.Env = []string{"PATH=" + g.Getenv("PATH")}
+	cmd.Dir = g.Dir
+	detachAsOwner(cmd, dir)
+	if output, err := cmd.CombinedOutput(); err != nil {
+		problem, _, _ := strings.Cut(string(output), "\n")
+		return bus.E(bus.Internal, "stop the local %s: %w: %s", successor.Name, err, strings.TrimPrefix(problem, term.Program+": "))
+	}
+	return nil
+}
+
+// waitForGate waits until all three nodes, wherever they are now, have all data. See rollout.Options for stallTimeout.
+func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration) error {
+	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
+		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
+		Endpoints: nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
+	})
+	return err
+}
+
+// Retire stops a node permanently, and makes the remaining ones connect to its successor, whose row of the inventory is given.
+// The node's store stays on the disk.
+func (c *Cluster) Retire(ctx context.Context, node, row string) error {
+	return c.withLock(ctx, func() error {
+		if c.inventory == nil {
+			return c.noClusterError()
+		}
+		i := slices.IndexFunc(c.inventory.Nodes, func(n nodes.Node) bool { return n.Name == node })
+		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
+			return term.Usagef("%s is not a valid row for the successor of node %s", term.Quote(row), term.Quote(node))
+		}
+		old := c.inventory.Nodes[i]
+		before := formatRows(c.inventory.Nodes)
+		rows := slices.Clone(before)
+		rows[i] = row
+		if err := c.writeRows(rows); err != nil { // first, so that nothing starts the node again
+			return err
+		}
+		if err := c.stop(ctx, nodeKeys(node)); err != nil {
+			return err
+		}
+		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
+			return errors.Join(bus.E(bus.Conflict, "a server still listens on port %d of %s, and %s does not list it",
+				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(before))
+		}
+		if err := c.reloadRoutes(); err != nil {
+			return err
+		}
+		return cmp.Or(c.saveProfile(), c.writeDescription())
+	})
+}
+
+// reloadRoutes renders the configuration again, and makes the servers load it. Services that were current stay so, because they
+// load all that a move changes.
+func (c *Cluster) reloadRoutes() error {
+	before, err := c.digests()
+	if err != nil {
+		return err
+	}
+	if err := c.configure(); err != nil {
+		return err
+	}
+	for _, n := range c.localNodes() {
+		if err := c.reloadServer(n.Name); err != nil {
+			return err
+		}
+	}
+	return c.keepCurrent(before)
+}
+
+// keepCurrent updates the recorded digest of each process that was up to date, because it has loaded all changes since then.
+// before holds the digests from before these changes.
+func (c *Cluster) keepCurrent(before map[string]string) error {
+	after, err := c.digests()
+	if err != nil {
+		return err
+	}
+	for key, p := range c.state.Processes {
+		if p.Digest == before[key] {
+			p.Digest = after[key]
+			c.state.Processes[key] = p
+		}
+	}
+	return c.saveState()
+}

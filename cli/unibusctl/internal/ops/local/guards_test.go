@@ -1,0 +1,95 @@
+//go:build linux
+
+package local
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+func TestOnlyARefusalProvesAStop(t *testing.T) {
+	refused := &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
+	for _, x := range []struct {
+		err        error
+		dead, want bool
+	}{
+		{nil, false, false},
+		{nil, true, false},
+		{refused, false, true},
+		{os.ErrDeadlineExceeded, false, false},
+		{syscall.EHOSTUNREACH, false, false},
+		{os.ErrDeadlineExceeded, true, true},
+	} {
+		if err := checkStopped(nodes.Node{Name: "n3"}, x.err, x.dead); (err == nil) != x.want {
+			t.Errorf("%v, declared dead %t: %v", x.err, x.dead, err)
+		}
+	}
+}
+
+func TestOnlyOneNodeStartsEmpty(t *testing.T) {
+	must(t, checkOneEmpty([]string{"n3"}))
+	if checkOneEmpty([]string{"n3", "n2"}) == nil {
+		t.Error("two nodes may start without data")
+	}
+}
+
+func TestTrustedOwners(t *testing.T) {
+	for ids, want := range map[[2]int]bool{{1000, 1000}: true, {0, 65532}: true, {0, 0}: true, {1001, 1000}: false, {1000, 0}: false} {
+		if isTrustedOwner(ids[0], ids[1]) != want {
+			t.Errorf("owner %d, caller %d: want %t", ids[0], ids[1], want)
+		}
+	}
+}
+
+func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
+	c := configuredCluster(t)
+	sleep, err := exec.LookPath("sleep")
+	must(t, err)
+	sleep, err = filepath.EvalSymlinks(sleep)
+	must(t, err)
+	c.programs = map[service]string{natsServer: sleep, authcallout: sleep, membership: sleep}
+	p, err := command{path: sleep, args: []string{"1000"}, log: filepath.Join(t.TempDir(), "log")}.launch()
+	must(t, err)
+	defer p.signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
+	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+			return os.ErrNotExist
+		}
+		return nil
+	}))
+	must(t, c.loadState())
+	c.state.Processes[processKey("n1", membership)] = p
+	must(t, c.saveState())
+
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	defer l.Close() //nolint:errcheck // nothing was accepted
+	ports := []nodes.Ports{c.inventory.Nodes[0].Ports, c.inventory.Nodes[1].Ports, c.inventory.Nodes[2].Ports}
+	ports[0].NATS = l.Addr().(*net.TCPAddr).Port
+	err = c.Supervise(t.Context(), UpOptions{Ports: ports}, nil)
+	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.isAlive() {
+		t.Errorf("%v; the earlier process runs: %t", err, p.isAlive())
+	}
+}
+
+// A running server has the last good configuration, so it is stopped only if it would start again.
+func TestServerIsNotStoppedForARefusedConfiguration(t *testing.T) {
+	for program, isAccepted := range map[string]bool{"true": true, "false": false} {
+		c := configuredCluster(t)
+		path, err := exec.LookPath(program)
+		must(t, err)
+		c.programs = map[service]string{natsServer: path}
+		must(t, c.checkServersCanRestart(t.Context(), []string{processKey("n2", membership)}))
+		err = c.checkServersCanRestart(t.Context(), []string{processKey("n2", natsServer)})
+		if (err == nil) != isAccepted {
+			t.Errorf("a server that answers %s: %v", program, err)
+		}
+	}
+}

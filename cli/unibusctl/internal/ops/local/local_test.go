@@ -1,0 +1,201 @@
+//go:build linux
+
+package local
+
+import (
+	"bytes"
+	"crypto/rand"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// configuredCluster returns a cluster with keys and configuration, but without processes.
+func configuredCluster(t *testing.T) *Cluster {
+	t.Helper()
+	console := &term.Console{Err: term.NewScreen(io.Discard), Now: time.Now, Getenv: func(string) string { return "" }}
+	c, err := Open(console, Options{Dir: t.TempDir(), Rand: rand.Reader})
+	must(t, err)
+	must(t, c.applyOptions(t.Context(), UpOptions{}))
+	return c
+}
+
+func TestStartCommandIsOnlyForLocalClusters(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, c.saveState())
+	link := filepath.Join(t.TempDir(), "local")
+	must(t, os.Symlink(c.Dir, link))
+	if got := Find(c.Console, link).StartCommand(); !strings.HasPrefix(got, "unibusctl local up --dir ") || strings.Contains(got, link) {
+		t.Errorf("for the profile of a local cluster: %q", got)
+	}
+	if got := Find(c.Console, t.TempDir()); got != nil {
+		t.Errorf("for another profile: %s", got.Dir)
+	}
+}
+
+// After a reboot, or when a pid is reused, a listed process is somebody else's and gets no signal.
+func TestStaleProcessesAreLeftAlone(t *testing.T) {
+	sleep, err := exec.LookPath("sleep")
+	must(t, err)
+	sleep, err = filepath.EvalSymlinks(sleep)
+	must(t, err)
+	p, err := command{path: sleep, args: []string{"1000"}, log: filepath.Join(t.TempDir(), "log")}.launch()
+	must(t, err)
+	defer p.signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
+	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+			return os.ErrNotExist
+		}
+		return nil
+	}))
+	reused, otherProgram := p, p
+	reused.Start--
+	otherProgram.Exe = "/usr/lib/unibus/nats-server"
+	for name, tt := range map[string]struct {
+		listed  process
+		isAlive bool
+	}{
+		"the process itself":              {p, true},
+		"a reused pid":                    {reused, false},
+		"the same pid and time, rebooted": {otherProgram, false},
+	} {
+		s := state{Processes: map[string]process{"n1/nats": tt.listed}, Supervisor: tt.listed}
+		s.forgetForeignProcesses()
+		if s.Processes["n1/nats"].isAlive() != tt.isAlive || s.Supervisor.isAlive() != tt.isAlive {
+			t.Errorf("%s: alive is not %t", name, tt.isAlive)
+		}
+	}
+}
+
+// A certificate that expires soon is replaced on the node, and a fresh one is not.
+func TestCertificatesAreRenewed(t *testing.T) {
+	c := configuredCluster(t)
+	read := func() []byte {
+		data, err := os.ReadFile(c.path("n2", "etc", "tls", "server.crt"))
+		must(t, err)
+		return data
+	}
+	first := read()
+	for _, tt := range []struct {
+		days      int
+		isRenewed bool
+	}{{300, false}, {380, true}} {
+		c.Now = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
+		must(t, c.renewCertificates())
+		if isRenewed := !bytes.Equal(read(), first); isRenewed != tt.isRenewed {
+			t.Errorf("after %d days: renewed is %t", tt.days, isRenewed)
+		}
+	}
+	second := read()
+	c.Now = func() time.Time { return time.Now().AddDate(3, 0, 0) }
+	must(t, c.configure())
+	if bytes.Equal(read(), second) {
+		t.Error("up keeps an expired certificate")
+	}
+}
+
+func TestForeignDirectoriesAreRefused(t *testing.T) {
+	for _, name := range []string{"nodes.env", "profile.json", "admin.nk", "secrets"} {
+		c := configuredCluster(t)
+		c.Dir, c.programs = t.TempDir(), map[service]string{}
+		must(t, os.WriteFile(c.path(name), []byte("UNIBUS_CLUSTER=production\n"), 0o600))
+		_, err := c.Up(t.Context(), UpOptions{})
+		if entries, _ := os.ReadDir(c.Dir); err == nil || !strings.Contains(err.Error(), "is left alone") || len(entries) != 1 {
+			t.Errorf("%s: %v, and %d files", name, err, len(entries))
+		}
+	}
+}
+
+func TestGrowRefusesAnUnfitInventory(t *testing.T) {
+	const fit = "UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=public\nNODE_1=\"n1 ssh=a public=a.lan\"\n" +
+		"NODE_2=\"n2 ssh=b public=b.lan\"\nNODE_3=\"n3 ssh=c public=c.lan\"\n"
+	c := configuredCluster(t)
+	must(t, c.saveProfile())
+	for _, tt := range []struct{ old, new, file, want string }{
+		{"", "", "", ""},
+		{"=unibus", "=other", "", "UNIBUS_CLUSTER=unibus"},
+		{"n3 ", "bus3 ", "", "cannot be renamed"},
+		{"b.lan", "127.0.0.1", "", "loopback"},
+		{"ssh=b ", "", "", "ssh=USER@HOST is missing"},
+		{"ssh=b ", "ssh=a ", "", "the same machine"},
+		{"", "", "secrets", "is left alone"},
+		{"", "", "pki", "is left alone"},
+	} {
+		dir := t.TempDir()
+		inventory := filepath.Join(dir, "nodes.env")
+		must(t, os.WriteFile(inventory, []byte(strings.Replace(fit, tt.old, tt.new, 1)), 0o600))
+		if tt.file != "" {
+			must(t, os.Mkdir(filepath.Join(dir, tt.file), 0o700))
+		}
+		_, err := c.planGrowth(GrowOptions{Inventory: inventory})
+		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
+			t.Errorf("%+v: %v", tt, err)
+		}
+	}
+}
+
+// Root copies the keys of the service, whose user must not get root's own files copied to the nodes.
+func TestGrowFollowsNoLinkOutOfTheDirectory(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, c.saveProfile())
+	outside := filepath.Join(t.TempDir(), "private")
+	must(t, os.WriteFile(outside, []byte("private"), 0o600))
+	must(t, os.Symlink(outside, c.path("nats.conf")))
+	g := &growth{Cluster: c, home: t.TempDir()}
+	if err := g.copyKeys(); err == nil || term.Exists(g.inHome("nats.conf")) {
+		t.Errorf("the link was followed: %v", err)
+	}
+}
+
+func TestProfileKeepsAReplacedIdentity(t *testing.T) {
+	c := configuredCluster(t)
+	must(t, c.saveProfile())
+	text, err := os.ReadFile(c.path("profile.json"))
+	must(t, err)
+	must(t, c.writeFile("profile.json", bytes.Replace(text, []byte("admin.nk"), []byte("rotated.nk"), 1)))
+	must(t, c.applyOptions(t.Context(), UpOptions{Host: "bus.lan"}))
+	must(t, c.saveProfile())
+	if text, _ = os.ReadFile(c.path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
+		t.Errorf("the profile: %s", text)
+	}
+}
+
+func TestRestartsBackOff(t *testing.T) {
+	var r restart
+	var got []int
+	for second := range 100 {
+		if r.isDue(time.Unix(int64(second), 0)) {
+			got = append(got, second)
+		}
+	}
+	if want := []int{0, 1, 3, 7, 15, 31, 61, 91}; !slices.Equal(got, want) {
+		t.Errorf("restarts at %v, want %v", got, want)
+	}
+	if !r.isDue(time.Unix(1000, 0)) || !r.isDue(time.Unix(1001, 0)) {
+		t.Error("a service that has run for long still waits")
+	}
+}
+
+func TestPortHintNamesAnotherOffset(t *testing.T) {
+	for ports, want := range map[nodes.Ports]int{StandardPorts(0)[2]: 100, StandardPorts(100)[0]: 200, StandardPorts(900)[1]: 100} {
+		if got := nextPortOffset(ports); got != want {
+			t.Errorf("%d: %d, want %d", ports.NATS, got, want)
+		}
+	}
+}

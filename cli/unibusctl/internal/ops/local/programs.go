@@ -1,0 +1,226 @@
+package local
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// service is one kind of process of a node.
+type service string
+
+const (
+	natsServer  service = "nats"
+	authcallout service = "authcallout"
+	membership  service = "membership"
+	storeCheck  service = "store" // starts and ends with nats-server
+	storeGuard  service = "guard" // likewise
+)
+
+// services returns the services in the order in which a node starts them.
+func services() []service { return []service{natsServer, authcallout, membership} }
+
+func (s service) ports(p nodes.Ports) []int {
+	switch s {
+	case natsServer:
+		return []int{p.NATS, p.Route, p.Monitor}
+	case membership:
+		return []int{p.API, p.MembershipAdmin}
+	}
+	return []int{p.AuthcalloutAdmin}
+}
+
+// packagePath returns where the package installs the program of a service.
+func (s service) packagePath() string {
+	if s == natsServer {
+		return "/usr/lib/unibus/nats-server"
+	}
+	return "/usr/sbin/unibus-" + string(s)
+}
+
+// findPrograms looks for the program of each service, once.
+func (c *Cluster) findPrograms() error {
+	if c.programs != nil {
+		return nil
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find the programs: %w", err)
+	}
+	found := map[service]string{}
+	for _, s := range services() {
+		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
+			return bus.E(bus.NotFound, "%s is missing: it is neither in %s, in %s nor in PATH",
+				filepath.Base(s.packagePath()), filepath.Dir(self), filepath.Dir(s.packagePath())).
+				WithHint("install the package unibus, or unpack the archive with all programs for Linux")
+		}
+	}
+	c.programs = found
+	return nil
+}
+
+// programCandidates lists the places of a service's program, best first. The last one is looked up in PATH.
+func programCandidates(ownDir string, s service) []string {
+	name := filepath.Base(s.packagePath())
+	if ownDir == "/usr/bin" { // the distribution's nats-server may be there, and is too old
+		return []string{s.packagePath(), filepath.Join(ownDir, name), name}
+	}
+	return []string{filepath.Join(ownDir, name), s.packagePath(), name}
+}
+
+func findProgram(candidates []string) (path string, err error) {
+	for _, candidate := range candidates {
+		if path, err = exec.LookPath(candidate); err == nil {
+			return filepath.EvalSymlinks(path)
+		}
+	}
+	return "", err
+}
+
+// command describes how to start one process of a node.
+type command struct {
+	path string
+	args []string
+	env  map[string]string // the whole environment apart from PATH and HOME, so the caller's UNIBUS_ variables have no effect
+	home string
+	log  string // stdout and stderr are appended to this file
+}
+
+func (c command) environ() (lines []string) {
+	for _, name := range slices.Sorted(maps.Keys(c.env)) {
+		lines = append(lines, name+"="+c.env[name])
+	}
+	return lines
+}
+
+// serviceCommand returns the command of a service, with the operator's settings.
+func (c *Cluster) serviceCommand(node string, s service) (command, error) {
+	cmd, err := c.defaultCommand(node, s)
+	if err != nil || s == natsServer {
+		return cmd, err
+	}
+	settings, err := c.readSettings(s)
+	assign(cmd.env, settings)
+	return cmd, err
+}
+
+// defaultCommand returns a command with the arguments and settings of the service's unit.
+func (c *Cluster) defaultCommand(node string, s service) (command, error) {
+	if err := c.findPrograms(); err != nil {
+		return command{}, err
+	}
+	etc := c.path(node, "etc")
+	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
+	if s == natsServer {
+		cmd.args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
+		cmd.env["GOMEMLIMIT"] = "512MiB"
+		return cmd, nil
+	}
+	rendered, err := readEnvFile(filepath.Join(etc, string(s)+".env"))
+	if err != nil {
+		return command{}, err
+	}
+	assign(cmd.env, rendered)
+	cmd.env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
+	cmd.env["UNIBUS_STATE_DIR"] = c.path(node)
+	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other to turn to
+	cmd.env["GOMEMLIMIT"] = "128MiB"
+	if s == membership {
+		self, err := c.ownPathWithoutSpaces()
+		if err != nil {
+			return command{}, err
+		}
+		for _, name := range networkVariables() {
+			if value := c.Getenv(name); value != "" {
+				cmd.env[name] = value
+			}
+		}
+		cmd.env["GOMEMLIMIT"] = "256MiB"
+		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
+		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
+	}
+	return cmd, nil
+}
+
+// networkVariables returns the variables with which the membership service reaches an identity provider. A container or a unit
+// sets them for the command that starts the cluster.
+func networkVariables() []string {
+	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"}
+}
+
+// ownPathWithoutSpaces returns a path of this program for UNIBUS_STOP_SERVER, which has no quoting. If necessary it makes a link
+// in the cluster's directory, whose path has no spaces.
+func (c *Cluster) ownPathWithoutSpaces() (string, error) {
+	self, err := os.Executable()
+	if err != nil || !strings.ContainsFunc(self, unicode.IsSpace) {
+		return self, err
+	}
+	link := c.path(".unibusctl")
+	if target, _ := os.Readlink(link); target == self {
+		return link, nil
+	}
+	_ = os.Remove(link) // Symlink fails if it is still there
+	return link, os.Symlink(self, link)
+}
+
+// digest returns a hash of everything that determines how a service runs: its command, program and configuration files.
+func (c *Cluster) digest(node string, s service) (string, error) {
+	cmd, err := c.serviceCommand(node, s)
+	if err != nil {
+		return "", err
+	}
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q\n", cmd.args, cmd.environ())
+	ownDir := "creds"
+	if s == natsServer {
+		ownDir = "nats"
+	}
+	for _, root := range []string{cmd.path, c.path(node, "etc", ownDir), c.path(node, "etc", "tls")} {
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if err != nil || !d.Type().IsRegular() {
+				return err
+			}
+			return hashFile(h, path)
+		})
+		if err != nil {
+			return "", err
+		}
+	}
+	return hex.EncodeToString(h.Sum(nil)), nil
+}
+
+// digests returns the digest of each service on this machine, by its key.
+func (c *Cluster) digests() (all map[string]string, err error) {
+	all = map[string]string{}
+	for _, n := range c.localNodes() {
+		for _, s := range services() {
+			if all[processKey(n.Name, s)], err = c.digest(n.Name, s); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return all, nil
+}
+
+func hashFile(h io.Writer, path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	fmt.Fprintf(h, "%s\n", path)
+	_, err = io.Copy(h, f)
+	return err
+}

@@ -1,0 +1,114 @@
+//go:build linux
+
+package local
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// useScript makes a shell script the program of every service.
+func useScript(t *testing.T, c *Cluster, script string) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "service")
+	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
+	c.programs = map[service]string{natsServer: path, authcallout: path, membership: path}
+	must(t, c.loadState())
+}
+
+// launchIdle starts a process that does nothing until the test ends.
+func launchIdle(t *testing.T, log string) process {
+	t.Helper()
+	sleep, err := exec.LookPath("sleep")
+	must(t, err)
+	sleep, err = filepath.EvalSymlinks(sleep)
+	must(t, err)
+	p, err := command{path: sleep, args: []string{"1000"}, log: log}.launch()
+	must(t, err)
+	t.Cleanup(func() { must(t, p.signal(syscall.SIGKILL)) })
+	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+			return os.ErrNotExist
+		}
+		return nil
+	}))
+	return p
+}
+
+type writerFunc func([]byte)
+
+func (f writerFunc) Write(data []byte) (int, error) { f(data); return len(data), nil }
+
+// A closed pipe ends a command at any line that it prints. The started process is saved by then.
+func TestStartIsSavedBeforeOutput(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, "exit 0")
+	lines := 0
+	c.Err = term.NewScreen(writerFunc(func(line []byte) {
+		lines++
+		var saved state
+		if err := c.readJSON(stateFile, &saved); err != nil || saved.Processes["n1/membership"].PID == 0 {
+			t.Errorf("at %q the process is not saved: %v", line, err)
+		}
+	}))
+	must(t, c.start("n1", membership))
+	if lines == 0 {
+		t.Error("nothing was printed")
+	}
+}
+
+// Down stops a process whose pid a killed command has not saved, and leaves the same program of another cluster alone.
+func TestDownFindsAPendingStart(t *testing.T) {
+	for _, s := range []service{membership, storeCheck} {
+		c := configuredCluster(t)
+		useScript(t, c, "exit 0")
+		own, other := launchIdle(t, c.logFile("n1", s)), launchIdle(t, filepath.Join(t.TempDir(), "log"))
+		c.state.Pending = pendingStart{Node: "n1", Service: s, Exe: own.Exe}
+		must(t, c.saveState())
+		_, err := c.Down(t.Context())
+		must(t, err)
+		c.state.Processes["own"] = own
+		must(t, c.signalAndWait(t.Context(), []string{"own"}, stopTimeout)) // no signal: it only waits
+		if !other.isAlive() {
+			t.Errorf("%s: the process of another cluster was stopped", s)
+		}
+	}
+}
+
+// A running service is stopped for new settings only if its program accepts them.
+func TestBadSettingsStopNothing(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, `[ "$1 $SETTING" != "-check bad" ] || { echo SETTING is wrong; exit 78; }`)
+	p := launchIdle(t, c.logFile("n1", membership))
+	c.state.Processes["n1/membership"] = p
+	must(t, c.writeFile("membership.env", []byte("SETTING=bad\n")))
+	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.isAlive() {
+		t.Errorf("with a bad value: %v; the service runs: %t", err, p.isAlive())
+	}
+	must(t, c.writeFile("membership.env", []byte("SETTING=good\n")))
+	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
+		t.Errorf("with a good value: %v; the service runs: %t", err, p.isAlive())
+	}
+}
+
+// A running nats-server is stopped for a new configuration only if it can start with it.
+func TestRefusedConfigurationStopsNoServer(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, `case "$1 $3" in "-t "*/n2/*) echo unknown field; exit 1; esac`)
+	p := launchIdle(t, c.logFile("n2", natsServer))
+	c.state.Processes[processKey("n2", natsServer)] = p
+	must(t, c.saveState())
+	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "of n2: unknown field") || !p.isAlive() {
+		t.Errorf("with a refused configuration: %v; the server runs: %t", err, p.isAlive())
+	}
+	useScript(t, c, "exit 0")
+	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
+		t.Errorf("with a good configuration: %v; the server runs: %t", err, p.isAlive())
+	}
+}

@@ -1,0 +1,126 @@
+package local
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// warnOfDeletions names the shares of consumers whose importer can delete messages.
+func (c *Cluster) warnOfDeletions(ctx context.Context, added []bus.AppShare) {
+	reach := c.opsReach()
+	reach.SysSeed = c.seedFile("sys")
+	var running []string
+	for _, n := range c.runningServers() {
+		running = append(running, n.Name)
+	}
+	rollout.WarnOfDeletions(ctx, c.Console, reach, running, added)
+}
+
+// warnOfEditedShares names the indirect shares that arise from rows which were written into the inventory by hand.
+func (c *Cluster) warnOfEditedShares() {
+	added := c.addedShares()
+	nodes.WarnOfIndirectShares(c.Console, nodes.SharesNotIn(added, c.inventory.Shares), added)
+}
+
+func (c *Cluster) runningServers() []nodes.Node {
+	return slices.DeleteFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, natsServer) })
+}
+
+// readServerMetadata returns the metadata of each running server.
+func (c *Cluster) readServerMetadata(ctx context.Context) (all []map[string]string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	defer cancel()
+	for _, n := range c.runningServers() {
+		monitor, err := monitorOf(n)
+		if err != nil {
+			return nil, err
+		}
+		varz, err := monitor.Varz(ctx)
+		if err != nil {
+			return nil, bus.E(bus.Unavailable, "the server of %s does not list its accounts and shares: %w", n.Name, err).
+				WithHint("%s", c.withDir("unibusctl local status"))
+		}
+		all = append(all, varz.Metadata)
+	}
+	return all, nil
+}
+
+// addedShares returns the shares of the inventory that the rendered configuration lacks.
+func (c *Cluster) addedShares() []bus.AppShare {
+	if c.inventory == nil || len(c.localNodes()) == 0 {
+		return nil
+	}
+	text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", nodeconf.NodeConf)) // missing before the first start
+	return nodes.SharesNotIn(nodeconf.DeclaredShares(text), c.inventory.Shares)
+}
+
+// checkShareOrder returns an error if a reload would bring a share together with its account.
+func (c *Cluster) checkShareOrder(ctx context.Context) error {
+	added := c.addedShares()
+	if len(added) == 0 {
+		return nil
+	}
+	servers, err := c.readServerMetadata(ctx)
+	if err != nil {
+		return err
+	}
+	err = nodes.CheckShareOrder(added, func(name bus.AppAccount) bool {
+		return !slices.ContainsFunc(servers, func(metadata map[string]string) bool {
+			_, has := sys.AppAccountsIn(metadata)[name]
+			return !has
+		})
+	})
+	if err != nil {
+		return bus.E(bus.Conflict, "%w", err).WithHint("%s, which restarts the servers with the whole inventory", c.withDir("unibusctl local up"))
+	}
+	return nil
+}
+
+// checkShareLevel returns an error if shares are added to a cluster whose level does not support shares.
+func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) error {
+	hasNeverRun := !term.Exists(c.path(stateFile))
+	if hasNeverRun || len(added) == 0 || c.storedLevel() >= stream.Level10 {
+		return nil
+	}
+	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
+		return rollout.CheckLiveShareLevel(ctx, c.Live, c.opsReach())
+	}
+	return bus.E(bus.Conflict, "shares between accounts need level %d, and the stopped cluster is not known to have it", stream.Level10).
+		WithHint("without SHARE rows: %s; then unibusctl cluster rollout finish", c.withDir("unibusctl local up"))
+}
+
+// storedLevel returns the highest level of the cluster that the store check of a node has noted, or 0.
+func (c *Cluster) storedLevel() (highest stream.Level) {
+	for _, n := range c.localNodes() {
+		text, _ := os.ReadFile(filepath.Join(c.storeDir(n.Name), "jetstream", "_unibus", "level")) // releases before level 10 write none
+		level, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+		highest = max(highest, stream.Level(level))
+	}
+	return highest
+}
+
+// checkSharesMove returns an error unless the machines have the same shares as the local cluster. Nodes of both run side by side
+// during the move.
+func checkSharesMove(current, target *nodes.Inventory) error {
+	if lacking := nodes.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
+		return bus.E(bus.Invalid, "%s lacks the share %q", target.Path, lacking[0]).
+			WithHint("copy the lines that begin with SHARE from %s", current.Path)
+	}
+	if added := nodes.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
+		return bus.E(bus.Invalid, "%s has the share %q, which the local cluster lacks", target.Path, added[0]).
+			WithHint("add it before the move with unibusctl share add, or after it")
+	}
+	return nil
+}

@@ -1,0 +1,316 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.
+type UpOptions struct {
+	Host   string // name or IP address by which clients reach this machine
+	Listen string // address of the client ports; by default loopback for a Host on loopback, and else all addresses
+	Ports  []nodes.Ports
+
+	NoAdmin bool // leave a new cluster without users, so that a backup can be restored into it
+}
+
+// Started describes a healthy cluster.
+type Started struct {
+	Description
+	Dir         string
+	IsNew       bool   // it got its first admin
+	IsUnchanged bool   // nothing had to be started
+	Profile     string // name of the admin's profile, or its directory if it could not be given a name
+	IsEmpty     bool   // it has no users, because of UpOptions.NoAdmin
+	IsOldLevel  bool   // its data have the format of an earlier release
+	HostErr     error  // why this machine cannot reach the cluster under its public name
+}
+
+// Up creates the cluster if necessary, starts the services that do not run, restarts those whose program or configuration has
+// changed, and waits until all are healthy. If it is interrupted, it stops what it has started.
+func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err error) {
+	if err := c.prepareDir(); err != nil {
+		return started, err
+	}
+	var keys []string
+	err = c.withLock(ctx, func() error {
+		if err := c.checkNotSupervised(); err != nil {
+			return err
+		}
+		keys, err = c.startAll(ctx, o)
+		return err
+	})
+	started, err = c.completeUp(ctx, o, keys, err)
+	return started, cmp.Or(err, cmp.Or(c.listRefusals()...))
+}
+
+// prepareDir creates the cluster's directory, unless the cluster could not run there.
+func (c *Cluster) prepareDir() error {
+	if _, err := nodeconf.ConfigPath(c.Dir); err != nil {
+		return bus.E(bus.Invalid, "%w", err).WithHint("name a directory without spaces and shell characters with --dir")
+	}
+	if err := c.findPrograms(); err != nil {
+		return err
+	}
+	if err := c.loadInventory(); err != nil {
+		return err
+	}
+	if c.inventory == nil {
+		if err := c.checkDirUnused(); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return bus.E(bus.Invalid, "cannot create the cluster's directory: %w", err).WithHint("name another one with --dir")
+	}
+	return nil
+}
+
+// startAll configures and starts the services, and returns the keys of those that it has started. The caller holds the lock.
+func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err error) {
+	if c.inventory != nil && len(c.localNodes()) == 0 {
+		return nil, c.allMovedError()
+	}
+	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
+		return nil, err
+	}
+	if err := c.applyOptions(ctx, o); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(c.checkOwnSettings(), c.checkAccountRules()); err != nil {
+		return nil, err
+	}
+	if err := c.warnAboutSettings(); err != nil {
+		return nil, err
+	}
+	if err := c.checkSettingsOfStopped(); err != nil {
+		return nil, err
+	}
+	if err := c.stopOutdated(ctx); err != nil {
+		return nil, err
+	}
+	keys, err = c.startMissing(ctx)
+	return keys, errors.Join(err, c.writeDescription())
+}
+
+// completeUp continues from the results of startAll. The caller must not hold the lock: a node that finds damage needs it to
+// restart its server, and cannot become healthy until it has done so.
+func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
+	err = startErr
+	if err == nil {
+		err = c.waitHealthy(ctx)
+	}
+	if err == nil {
+		err = c.withLock(ctx, func() error {
+			started, err = c.finishStart(ctx, o)
+			return err
+		})
+	}
+	if ctx.Err() != nil && len(keys) > 0 {
+		stopErr := c.withStateLock(context.WithoutCancel(ctx), func() error {
+			return errors.Join(c.stop(ctx, keys), c.writeDescription())
+		})
+		return started, errors.Join(ctx.Err(), stopErr)
+	}
+	started.IsUnchanged = len(keys) == 0 && !started.IsNew
+	return started, err
+}
+
+// Render writes keys, certificates and configuration, and starts nothing.
+func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
+	if err := c.prepareDir(); err != nil {
+		return err
+	}
+	return c.withLock(ctx, func() error { return c.applyOptions(ctx, o) })
+}
+
+func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
+	if c.inventory != nil {
+		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
+			return err
+		}
+		if err := c.checkShareLevel(ctx, c.addedShares()); err != nil {
+			return err
+		}
+		c.warnOfEditedShares()
+	}
+	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
+		return err
+	}
+	if o.Listen != "" {
+		if err := c.writeJSON(optionsFile, savedOptions{Listen: o.Listen}); err != nil {
+			return err
+		}
+	}
+	rendered := c.renderedAccounts()
+	if err := c.configure(); err != nil {
+		return err
+	}
+	return c.noteChangedAccounts(rendered)
+}
+
+// checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.
+func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
+	var ours []int
+	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] {
+		for _, s := range services() {
+			if c.isRunning(planned[i].Name, s) {
+				ours = append(ours, s.ports(ports)...)
+			}
+		}
+	}
+	for _, n := range planned {
+		for _, s := range services() {
+			for _, port := range s.ports(n.Ports) {
+				if !isLocal(n) || slices.Contains(ours, port) {
+					continue
+				}
+				l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
+				if errors.Is(err, syscall.EADDRINUSE) {
+					return bus.E(bus.Conflict, "port %d (%s of %s) is taken by another program", port, s, n.Name).
+						WithHint("stop it, or move this cluster with --port-offset %d or UNIBUS_PORT_OFFSET", nextPortOffset(n.Ports))
+				}
+				if err != nil {
+					return err
+				}
+				_ = l.Close() // nothing was accepted
+			}
+		}
+	}
+	return nil
+}
+
+// checkOwnSettings refuses a setting of nats-server with which no node would become healthy, or that would let strangers in.
+func (c *Cluster) checkOwnSettings() error {
+	for _, n := range c.localNodes() {
+		etc := c.path(n.Name, "etc")
+		for _, f := range lint.CheckFeatures(etc) {
+			if f.Severity == term.Critical {
+				return refuseSetting(f).WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), c.sourceOf(f))
+			}
+		}
+		if forbidden := lint.CheckForbidden(etc); len(forbidden) > 0 {
+			return refuseSetting(forbidden[0]).WithHint("remove it from %s, and repeat the command", c.sourceOf(forbidden[0]))
+		}
+	}
+	return nil
+}
+
+func refuseSetting(f term.Finding) *bus.Error {
+	return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem)
+}
+
+// sourceOf returns the file that the operator must edit. Each node has only a copy of the common settings.
+func (c *Cluster) sourceOf(f term.Finding) string {
+	if filepath.Base(f.File) == "common.conf" {
+		return c.path(nodeconf.CommonFile)
+	}
+	return f.File
+}
+
+// stopOutdated stops the services whose program or configuration has changed since their start.
+func (c *Cluster) stopOutdated(ctx context.Context) error {
+	digests, err := c.digests()
+	if err != nil {
+		return err
+	}
+	var outdated []string
+	for key, p := range c.state.Processes {
+		if p.isAlive() && p.Digest != digests[key] {
+			outdated = append(outdated, key)
+		}
+	}
+	if len(outdated) == 0 {
+		return nil
+	}
+	if err := cmp.Or(c.checkSettings(outdated), c.checkServersCanRestart(ctx, outdated)); err != nil {
+		return err
+	}
+	c.Infof("Restarting %d of the processes, because their program or configuration has changed.", len(outdated))
+	return c.stop(ctx, outdated)
+}
+
+// checkServersCanRestart returns an error if one of the processes with these keys is a nats-server that would refuse its
+// configuration. The running server still has the last good one.
+func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) error {
+	for _, n := range c.localNodes() {
+		if !slices.Contains(keys, processKey(n.Name, natsServer)) {
+			continue
+		}
+		if err := c.checkServerConfig(ctx, n.Name); err != nil {
+			return bus.E(bus.Invalid, "nothing was started or stopped, because nats-server refuses the configuration of %s: %w", n.Name, err).
+				WithHint("correct the line, and repeat the command; the settings of all nodes come from %s", c.path(nodeconf.CommonFile))
+		}
+	}
+	return nil
+}
+
+// startMissing starts every service that does not run, and returns the keys of those that it has started.
+func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
+	c.state.Ports = nil
+	for _, n := range c.inventory.Nodes {
+		c.state.Ports = append(c.state.Ports, n.Ports)
+	}
+	for _, s := range services() {
+		for _, n := range c.localNodes() {
+			if ctx.Err() != nil {
+				return keys, ctx.Err()
+			}
+			if c.isRunning(n.Name, s) {
+				continue
+			}
+			if len(keys) == 0 {
+				c.Infof("Starting the cluster in %s ...", c.ShortDir())
+			}
+			keys = append(keys, processKey(n.Name, s))
+			if err := c.start(n.Name, s); err != nil {
+				return keys, err
+			}
+		}
+	}
+	return keys, c.saveState()
+}
+
+// finishStart makes the caller the admin of a healthy cluster.
+func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started, err error) {
+	if len(c.localNodes()) == 0 { // they have moved since the start
+		return started, c.allMovedError()
+	}
+	wasEmpty, level, err := c.bootstrap(ctx, o.NoAdmin)
+	if err != nil {
+		return started, err
+	}
+	if err := c.saveProfile(); err != nil {
+		return started, err
+	}
+	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: level < stream.NewestLevel}
+	started.IsNew = wasEmpty && !o.NoAdmin
+	started.IsEmpty = wasEmpty && o.NoAdmin
+	if started.Profile, err = c.linkProfile(); err != nil {
+		c.detailf("the profile has no name: %v", err)
+		started.Profile = c.Dir
+	}
+	if n := c.localNodes()[0]; n.Public != loopback {
+		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
+	}
+	return started, c.warnOfLeftovers(ctx)
+}
+
+func (c *Cluster) allMovedError() error {
+	return bus.E(bus.Conflict, "all nodes of %s have moved to machines of their own, and this directory is no longer needed", c.Dir).
+		WithHint("unibusctl cluster status")
+}

@@ -1,0 +1,37 @@
+package nodeconf
+
+import (
+	"regexp"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// AccountsConf is the file with the accounts of nats-server.
+const AccountsConf = "nats/conf.d/accounts.conf"
+
+var accountBlockPattern = regexp.MustCompile(`(?m)^\s*"?(\w[\w-]*)"?\s*[:=]?\s*\{`)
+
+// DeclaredAccounts returns the application accounts in the text of a rendered AccountsConf.
+func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
+	for _, m := range accountBlockPattern.FindAllSubmatch(text, -1) {
+		if name, isApp := bus.AppAccountOf(string(m[1])); isApp {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// RenderAccounts returns the text of AccountsConf for a node with these application accounts and shares, without keys and limits.
+// It tells which exports, imports and mappings are those of unibus.
+func RenderAccounts(node string, accounts []bus.AppAccount, shares []bus.AppShare) string {
+	c := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
+	for _, k := range Keys() { // the template demands an entry for each
+		c.Key[k.Name] = ""
+		c.Both[k.Name] = nil
+	}
+	for _, name := range accounts {
+		c.Accounts = append(c.Accounts, nodes.Account{Name: name})
+	}
+	return string(renderTemplate(AccountsConf, c))
+}

@@ -1,0 +1,105 @@
+package nodeconf
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/backups"
+)
+
+// These are in the directory of secrets.
+const (
+	BackupKeyFile = "backup.key" // reads backups, and never comes onto a node
+	OffsiteDir    = "offsite"    // has the files of BACKUP_SECRETS
+)
+
+// maxOffsiteBytes limits the files of BACKUP_SECRETS. systemd gives a unit 1 MiB for all its credentials.
+const maxOffsiteBytes = 256 << 10
+
+// backupFiles returns the declaration of backups, and the secrets of the other site. Without a declaration both are emptied.
+func backupFiles(inv *nodes.Inventory, secretsDir string) ([]nodes.File, error) {
+	b := inv.Backup
+	declaration := nodes.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !b.IsDeclared()}
+	offsite := nodes.File{Name: nodes.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
+	if !b.IsDeclared() {
+		return []nodes.File{declaration, offsite}, nil
+	}
+	d := backups.Declaration{
+		EveryMinutes: int(b.Every.Minutes()),
+		AtMinute:     int(b.At.Minutes()),
+		Keep:         b.Keep,
+		Command:      b.Command,
+		Recipients:   b.Recipients,
+	}
+	for _, n := range inv.Nodes {
+		if b.KeptOn(n.Name) > 0 {
+			d.Nodes = append(d.Nodes, n.Name)
+		}
+	}
+	var text bytes.Buffer
+	e := json.NewEncoder(&text)
+	e.SetEscapeHTML(false) // people read the command in the diff of a plan
+	e.SetIndent("", "  ")
+	if err := e.Encode(d); err != nil {
+		return nil, err
+	}
+	declaration.Data = text.Bytes()
+
+	var paths []string
+	for _, name := range b.Secrets {
+		paths = append(paths, filepath.Join(secretsDir, OffsiteDir, name))
+	}
+	files, err := ReadOffsiteSecrets(paths)
+	if err != nil {
+		return nil, err
+	}
+	offsite.Data, err = json.Marshal(files)
+	return []nodes.File{declaration, offsite}, err
+}
+
+// ReadOffsiteSecrets returns the files that the backup command needs, by their names without a directory.
+func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
+	files := map[string][]byte{}
+	size := 0
+	for _, path := range paths {
+		name := filepath.Base(path)
+		if err := nodes.CheckBackupSecretName(name); err != nil {
+			return nil, bus.E(bus.Invalid, "%w", err)
+		}
+		data, err := os.ReadFile(path)
+		size += len(data)
+		switch {
+		case err != nil:
+			return nil, bus.E(bus.Invalid, "cannot read a secret of the backup command: %w", err).
+				WithHint("put the file there; the operator who has added it has it, and so has their recovery file")
+		case files[name] != nil:
+			return nil, bus.E(bus.Invalid, "two secrets of the backup command are named %s", name)
+		case size > maxOffsiteBytes:
+			return nil, bus.E(bus.Invalid, "with %s, the secrets of the backup command exceed %d KiB", path, maxOffsiteBytes>>10)
+		case bytes.Contains(data, []byte("AGE-SECRET-KEY-")):
+			return nil, bus.E(bus.Invalid, "%s has a key that decrypts, which must not come onto the nodes", path).
+				WithHint("name only the files with which the command logs in to the other site")
+		}
+		files[name] = data
+	}
+	return files, nil
+}
+
+// CheckBackupsApplied returns an error unless the node has the inventory's declaration of backups, and its secrets.
+func CheckBackupsApplied(ctx context.Context, h *nodes.Host, inv *nodes.Inventory, secretsDir string) error {
+	files, err := backupFiles(inv, secretsDir)
+	if err != nil {
+		return err
+	}
+	probe, err := h.Probe(ctx, files)
+	if err == nil && len(probe.Changes) > 0 {
+		return bus.E(bus.Conflict, "%s has other settings or secrets for backups than %s declares", h.Name, inv.Path).
+			WithHint("unibusctl cluster apply")
+	}
+	return err
+}

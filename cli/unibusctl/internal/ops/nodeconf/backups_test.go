@@ -1,0 +1,50 @@
+package nodeconf
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// A node gets only the named secrets, never a key that decrypts, and loses them with the declaration.
+func TestBackupFiles(t *testing.T) {
+	secretsDir, etc := t.TempDir(), t.TempDir()
+	if _, err := nodes.Install([]nodes.File{
+		{Name: "login", Mode: 0o600, Data: []byte("abc")},
+		{Name: "backup.key", Mode: 0o600, Data: []byte("AGE-SECRET-KEY-PQ-1X\n")},
+	}, filepath.Join(secretsDir, OffsiteDir), false); err != nil {
+		t.Fatal(err)
+	}
+	render := func(secretName string) string {
+		inv := &nodes.Inventory{}
+		if secretName != "" {
+			inv.Backup = nodes.BackupSettings{Recipients: []string{"age1x"}, Every: time.Hour, Keep: 2, Secrets: []string{secretName}}
+		}
+		files, err := backupFiles(inv, secretsDir)
+		if err != nil {
+			return err.Error()
+		}
+		changes, err := nodes.Install(files, etc, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		stored, _ := os.ReadFile(filepath.Join(etc, nodes.OffsiteSecretsFile))
+		return fmt.Sprintf("%d changes: %s.", len(changes), stored)
+	}
+	for _, step := range [][2]string{
+		{"", "0 changes: ."},
+		{"login", `2 changes: {"login":"YWJj"}.`},
+		{"missing", "cannot read a secret"},
+		{"backup.key", "must not come onto the nodes"},
+		{"", "2 changes: ."},
+	} {
+		if got := render(step[0]); !strings.Contains(got, step[1]) {
+			t.Errorf("with the secret %q: %s, want %s", step[0], got, step[1])
+		}
+	}
+}

@@ -1,0 +1,78 @@
+package nodeconf
+
+import (
+	"bytes"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// GatewayKey is the name of the nkey with which the membership service's JetStream gateway connects to the NATS account BUS.
+//
+// A secrets directory created before storage level 8 has no file for this key. The key is then derived from three other keys,
+// so that an upgrade needs no extra step and every copy of the directory yields the same key. Two of the three are on no node,
+// so only someone with the whole directory can derive it.
+const GatewayKey = "membership-gateway"
+
+const gatewayKeyFile = GatewayKey + ".nk"
+
+// lacksGatewayKey reports whether dir has no seed file for GatewayKey, whether current, next or old.
+func lacksGatewayKey(dir string) bool {
+	files := []string{gatewayKeyFile, pki.GenerationPath(gatewayKeyFile, "next"), pki.GenerationPath(gatewayKeyFile, "old")}
+	return !slices.ContainsFunc(files, func(file string) bool { return term.Exists(filepath.Join(dir, file)) })
+}
+
+// readCurrentSeed returns the current seed and public key of k from the secrets directory dir. It derives the gateway's key if
+// dir has no file for it.
+func readCurrentSeed(dir string, k Key) (seed []byte, public string, err error) {
+	if k.Name != GatewayKey || !lacksGatewayKey(dir) {
+		return readSeed(dir, k.File(), k)
+	}
+	if seed, err = deriveGatewaySeed(dir); err != nil {
+		return nil, "", err
+	}
+	public, err = k.Public(seed)
+	return seed, public, err
+}
+
+// deriveGatewaySeed derives the seed of GatewayKey from the ops, sys and issuer seeds in dir. It serves directories that have
+// no file for that key.
+func deriveGatewaySeed(dir string) ([]byte, error) {
+	var material []byte
+	for _, k := range Keys() {
+		if k.Name != "ops" && k.Name != "sys" && k.Name != "issuer" {
+			continue
+		}
+		seed, _, err := readSeed(dir, k.File(), k)
+		if err != nil {
+			return nil, err
+		}
+		material = append(material, bytes.TrimSpace(seed)...)
+	}
+	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/"+GatewayKey, 32)
+	if err != nil {
+		return nil, fmt.Errorf("derive %s: %w", gatewayKeyFile, err)
+	}
+	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw)
+	return append(seed, '\n'), err
+}
+
+// saveDerivedGatewayKey writes the derived gateway seed to dir, unless dir already has one. Call it before any rotation,
+// because rotating one of the keys that it is derived from would otherwise change it abruptly.
+func saveDerivedGatewayKey(dir string) error {
+	if !lacksGatewayKey(dir) {
+		return nil
+	}
+	seed, err := deriveGatewaySeed(dir)
+	if err != nil {
+		return err
+	}
+	return term.WriteFile(filepath.Join(dir, gatewayKeyFile), seed, 0o600, false)
+}

@@ -1,0 +1,368 @@
+package nodeconf
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"embed"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// templates holds the templates of a node's configuration files. They are embedded because unibusctl also checks the files
+// that it renders, and templates and checks must have the same version. deploy/nats shows their output for an example
+// inventory; TestDeployNATS keeps it up to date.
+//
+//go:embed templates
+var templates embed.FS
+
+// LocalConf is the path of the nats-server configuration file for an operator's own settings on a node. unibusctl creates it
+// once and never changes it.
+const LocalConf = "nats/conf.d/local.conf"
+
+// CommonFile is an optional file beside the inventory, with settings of nats-server
+// for all nodes. Only the operator writes it.
+const CommonFile = "nats.conf"
+
+// Node identifies a node and the inputs from which its configuration files are generated.
+type Node struct {
+	Inventory *nodes.Inventory
+	Name      string
+	Secrets   string // the directory that Init has filled
+	PKI       pki.Dir
+	Etc       string // the directory of the files on the node
+	State     string // the directory for data on the node
+
+	// ListenHost is the address of the ports for clients. If it is empty, it follows from the node's public address.
+	ListenHost string
+}
+
+// Files returns all configuration files of the node. It writes nothing, so an
+// error leaves no incomplete configuration. The same input gives the same bytes.
+func (node Node) Files() ([]nodes.File, error) {
+	inv := node.Inventory
+	n, err := inv.Node(node.Name)
+	if err != nil {
+		return nil, err
+	}
+	if len(inv.Nodes) < stream.Replicas {
+		return nil, bus.E(bus.Invalid, "%s lists %d nodes; every stream has %d replicas, so a cluster needs at least %d",
+			inv.Path, len(inv.Nodes), stream.Replicas, stream.Replicas).
+			WithHint("add the missing NODE_ rows to %s", inv.Path)
+	}
+	for _, p := range []*string{&node.Etc, &node.State} {
+		if *p, err = ConfigPath(*p); err != nil {
+			return nil, err
+		}
+	}
+	s, err := readSecrets(node.Secrets)
+	if err != nil {
+		return nil, err
+	}
+	c := newNodeConfig(inv, n, s, node.Etc, node.State)
+	if node.ListenHost != "" {
+		c.Listen = hostPort(node.ListenHost, n.Ports.NATS)
+		c.APIListen = hostPort(node.ListenHost, n.Ports.API)
+	}
+	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, bus.E(bus.Invalid, "cannot read the settings of all nodes: %w", err)
+	}
+	c.Common = strings.TrimSpace(string(common))
+	files := renderTemplates(c)
+	tls, err := node.PKI.NodeFiles(inv.Path, n.Name)
+	if err != nil {
+		return nil, err
+	}
+	files = append(files, tls...)
+	files = append(files, metricsFiles(inv, n)...)
+	ofBackups, err := backupFiles(inv, node.Secrets)
+	if err != nil {
+		return nil, err
+	}
+	files = append(files, ofBackups...)
+	for _, k := range Keys() {
+		if k.OnNode {
+			files = append(files, nodes.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})
+		}
+		if k.HasAlternateFile() {
+			files = append(files, nodes.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: s.alternateSeeds[k.Name]})
+		}
+	}
+	return files, nil
+}
+
+// ConfigPath makes a path absolute, because a server may start in any directory.
+// It refuses characters that nats-server, systemd and a shell quote differently.
+func ConfigPath(p string) (string, error) {
+	abs, err := filepath.Abs(p)
+	if err != nil {
+		return "", fmt.Errorf("find %s: %w", p, err)
+	}
+	for _, c := range abs {
+		if c <= ' ' || c == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", c) {
+			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), c).
+				WithHint("choose a directory without spaces and shell characters")
+		}
+	}
+	return abs, nil
+}
+
+// nodeConfig is the input of the templates.
+type nodeConfig struct {
+	Node, Cluster string
+	Nodes         []string // the names of all nodes, including this one
+	Etc, State    string
+
+	Listen, RouteListen, APIListen string   // host:port
+	Advertise                      string   // host:port of the NATS server for clients
+	Routes                         []string // host:port of the other nodes
+	NATSURLs, APIURLs              string   // separated by commas, this node first
+	Authorities                    string   // names for which clients may sign requests to this node's API, separated by commas
+	Ports                          nodes.Ports
+
+	Key           map[string]string   // public keys by name
+	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
+	BusServices   string              // keys of the services in account BUS, separated by commas
+	BackupKeys    string              // the backup logins that may take snapshots, separated by commas
+	RestoreKeys   string              // the backup logins that may also restore
+	Static        []string            // names of the users in the server's configuration
+	Mappings      []Mapping           // subject mappings of account BUS
+	RoutePassword string
+	RouteDemands  bool // the servers demand the route password, and not only a certificate
+
+	Buckets, Streams []string
+	Users            string // bucket of the users, rooms and members
+	Audit            string // name of the stream
+	Caps             storageLimits
+
+	Accounts     []nodes.Account // application accounts
+	AccountsList string          // Accounts, formatted for the server's metadata
+	Shares       []bus.AppShare
+	Server       serverLimits
+
+	Common string // the content of CommonFile
+	Digest string // SHA-256 of nats-server's rendered files, except local.conf
+}
+
+// storageLimits are storage limits in GiB. nats-server counts a stream with three replicas
+// three times against the limit of its account, but once against the limit of
+// each node.
+type storageLimits struct {
+	Store             int // limit of a node
+	Ctrl, Bus         int // limits of the accounts
+	CtrlNode, BusNode int // each account's share on one node
+}
+
+// splitStorage divides a node's storage, in GiB, between the NATS accounts CTRL and BUS. Together they get less than 70%, so
+// that full rooms never prevent a revocation from being stored.
+func splitStorage(store int) storageLimits {
+	ctrl := store / 8            // at least 2 GiB, of which its streams reserve 1.875
+	bus := (7*store-1)/10 - ctrl // the largest whole number below 70%, less CTRL's part
+	return storageLimits{Store: store, Ctrl: stream.Replicas * ctrl, Bus: stream.Replicas * bus, CtrlNode: ctrl, BusNode: bus}
+}
+
+// serverLimits are the limits of a node's nats-server for all accounts together.
+type serverLimits struct {
+	DiskGB, MemoryMB int
+	Connections      int
+}
+
+// minServerConnections is the max_connections of a server whose application accounts need no more.
+const minServerConnections = 10_000
+
+// ownMemoryMB is the memory for streams that the accounts CTRL and BUS may use together.
+const ownMemoryMB = 128
+
+// newServerLimits adds the space for application accounts to a node's storage. Like the other accounts, they
+// may fill at most 70% of the space set aside for them: the servers exchange an account's usage with a
+// delay, and so can let it store more than its limit.
+func newServerLimits(inv *nodes.Inventory) serverLimits {
+	inAccounts := 0
+	for _, a := range inv.Accounts {
+		inAccounts += a.Limits.Connections
+	}
+	return serverLimits{
+		Connections: max(minServerConnections, 2*inAccounts),     // the other half is for rooms, services and logins in progress
+		DiskGB:      inv.StorageGB + (10*inv.AccountsDiskGB+6)/7, // divided by 70%, and rounded up
+		MemoryMB:    ownMemoryMB + inv.AccountsMemoryMB,
+	}
+}
+
+func listAccounts(accounts []nodes.Account) string {
+	all := sys.AppAccounts{}
+	for _, a := range accounts {
+		all[a.Name] = a.Limits
+	}
+	return all.String()
+}
+
+func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state string) nodeConfig {
+	c := nodeConfig{
+		Node: n.Name, Cluster: inv.Cluster, Etc: etc, State: state,
+		Listen:      hostPort(listenHost(n.Public), n.Ports.NATS),
+		RouteListen: hostPort(routeListenHost(inv, n), n.Ports.Route),
+		APIListen:   hostPort(listenHost(n.Public), n.Ports.API),
+		Advertise:   n.NATSAddress(), Ports: n.Ports,
+		Key: s.publicKeys, Both: s.acceptedPublicKeys, RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
+		BusServices: strings.Join(slices.Concat(
+			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
+		BackupKeys:  strings.Join(s.backupLogins["membership-ctrl"], ","),
+		RestoreKeys: strings.Join(s.backupLogins["ops"], ","),
+		Mappings:    Mappings(n.Name),
+		Users:       stream.Users, Audit: stream.Audit,
+		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
+		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts), Shares: inv.Shares,
+	}
+	natsURLs := []string{n.NATSURL()}
+	apiURLs := []string{n.APIURL()}
+	for _, other := range inv.Nodes {
+		c.Nodes = append(c.Nodes, other.Name)
+		if other.Name == n.Name {
+			continue
+		}
+		c.Routes = append(c.Routes, inv.RouteAddress(other))
+		natsURLs = append(natsURLs, other.NATSURL())
+		apiURLs = append(apiURLs, other.APIURL())
+	}
+	c.Authorities = strings.Join(inv.Authorities(n), ",")
+	c.NATSURLs = strings.Join(natsURLs, ",")
+	c.APIURLs = strings.Join(apiURLs, ",")
+	for _, k := range Keys() {
+		if k.Name != "issuer" && k.Name != "xkey" {
+			c.Static = append(c.Static, k.Name)
+		}
+	}
+	for _, s := range stream.Definitions() {
+		c.Streams = append(c.Streams, s.Name)
+		if bucket, ok := strings.CutPrefix(s.Name, "KV_"); ok {
+			c.Buckets = append(c.Buckets, bucket)
+		}
+	}
+	return c
+}
+
+func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
+
+// listenHost returns the address on which a node listens. For a cluster on
+// loopback that is loopback. Other nodes listen on all addresses, because the
+// public address may belong to a router in front of the node, and the node's own
+// services connect over loopback.
+func listenHost(address string) string {
+	ip, err := netip.ParseAddr(address)
+	switch {
+	case address == "localhost":
+		return "127.0.0.1"
+	case err == nil && ip.IsLoopback():
+		return address
+	case err == nil && ip.Is6():
+		return "::"
+	}
+	return "0.0.0.0"
+}
+
+// routeListenHost returns the address on which a node listens for routes. It is the node's private address if the cluster uses
+// a private network, so that the route port is not public.
+func routeListenHost(inv *nodes.Inventory, n nodes.Node) string {
+	if _, err := netip.ParseAddr(n.Private); err == nil && inv.RouteNetwork == "private" {
+		return n.Private
+	}
+	return listenHost(inv.RouteHost(n))
+}
+
+const NodeConf = "nats/node.conf"
+
+// renderTemplates returns the rendered files. The same input gives the same
+// bytes.
+func renderTemplates(c nodeConfig) []nodes.File {
+	names := TemplateNames()
+	out := make([]nodes.File, len(names))
+	digest := sha256.New()
+	for i, name := range names {
+		body := renderTemplate(name, c)
+		out[i] = withGeneratedHeader(name, body)
+		if strings.HasPrefix(name, "nats/") && name != LocalConf {
+			fmt.Fprintf(digest, "%s %d\n%s", name, len(body), body)
+		}
+	}
+	// The digest cannot cover itself, so it covers node.conf with an empty
+	// digest.
+	c.Digest = hex.EncodeToString(digest.Sum(nil))
+	out[slices.Index(names, NodeConf)] = withGeneratedHeader(NodeConf, renderTemplate(NodeConf, c))
+	return out
+}
+
+// TemplateNames returns the names of the rendered files, sorted.
+func TemplateNames() (names []string) {
+	_ = fs.WalkDir(templates, "templates", func(p string, d fs.DirEntry, err error) error { // they are embedded in the program
+		if err == nil && !d.IsDir() {
+			names = append(names, strings.TrimPrefix(p, "templates/"))
+		}
+		return err
+	})
+	return names
+}
+
+func renderTemplate(name string, c nodeConfig) []byte {
+	funcs := template.FuncMap{"size": nodes.FormatAccountSize, "backstop": nodes.ConnectionBackstop}
+	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
+	var b bytes.Buffer
+	if err := t.Execute(&b, c); err != nil {
+		panic(err) // a mistake in a built-in template
+	}
+	return b.Bytes()
+}
+
+const (
+	headerLine           = "# GENERATED by `unibusctl config render`: the next render overwrites changes made here.\n"
+	headerChecksumPrefix = "# sha256 of the lines below: "
+	SecretsConf          = "nats/conf.d/secrets.conf"
+)
+
+// withGeneratedHeader returns the file with the given name and body, prefixed by a header with the body's checksum. LocalConf
+// gets no header, because the operator may edit it.
+func withGeneratedHeader(name string, body []byte) nodes.File {
+	f := nodes.File{Name: name, Mode: 0o644, Data: body}
+	switch name {
+	case LocalConf:
+		f.CreateOnly = true
+		return f
+	case SecretsConf:
+		f.Mode = 0o600
+	}
+	f.Data = fmt.Appendf(nil, "%s%s%s\n%s", headerLine, headerChecksumPrefix, bodyChecksum(body), body)
+	return f
+}
+
+func bodyChecksum(body []byte) string {
+	sum := sha256.Sum256(body)
+	return hex.EncodeToString(sum[:])
+}
+
+// Edited inspects a configuration file's contents. rendered reports whether unibusctl generated the file, and edited whether
+// it has been modified since.
+func Edited(data []byte) (edited, rendered bool) {
+	rest, ok := bytes.CutPrefix(data, []byte(headerLine))
+	if !ok {
+		return false, false
+	}
+	line, body, hasBody := bytes.Cut(rest, []byte("\n"))
+	sum, hasSum := bytes.CutPrefix(line, []byte(headerChecksumPrefix))
+	return !hasBody || !hasSum || string(sum) != bodyChecksum(body), true
+}

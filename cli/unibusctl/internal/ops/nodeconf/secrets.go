@@ -1,0 +1,95 @@
+package nodeconf
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Secret is a cluster secret that can be rotated while the nodes run, because they accept its old and new values at the same
+// time.
+type Secret struct {
+	Name         string
+	file         string // file name in the secrets directory, beside NAME-next and NAME-old
+	generate     func(path string, random io.Reader) error
+	ApplyCommand string // command that applies a stage on the nodes when they have the new files
+}
+
+// Secrets returns all secrets that can be rotated without downtime.
+func Secrets() []Secret {
+	const restart = "unibusctl cluster rollout upgrade"
+	const reload = "unibusctl cluster rollout reload"
+	out := []Secret{{
+		"route-password", routePasswordFile,
+		func(path string, random io.Reader) error { return makePassword(path, random, true) }, reload,
+	}}
+	for _, k := range Keys() {
+		out = append(out, Secret{k.Name, k.File(), func(path string, random io.Reader) error {
+			_, err := makeKey(path, k.Prefix, random, true)
+			return err
+		}, restart})
+	}
+	return out
+}
+
+// completedStage returns the last completed stage of the secret's rotation, or "" if no rotation is in progress. It infers the
+// stage from the files in dir. The issue stage writes NAME-old and then renames NAME-next to NAME, so it is incomplete while
+// both exist.
+func (s Secret) completedStage(dir string) string {
+	switch {
+	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
+		return pki.StageTrust
+	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "old"))):
+		return pki.StageIssue
+	}
+	return ""
+}
+
+// IsStagePending reports whether the given stage of the secret's rotation has yet to be applied. It returns a bus.Conflict
+// error if another stage must come first.
+func (s Secret) IsStagePending(dir, stage string) (bool, error) {
+	done := s.completedStage(dir)
+	if err := s.checkStageOrder(done, stage); err != nil {
+		return false, err
+	}
+	isRetired := done == "" && stage == pki.StageRetire
+	return done != stage && !isRetired, nil
+}
+
+func (s Secret) checkStageOrder(done, want string) error {
+	return pki.CheckStageOrder(done, want, "the new "+s.Name+" is in use already", "there is no new "+s.Name,
+		"the new "+s.Name+" is not in use yet")
+}
+
+// ApplyStage updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
+// the stage is already done, it changes nothing.
+func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
+	if err := saveDerivedGatewayKey(dir); err != nil {
+		return err
+	}
+	current := filepath.Join(dir, s.file)
+	next := filepath.Join(dir, pki.GenerationPath(s.file, "next"))
+	old := filepath.Join(dir, pki.GenerationPath(s.file, "old"))
+	switch stage {
+	case pki.StageTrust:
+		if term.Exists(next) {
+			return nil
+		}
+		return s.generate(next, random)
+	case pki.StageIssue:
+		if !term.Exists(next) {
+			return nil
+		}
+		return pki.PromoteNext(current, "put the new "+s.Name+" in its place")
+	}
+	if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove the old %s: %w", s.Name, err)
+	}
+	return nil
+}

@@ -1,0 +1,139 @@
+package nodes
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxProblemsInLine is the number of problems that the line of a check names.
+const maxProblemsInLine = 6
+
+// Headline says the state in a few words, without a capital or a full stop.
+func (v Verdict) Headline() string {
+	var parts []string
+	switch v.State {
+	case NoAnswer:
+		return "no node answers"
+	case NoQuorum:
+		return v.DescribeQuorum()
+	case NoneReady:
+		return "no node is ready" + v.QuorumHint()
+	case MinorityReady:
+		return fmt.Sprintf("only %d of %d nodes is serving. A quorum needs %d NATS servers", v.Serving(), len(v.Nodes), quorum)
+	case NoLogins, StreamsFail:
+		return cmp.Or(v.Outage, "a stream of the cluster does not work")
+	case HasWarnings:
+		if copies := v.ProblemsOf(ProblemCopying); len(copies) > 0 {
+			return copies[0].What
+		}
+		return fmt.Sprintf("all %d nodes are serving, with %s", len(v.Nodes), term.Pluralize(len(v.Problems), "problem"))
+	case Healthy:
+		if len(v.Nodes) == 1 {
+			return "the node that was asked is healthy"
+		}
+		return fmt.Sprintf("all %d nodes are healthy", len(v.Nodes))
+	case LinkFails, NodeMissing:
+		for _, p := range v.LinkProblems() {
+			parts = append(parts, p.What)
+		}
+		for _, n := range v.Missing() {
+			parts = append(parts, fmt.Sprintf("%s is %s", n.Name, n.State))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// DescribeQuorum puts TooFewRun into words.
+func (v Verdict) DescribeQuorum() string {
+	return fmt.Sprintf("no quorum: only %d of %d nodes is running, and %d are needed", v.running(), len(v.Nodes), quorum)
+}
+
+// QuorumHint returns advice if two of three nodes run and neither is ready, and otherwise "". One of the two may have an empty
+// store: such a server does not count toward a quorum until it has recovered its data, which itself needs a quorum.
+func (v Verdict) QuorumHint() string {
+	if v.State != NoneReady || v.running() != quorum || len(v.Nodes) != stream.Replicas {
+		return ""
+	}
+	return " (if one of the two has an empty store, start the third node too, even an empty one)"
+}
+
+// Check returns the verdict as a Nagios exit code and one line. Programs read that line, so its released forms must stay.
+func (v Verdict) Check() term.CheckResult {
+	count := fmt.Sprintf("%d of %d nodes may serve", v.Serving(), len(v.Nodes))
+	broken := v.ProblemsOf(ProblemBrokenStream)
+	further := v.LinkProblems()
+	var parts []string
+	switch {
+	case v.State == Healthy:
+		parts = append(parts, count)
+	case v.State == NoAnswer:
+		parts = append(parts, "no node answers: "+v.describeMissing())
+	case v.Serving() == 0:
+		parts = append(parts, "no node may serve"+v.QuorumHint()+": "+v.describeMissing())
+	case len(broken) > 0:
+		parts = append(parts, broken[0].withNext())
+	case v.Outage != "":
+		parts = append(parts, v.Outage+"; next: "+StatusCommand)
+	case len(v.Missing()) > 0:
+		parts = append(parts, count+": "+v.describeMissing())
+	default:
+		further = v.Problems
+	}
+	for _, p := range chooseForLine(further) {
+		parts = append(parts, p.withNext())
+	}
+	if more := len(further) - maxProblemsInLine; more > 0 {
+		parts = append(parts, fmt.Sprintf("and %d more", more))
+	}
+	severity := v.State.Severity()
+	return term.CheckResult{Code: int(severity), Line: strings.ToUpper(severity.String()) + ": " + strings.Join(parts, "; ")}
+}
+
+// chooseForLine returns the problems that fit into the line of a check, in their order. The nodes take turns, because one with a
+// warning for each of its streams would hide what the others need.
+func chooseForLine(problems []Problem) (chosen []Problem) {
+	isChosen := make([]bool, len(problems))
+	for room := min(len(problems), maxProblemsInLine); room > 0; {
+		hasHadTurn := map[string]bool{}
+		for i, p := range problems {
+			nodes := strings.Join(p.Nodes, " ")
+			if room > 0 && !isChosen[i] && !hasHadTurn[nodes] {
+				isChosen[i] = true
+				hasHadTurn[nodes] = true
+				room--
+			}
+		}
+	}
+	for i, p := range problems {
+		if isChosen[i] {
+			chosen = append(chosen, p)
+		}
+	}
+	return chosen
+}
+
+func (v Verdict) describeMissing() string {
+	var parts []string
+	for _, n := range v.Missing() {
+		if h := n.Health; h != nil {
+			parts = append(parts, cmp.Or(h.Node, h.URL)+": "+h.Error)
+		} else {
+			parts = append(parts, n.Problems[0].String())
+		}
+	}
+	return strings.Join(parts, "; ")
+}
+
+func (p Problem) withNext() string {
+	switch {
+	case p.Next == "":
+		return p.String()
+	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // as in the node's /healthz
+		return p.String() + ": " + p.Next
+	}
+	return p.String() + "; next: " + p.Next
+}

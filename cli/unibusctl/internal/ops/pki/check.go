@@ -1,0 +1,464 @@
+package pki
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Remaining lifetimes below which a certificate's expiry is reported as a warning or as critical.
+const (
+	expiryWarningThreshold  = 30 * 24 * time.Hour
+	expiryCriticalThreshold = 7 * 24 * time.Hour
+)
+
+// Report is the result of checking PKI files: the number of files checked and the problems found.
+type Report struct {
+	Files    int
+	Findings term.Findings
+}
+
+// checker checks the files of a PKI and collects the findings. It changes nothing. The
+// commands that sign use the same rules, so a CA that Verify rejects signs nothing.
+type checker struct {
+	dir Dir
+	now time.Time
+	// inventory is the name of the inventory file, for use in findings. It may be empty.
+	inventory string
+	// onNode is set if dir is a node's tls directory rather than the operator's PKI directory. A tls directory holds one
+	// node's certificates and the CA certificates, but no CA key. The services' group may read the keys in it.
+	onNode bool
+	// warnsOfCAExpiry is not set for the commands that sign, because they must work to replace a CA that is about to expire.
+	warnsOfCAExpiry bool
+
+	trustedCAs map[CA][]*x509.Certificate
+	Report
+}
+
+func (c *checker) addFinding(s term.Severity, file, problem, fix string) {
+	c.Findings = append(c.Findings, term.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
+}
+
+func (c *checker) addCritical(file, problem, fix string) {
+	c.addFinding(term.Critical, file, problem, fix)
+}
+
+// firstCritical returns the first critical finding, or nil.
+func (c *checker) firstCritical() *term.Finding {
+	for i, f := range c.Findings {
+		if f.Severity == term.Critical {
+			return &c.Findings[i]
+		}
+	}
+	return nil
+}
+
+// checkCAs checks both CAs. A certificate is added to trustedCAs only if its role matches its file name.
+func (c *checker) checkCAs() {
+	c.checkDirMode(string(c.dir))
+	c.trustedCAs = map[CA][]*x509.Certificate{}
+	for _, role := range CAs() {
+		c.checkCA(role)
+	}
+	for _, client := range c.trustedCAs[ClientCA] {
+		for _, cluster := range c.trustedCAs[ClusterCA] {
+			if samePublicKey(client.PublicKey, cluster.PublicKey) {
+				c.addCritical(c.dir.CACert(ClusterCA),
+					"has the same key as "+c.dir.CACert(ClientCA)+": a client certificate would open the routes", c.restoreHint(ClusterCA))
+			}
+		}
+	}
+}
+
+func (c *checker) checkCA(role CA) {
+	path := c.dir.CACert(role)
+	c.Files++
+	certs, err := ReadCerts(path)
+	if err != nil {
+		c.addCritical(path, err.Error(), c.restoreHint(role))
+		return
+	}
+	for _, cert := range certs {
+		if problem, fix := c.caProblem(role, cert); problem != "" {
+			c.addCritical(path, problem, fix)
+			continue
+		}
+		if c.warnsOfCAExpiry || c.isInvalidSigner(role, cert) {
+			c.checkValidity(path, cert, c.rotateHint(role, cert))
+		}
+		c.trustedCAs[role] = append(c.trustedCAs[role], cert)
+	}
+	c.checkCAKey(role, certs)
+}
+
+// isInvalidSigner reports whether cert is the CA that signs, and is not valid now.
+func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
+	if !c.now.Before(cert.NotBefore) && c.now.Before(cert.NotAfter) {
+		return false
+	}
+	rotation, err := c.dir.Rotation(role)
+	_, signer := rotation.TrustAfter("")
+	return err != nil || cert.Equal(signer)
+}
+
+func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
+	got := subjectRole(cert)
+	if got == "" && role == ClientCA {
+		return externalCAProblem(cert), c.restoreHint(role)
+	}
+	switch {
+	case got == string(role.other()):
+		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
+	case got != string(role):
+		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
+	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
+		return "cannot sign certificates", c.restoreHint(role)
+	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
+		return "may make further authorities (no path length 0)", c.restoreHint(role)
+	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
+		return "is not limited to " + usageNames(role.usage()), c.restoreHint(role)
+	case cert.CheckSignatureFrom(cert) != nil:
+		return "is damaged: its signature is not its own", c.restoreHint(role)
+	}
+	return "", ""
+}
+
+// externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or "" if it can.
+// Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
+// not trust it.
+func externalCAProblem(cert *x509.Certificate) string {
+	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
+	switch {
+	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
+		return "cannot sign certificates"
+	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
+		return fmt.Sprintf("is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
+	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, serves):
+		return "cannot sign certificates of servers"
+	}
+	return ""
+}
+
+// checkCAKey checks the CA's private key. A missing key is no problem: it may be
+// kept offline, and must not be on a node.
+func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
+	path := c.dir.CAKey(role)
+	// the first two exist while the CA is being replaced
+	for _, path := range []string{c.dir.nextKeyPath(role), c.dir.oldKeyPath(role), path} {
+		switch {
+		case !term.Exists(path):
+		case c.onNode:
+			c.addCritical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
+		default:
+			c.checkKeyMode(path)
+		}
+	}
+	key, err := readKey(path)
+	if errors.Is(err, errMissing) || c.onNode {
+		return
+	}
+	c.Files++
+	if err != nil {
+		c.addCritical(path, err.Error(), c.restoreHint(role))
+		return
+	}
+	matches := func(cert *x509.Certificate) bool { return samePublicKey(cert.PublicKey, key.Public()) }
+	if !slices.ContainsFunc(certs, matches) {
+		c.addCritical(path, "does not belong to "+c.dir.CACert(role), c.restoreHint(role))
+	}
+}
+
+// checkLeaves checks one node's certificates. They must be valid for exactly the names of
+// the node.
+func (c *checker) checkLeaves(dir LeafDir, n nodes.Node) {
+	if !hasLeaf(dir) {
+		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false))
+		return
+	}
+	c.checkDirMode(string(dir))
+	for _, role := range LeafRoles() {
+		c.checkLeaf(dir, role, n)
+	}
+}
+
+// checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
+func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
+	certPath := dir.Cert(role)
+	keyPath := dir.Key(role)
+	fix := c.issueHint(n.Name, true)
+	c.Files += 2
+	cert, err := ReadCert(certPath)
+	if err != nil {
+		c.addCritical(certPath, err.Error(), fix)
+	} else {
+		for _, problem := range c.leafProblems(cert, role, n) {
+			c.addCritical(certPath, problem, fix)
+		}
+		c.checkValidity(certPath, cert, c.renewHint(n.Name, role, cert))
+	}
+	key, err := readKey(keyPath)
+	if err != nil {
+		c.addCritical(keyPath, err.Error(), fix)
+		return cert
+	}
+	c.checkKeyMode(keyPath)
+	if cert != nil && !samePublicKey(cert.PublicKey, key.Public()) {
+		c.addCritical(keyPath, "does not belong to "+certPath, fix)
+	}
+	return cert
+}
+
+// leafProblems returns all problems of a certificate except those of its dates.
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.Node) (problems []string) {
+	if got := subjectRole(cert); got != string(role) {
+		problems = append(problems, fmt.Sprintf("is no %s certificate of unibus (subject %s)", role, cert.Subject))
+	}
+	if got := cert.Subject.CommonName; got != n.Name {
+		problems = append(problems, fmt.Sprintf("belongs to node %s, not %s", got, n.Name))
+	}
+	// Without the CA no certificate can be verified, and the missing CA is a finding
+	// already.
+	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
+		problems = append(problems, problem)
+	}
+	if cert.IsCA {
+		problems = append(problems, "is itself an authority")
+	}
+	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
+		problems = append(problems, fmt.Sprintf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
+	}
+	got := Names(cert)
+	names := NodeNames(n, role)
+	if missing := subtract(names, got); len(missing) > 0 {
+		problems = append(problems, "does not name "+strings.Join(missing, ", "))
+	} else if extra := subtract(got, names); len(extra) > 0 && c.inventory != "" {
+		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
+	}
+	return problems
+}
+
+// chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of
+// the problem, or "". It ignores validity dates.
+func (c *checker) chainProblem(cert *x509.Certificate, role CA) string {
+	if isSignedByAny(cert, c.trustedCAs[role.other()]) {
+		return fmt.Sprintf("is signed by the %s, not by the %s", role.other(), role)
+	}
+	if !isSignedByAny(cert, c.trustedCAs[role]) {
+		return fmt.Sprintf("is not signed by the %s in %s", role, c.dir)
+	}
+	if why := checkNameConstraints(cert, c.trustedCAs[role]); why != nil {
+		return "is refused by clients: " + why.Error()
+	}
+	return ""
+}
+
+// checkNameConstraints returns an error if a certificate has a name for which its authority may not
+// sign.
+func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) error {
+	// An error about dates would hide the one about names, and a renewed CA is younger than its certificates.
+	roots := x509.NewCertPool()
+	allValid := cert.NotBefore
+	for _, ca := range trust {
+		roots.AddCert(ca)
+		if ca.NotBefore.After(allValid) {
+			allValid = ca.NotBefore
+		}
+	}
+	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: allValid})
+	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.CANotAuthorizedForThisName {
+		return err
+	}
+	return nil
+}
+
+func isSignedByAny(cert *x509.Certificate, trust []*x509.Certificate) bool {
+	return slices.ContainsFunc(trust, func(ca *x509.Certificate) bool { return cert.CheckSignatureFrom(ca) == nil })
+}
+
+func (c *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
+	if s, problem := validityStatus(cert, c.now); s != term.OK {
+		c.addFinding(s, path, problem, fix)
+	}
+}
+
+// validityStatus checks cert's validity period against now, and returns the severity and a description of any problem.
+func validityStatus(cert *x509.Certificate, now time.Time) (term.Severity, string) {
+	left := cert.NotAfter.Sub(now)
+	switch {
+	case now.Before(cert.NotBefore):
+		return term.Critical, "is not valid before " + cert.NotBefore.UTC().Format(time.RFC3339)
+	case left <= 0:
+		return term.Critical, "has expired on " + cert.NotAfter.UTC().Format(time.RFC3339)
+	case left < expiryCriticalThreshold:
+		return term.Critical, "expires in " + formatDays(left)
+	case left < expiryWarningThreshold:
+		return term.Warning, "expires in " + formatDays(left)
+	}
+	return term.OK, ""
+}
+
+// formatDays formats a duration in days, or in hours below two days.
+func formatDays(d time.Duration) string {
+	switch {
+	case d < 0:
+		return "-" + formatDays(-d)
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%d h", int(d.Hours()))
+	}
+	return fmt.Sprintf("%d d", int(d.Hours()/24))
+}
+
+// checkKeyMode reports a private key that others than its owner can read. On a node the
+// group of the services may read it too.
+func (c *checker) checkKeyMode(path string) {
+	mask := fs.FileMode(0o077)
+	chmod := "600"
+	if c.onNode {
+		mask = 0o037
+		chmod = "640"
+	}
+	if info, err := os.Stat(path); err == nil && info.Mode()&mask != 0 {
+		c.addCritical(path, "is readable by others", bus.Command("chmod %s %s", chmod, path))
+	}
+}
+
+// checkDirMode reports a directory that others can open. If they can write to it, they
+// could put a CA of their own there.
+func (c *checker) checkDirMode(path string) {
+	info, err := os.Stat(path)
+	switch {
+	case err != nil: // the checks of its files report this
+	case info.Mode()&0o022 != 0:
+		c.addCritical(path, "is writable by others", bus.Command("chmod 700 %s", path))
+	case !c.onNode && info.Mode()&0o077 != 0:
+		c.addFinding(term.Warning, path, "is open to others", bus.Command("chmod 700 %s", path))
+	}
+}
+
+// checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that machine can use
+// them until they expire.
+func (c *checker) checkUnknownNodes(known []nodes.Node) {
+	for _, name := range c.dir.Nodes() {
+		if !slices.ContainsFunc(known, func(n nodes.Node) bool { return n.Name == name }) {
+			dir := string(c.dir.Node(name))
+			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, bus.Command("rm -r %s", dir))
+		}
+	}
+}
+
+// Nodes returns the names of the subdirectories with certificates.
+func (d Dir) Nodes() []string {
+	entries, err := os.ReadDir(string(d))
+	if err != nil {
+		return nil // the check of the CAs reports an unreadable directory
+	}
+	var names []string
+	for _, e := range entries {
+		if e.IsDir() && hasLeaf(d.Node(e.Name())) {
+			names = append(names, e.Name())
+		}
+	}
+	return names
+}
+
+// hasLeaf reports whether dir directly contains a node's certificate or key. This distinguishes a node's tls directory from
+// the top of a PKI directory.
+func hasLeaf(dir LeafDir) bool {
+	return slices.ContainsFunc(LeafRoles(), func(r LeafRole) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
+}
+
+// Verify checks a whole PKI directory, or the tls directory of one node. inv may be
+// nil. With an inventory, the certificates must have the addresses that it gives to
+// their nodes.
+func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
+	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir)), warnsOfCAExpiry: true}
+	var known []nodes.Node
+	if inv != nil {
+		check.inventory = inv.Path
+		known = inv.Nodes
+	}
+	check.checkCAs()
+	check.checkAllLeaves(known)
+	return check.Report
+}
+
+// VerifyCAs returns the findings about the two CAs alone.
+func VerifyCAs(dir Dir, inventory string, now time.Time) term.Findings {
+	check := &checker{dir: dir, now: now, inventory: inventory, warnsOfCAExpiry: true}
+	check.checkCAs()
+	return check.Findings
+}
+
+// VerifyNode checks the tls directory of the node n. inventory is the file with the
+// addresses of n, or "". If n has no name, VerifyNode takes the name from the
+// certificates.
+func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
+	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true, warnsOfCAExpiry: true}
+	if n.Name == "" {
+		n = check.localNode(nil)
+	}
+	check.checkCAs()
+	check.checkLeaves(LeafDir(dir), n)
+	return check.Report
+}
+
+// checkAllLeaves checks the leaves of all nodes, or of one node if dir is its tls
+// directory. Without an inventory the nodes' addresses are not known, so it checks
+// only their names.
+func (c *checker) checkAllLeaves(known []nodes.Node) {
+	switch {
+	case c.onNode:
+		c.checkLeaves(LeafDir(c.dir), c.localNode(known))
+	case c.inventory != "":
+		for _, n := range known {
+			c.checkLeaves(c.dir.Node(n.Name), n)
+		}
+		c.checkUnknownNodes(known)
+	default:
+		for _, name := range c.dir.Nodes() {
+			c.checkLeaves(c.dir.Node(name), nodes.Node{Name: name})
+		}
+	}
+}
+
+// localNode returns the node that the server certificate in a tls directory names.
+func (c *checker) localNode(known []nodes.Node) nodes.Node {
+	cert, err := ReadCert(LeafDir(c.dir).Cert(ServerLeaf))
+	if err != nil {
+		return nodes.Node{Name: "this node"} // the check of the certificate reports this
+	}
+	name := cert.Subject.CommonName
+	if i := slices.IndexFunc(known, func(n nodes.Node) bool { return n.Name == name }); i >= 0 {
+		return known[i]
+	}
+	if c.inventory != "" {
+		c.addCritical(LeafDir(c.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
+			c.inventory), c.issueHint(name, true))
+	}
+	return nodes.Node{Name: name}
+}
+
+func usageNames(usages []x509.ExtKeyUsage) string {
+	known := map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "serverAuth", x509.ExtKeyUsageClientAuth: "clientAuth"}
+	var names []string
+	for _, u := range usages {
+		names = append(names, cmp.Or(known[u], fmt.Sprintf("usage %d", u)))
+	}
+	return cmp.Or(strings.Join(names, " and "), "any purpose")
+}
+
+// subtract returns the elements of a that are not in b.
+func subtract(a, b []string) []string {
+	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) })
+}

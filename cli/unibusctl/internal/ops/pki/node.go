@@ -1,0 +1,131 @@
+package pki
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
+// CAs' private keys. inventory is the name of the inventory file, for use in error hints.
+func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
+	var out []nodes.File
+	for _, ca := range CAs() {
+		data, err := bus.ReadText(d.CACert(ca))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, bus.E(bus.NotFound, "%s is missing", d.CACert(ca)).
+				WithHint("for a new cluster: unibusctl cluster init; for one that runs: unibusctl recovery use FILE")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read a certificate: %w", err)
+		}
+		out = append(out, nodes.File{Name: caFile(ca), Mode: 0o644, Data: data})
+	}
+	dir := d.Node(node)
+	for _, leaf := range LeafRoles() {
+		certificate, err := bus.ReadText(dir.Cert(leaf))
+		var key []byte
+		if err == nil {
+			key, err = bus.ReadSecret(dir.Key(leaf))
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, bus.E(bus.NotFound, "node %s has no complete certificate %s", node, dir.Cert(leaf)).
+				WithHint("unibusctl pki issue --dir %s --inventory %s --node %s", d, inventory, node)
+		}
+		if err != nil {
+			return nil, err
+		}
+		out = append(out,
+			nodes.File{Name: leafFile(leaf), Mode: 0o644, Data: certificate},
+			nodes.File{Name: leafKeyFile(leaf), Mode: 0o600, Data: key})
+	}
+	return out, nil
+}
+
+// Ensure issues the certificates of a node if they are missing, have other names than its row, or expire soon. It reports whether
+// it has replaced any.
+func (d Dir) Ensure(issuer Issuer, inv *nodes.Inventory, n nodes.Node) (replaced bool, err error) {
+	_, warnings, err := d.Issue(issuer, inv.Path, []nodes.Node{n}, false)
+	if err == nil && len(warnings) == 0 {
+		return false, nil
+	}
+	_, _, err = d.Issue(issuer, inv.Path, []nodes.Node{n}, true)
+	return err == nil, err
+}
+
+// Draft fills another directory with the certificates that the nodes of inv need, and leaves d as it is. It copies those that
+// are right, and issues the others: a server certificate may name every node, so a new node outdates them all.
+func (d Dir) Draft(issuer Issuer, inv *nodes.Inventory, draft Dir) error {
+	check := &checker{dir: d, now: issuer.Now, inventory: inv.Path, trustedCAs: map[CA][]*x509.Certificate{}}
+	for _, ca := range CAs() {
+		if err := copyFile(d.CACert(ca), draft.CACert(ca), 0o644); err != nil {
+			return err
+		}
+		check.trustedCAs[ca], _ = ReadCerts(d.CACert(ca)) // the check of the configuration reports a damaged one
+	}
+	for _, n := range inv.Nodes {
+		for _, role := range LeafRoles() {
+			check.Findings = nil
+			check.checkLeaf(d.Node(n.Name), role, n)
+			var err error
+			if check.firstCritical() == nil {
+				err = copyLeaf(d.Node(n.Name), draft.Node(n.Name), role)
+			} else {
+				err = d.issueInto(draft, issuer, n, role)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (d Dir) issueInto(draft Dir, issuer Issuer, n nodes.Node, role LeafRole) error {
+	cas, err := d.Signers(issuer.Now)
+	if err != nil {
+		return err
+	}
+	if err := issuer.CheckCanIssue(cas[role.authority()], n, role); err != nil {
+		return err
+	}
+	_, err = draft.issueLeaf(issuer, cas, n, role, true)
+	return err
+}
+
+// Accept takes the certificates of a Draft into d.
+func (d Dir) Accept(inv *nodes.Inventory, draft Dir) error {
+	for _, n := range inv.Nodes {
+		for _, role := range LeafRoles() {
+			if err := copyLeaf(draft.Node(n.Name), d.Node(n.Name), role); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func copyLeaf(from, to LeafDir, role LeafRole) error {
+	if err := copyFile(from.Key(role), to.Key(role), 0o600); err != nil {
+		return err
+	}
+	return copyFile(from.Cert(role), to.Cert(role), 0o644)
+}
+
+func copyFile(from, to string, mode fs.FileMode) error {
+	data, err := os.ReadFile(from)
+	if err == nil {
+		err = os.MkdirAll(filepath.Dir(to), 0o700)
+	}
+	if err != nil {
+		return fmt.Errorf("copy a certificate: %w", err)
+	}
+	return term.WriteFile(to, data, mode, true)
+}

@@ -1,0 +1,294 @@
+package pki
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// The stages of a key or CA rotation, in order: trust the new one, switch to it, and stop trusting the old one.
+const (
+	StageTrust  = "trust"
+	StageIssue  = "issue"
+	StageRetire = "retire"
+)
+
+// Rotation is the state of the replacement of one CA. It is read from the files of the
+// PKI directory. Each step is one rename, so a crash always leaves one of these
+// states:
+//
+//	CA.crt    CA.key  CA-next.key  CA-old.key   stage
+//	old       old                               none under way
+//	old, new  old     new                       trust
+//	old, new  new                  old          issue
+type Rotation struct {
+	Role  CA
+	stage string            // the last stage that was begun: "", trust or issue
+	old   *x509.Certificate // the current CA
+	next  *x509.Certificate // the new CA; nil if none is under way
+
+	successor *KeyPair // the CA that the stage trust adds; nil: it makes one
+}
+
+// GenerationPath returns the path of another generation ("next" or "old") of a secret file.
+func GenerationPath(file, generation string) string {
+	ext := filepath.Ext(file)
+	return strings.TrimSuffix(file, ext) + "-" + generation + ext
+}
+
+// PromoteNext replaces the secret in file with its "next" version (see GenerationPath), and keeps the previous secret as the
+// "old" version. doing describes the operation in error messages.
+func PromoteNext(file, doing string) error {
+	old, err := bus.ReadSecret(file)
+	if err != nil {
+		return err
+	}
+	if err := term.WriteFile(GenerationPath(file, "old"), old, 0o600, true); err != nil {
+		return err
+	}
+	if err := os.Rename(GenerationPath(file, "next"), file); err != nil {
+		return fmt.Errorf("%s: %w", doing, err)
+	}
+	return nil
+}
+
+// CheckStageOrder returns an error if rotation stage want cannot follow stage done. The error text is used if the new secret
+// is already in use, missing if there is no new secret, and unused if the new secret is not in use yet.
+func CheckStageOrder(done, want, used, missing, unused string) error {
+	switch {
+	case want == StageTrust && done == StageIssue:
+		return bus.E(bus.Conflict, "%s: the stage after issue is retire", used).WithHint("the same command with --stage retire")
+	case want == StageIssue && done == "":
+		return bus.E(bus.Conflict, "%s: the stage before is trust", missing).WithHint("first the same command with --stage trust")
+	case want == StageRetire && done == StageTrust:
+		return bus.E(bus.Conflict, "%s: the stage before is issue", unused).WithHint("first the same command with --stage issue")
+	}
+	return nil
+}
+
+func (d Dir) nextKeyPath(role CA) string { return GenerationPath(d.CAKey(role), "next") }
+
+func (d Dir) oldKeyPath(role CA) string { return GenerationPath(d.CAKey(role), "old") }
+
+func (d Dir) Rotation(role CA) (Rotation, error) {
+	r := Rotation{Role: role}
+	certs, err := ReadCerts(d.CACert(role))
+	if err != nil {
+		return r, bus.E(bus.Invalid, "%s %w", d.CACert(role), err).WithHint("unibusctl pki verify --dir %s", d)
+	}
+	key, err := readKey(d.CAKey(role))
+	if err != nil {
+		return r, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("restore that key: no certificate can be signed without it")
+	}
+	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
+	switch {
+	case signs < 0:
+		return r, bus.E(bus.Invalid, "%s does not belong to %s", d.CAKey(role), d.CACert(role)).WithHint("unibusctl pki verify --dir %s", d)
+	case len(certs) == 1:
+		r.old = certs[0]
+		return r, nil
+	case len(certs) > 2:
+		return r, bus.E(bus.Invalid, "%s holds %d CAs, but at most two are allowed", d.CACert(role),
+			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
+	}
+	signing := certs[signs]
+	other := certs[1-signs]
+	if next, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, next.Public()) {
+		r.stage = StageTrust
+		r.old = signing
+		r.next = other
+		return r, nil
+	}
+	if samePublicKey(other.PublicKey, signing.PublicKey) { // the CA was renewed with its key, and the new one is the second
+		signing, other = other, signing
+	}
+	r.stage = StageIssue
+	r.old = other
+	r.next = signing
+	return r, nil
+}
+
+// CheckOrder returns an error if the stage want cannot follow the current one.
+func (r Rotation) CheckOrder(want string) error {
+	return CheckStageOrder(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role),
+		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
+}
+
+// TrustAfter returns the CAs that are trusted, and the CA that signs, once the given rotation stage is complete.
+func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
+	switch {
+	case r.next == nil:
+		return []*x509.Certificate{r.old}, r.old
+	case stage == StageRetire:
+		return []*x509.Certificate{r.next}, r.next
+	case stage == StageIssue || r.stage == StageIssue:
+		return []*x509.Certificate{r.old, r.next}, r.next
+	}
+	return []*x509.Certificate{r.old, r.next}, r.old
+}
+
+// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients. All nodes
+// must already trust signer, the CA that will sign. And bundle, the CAs that will be trusted, must verify every
+// certificate that a node still serves or has on disk.
+func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
+	for _, s := range states {
+		if why := s.distrustReason(role, signer); why != "" {
+			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
+			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
+				return e.WithHint("it was replaced: use the directory with which pki rotate-ca was run last, or its recovery file. After a mistaken pki init, the CAs are in the subdirectory replaced")
+			}
+			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
+		}
+		for _, leaf := range LeafRoles() {
+			if leaf.authority() != role {
+				continue
+			}
+			for what, cert := range map[string]*x509.Certificate{"presents": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
+				if cert != nil && !isSignedByAny(cert, bundle) {
+					return bus.E(bus.Conflict, "%s %s a %s certificate of %s, which would not be trusted any more",
+						s.Node, what, leaf, cert.Issuer.CommonName).
+						WithHint("unibusctl pki rotate-ca --authority %s --stage issue ... --yes", role.Name())
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// Files returns the names of the files that the given rotation stage changes on the node with state s.
+func (r Rotation) Files(stage string, s *State) []string {
+	switch {
+	case stage == StageTrust && r.stage == "", stage == StageRetire && r.stage == StageIssue:
+		return []string{caFile(r.Role)}
+	case stage != StageIssue:
+		return nil
+	}
+	var out []string
+	for _, leaf := range LeafRoles() {
+		if leaf.authority() != r.Role {
+			continue
+		}
+		if cert := s.diskCerts[leaf]; cert == nil || r.isFromOldCA(cert) {
+			out = append(out, leafFile(leaf), leafKeyFile(leaf))
+		}
+	}
+	return out
+}
+
+// IsReadByServer reports whether nats-server reads a file when it loads its
+// configuration.
+func IsReadByServer(name string) bool {
+	return name == caFile(ClusterCA) || strings.HasPrefix(name, "tls/server.") || strings.HasPrefix(name, "tls/route.")
+}
+
+// ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
+func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
+	switch stage {
+	case StageTrust:
+		if rotation.stage != "" {
+			return nil
+		}
+		return d.addNextCA(issuer, rotation)
+	case StageIssue:
+		if rotation.stage == StageTrust {
+			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new CA"); err != nil {
+				return err
+			}
+			var err error
+			if cas, err = d.Signers(issuer.Now); err != nil {
+				return err
+			}
+		}
+		return d.IssueAll(issuer, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
+			return role.authority() == rotation.Role && rotation.isFromOldCA(cert)
+		})
+	}
+	if rotation.stage == StageIssue {
+		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true); err != nil {
+			return err
+		}
+	}
+	for _, key := range []string{d.oldKeyPath(rotation.Role), d.nextKeyPath(rotation.Role)} {
+		if err := os.Remove(key); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("remove the key of the old CA: %w", err)
+		}
+	}
+	return nil
+}
+
+// addNextCA puts the new CA beside the old one.
+func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
+	next := rotation.successor
+	if next == nil {
+		if next, err = issuer.NewCA(rotation.Role); err != nil {
+			return err
+		}
+	}
+	// A new CA that is given up goes before its key. Without the key it would look like the old CA of the stage issue.
+	if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644, true); err != nil {
+		return err
+	}
+	// The key is written first, because a CA whose key is lost is useless.
+	if err := next.writeKey(d.nextKeyPath(rotation.Role), true); err != nil {
+		return err
+	}
+	return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644, true)
+}
+
+func encodeCerts(certs ...*x509.Certificate) []byte {
+	var out bytes.Buffer
+	for _, c := range certs {
+		out.Write(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
+	}
+	return out.Bytes()
+}
+
+// IssueAll issues each node certificate that is missing from the PKI directory, and reissues each one for which due returns
+// true.
+func (d Dir) IssueAll(issuer Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
+	for _, n := range known {
+		for _, role := range d.dueLeaves(n, due) {
+			if _, err := d.issueLeaf(issuer, cas, n, role, true); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// dueLeaves returns the certificates that IssueAll replaces for one node.
+func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
+	return slices.DeleteFunc(LeafRoles(), func(role LeafRole) bool {
+		cert, err := ReadCert(d.Node(n.Name).Cert(role))
+		return err == nil && !due(n, role, cert)
+	})
+}
+
+// DueFiles returns the names of the files that IssueAll would replace for one node.
+func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) (out []string) {
+	for _, role := range d.dueLeaves(n, due) {
+		out = append(out, leafFile(role), leafKeyFile(role))
+	}
+	return out
+}
+
+// NeedsRenewal reports whether a certificate expires soon, or differs from the one that would
+// be issued now.
+func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role LeafRole, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
+	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
+	s, _ := validityStatus(cert, now)
+	key, err := readKey(d.Node(n.Name).Key(role))
+	return s != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
+}

@@ -1,0 +1,213 @@
+package recovery
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+	"filippo.io/age/armor"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// The names in the archive. They are those of a cluster directory.
+const (
+	InventoryName = "nodes.env"
+	SettingsName  = "nats.conf"
+	secretsDir    = "secrets/"
+	pkiDir        = "pki/"
+)
+
+// maxFileBytes is a hundred times what a cluster needs.
+const maxFileBytes = 4 << 20
+
+// File is the content of a recovery file.
+type File struct {
+	CreatedAt time.Time
+	Secrets   Keys
+	CAs       Keys
+
+	// The nodes and the backups have newer versions of these two.
+	Inventory []byte
+	Settings  []byte // nil if there is no nats.conf
+}
+
+// Encrypt returns the recovery file as text, which fits into a password manager.
+func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
+	var text bytes.Buffer
+	armored := armor.NewWriter(&text)
+	encrypted, err := age.Encrypt(armored, recipients...)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "cannot encrypt to these recipients: %w", err)
+	}
+	if err := errors.Join(f.writeArchive(encrypted), encrypted.Close(), armored.Close()); err != nil {
+		return nil, fmt.Errorf("encrypt the recovery file: %w", err)
+	}
+	if text.Len() > maxFileBytes {
+		return nil, bus.E(bus.Invalid, "the directories of the keys hold more than %s", term.FormatSize(maxFileBytes)).
+			WithHint("move everything but keys and certificates out of them")
+	}
+	return text.Bytes(), nil
+}
+
+func (f *File) writeArchive(w io.Writer) error {
+	entries := f.keysByPath()
+	entries[InventoryName] = f.Inventory
+	if f.Settings != nil {
+		entries[SettingsName] = f.Settings
+	}
+	archive := tar.NewWriter(w)
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		header := &tar.Header{Name: name, Mode: 0o600, Size: int64(len(entries[name])), ModTime: f.CreatedAt}
+		if err := archive.WriteHeader(header); err != nil {
+			return err
+		}
+		if _, err := archive.Write(entries[name]); err != nil {
+			return err
+		}
+	}
+	return archive.Close()
+}
+
+func (f *File) keysByPath() map[string][]byte {
+	all := map[string][]byte{}
+	for name, data := range f.Secrets {
+		all[secretsDir+name] = data
+	}
+	for name, data := range f.CAs {
+		all[pkiDir+name] = data
+	}
+	return all
+}
+
+// KeyNames returns the paths of the keys in a cluster directory, sorted.
+func (f *File) KeyNames() []string { return slices.Sorted(maps.Keys(f.keysByPath())) }
+
+// Differences returns the paths of the keys that are not the same in both files, sorted.
+func (f *File) Differences(other *File) []string {
+	return Keys(f.keysByPath()).differences(other.keysByPath())
+}
+
+// Read decrypts the recovery file at path.
+func Read(path string, identities []age.Identity) (*File, error) {
+	encrypted, err := readEncrypted(path)
+	if err != nil {
+		return nil, err
+	}
+	decrypted, err := age.Decrypt(encrypted, identities...)
+	if own, ok := errors.AsType[identityError](err); ok {
+		return nil, own.error
+	}
+	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
+		return nil, bus.E(bus.Invalid, "this passphrase or key does not open %s", path).
+			WithHint("the passphrase with which it was made, or --age-identity FILE of one of its recipients")
+	}
+	var f *File
+	if err == nil {
+		f, err = parseArchive(decrypted)
+	}
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "%s is damaged, or is not a recovery file: %w", path, err).WithHint("use another copy")
+	}
+	return f, nil
+}
+
+func readEncrypted(path string) (io.Reader, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the recovery file: %w", err)
+	}
+	defer file.Close() //nolint:errcheck // nothing was written
+	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
+	if err != nil {
+		return nil, fmt.Errorf("read the recovery file: %w", err)
+	}
+	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the program age has encrypted it again
+		return bytes.NewReader(data), nil
+	}
+	text := bytes.TrimSpace(bus.NormalizeText(data))
+	if !bytes.HasPrefix(text, []byte(armor.Header)) { // the error of age would quote the first line, which may be a secret
+		return nil, bus.E(bus.Invalid, "%s is not a recovery file: it is not encrypted with age", path)
+	}
+	return armor.NewReader(bytes.NewReader(text)), nil
+}
+
+func parseArchive(r io.Reader) (*File, error) {
+	f := &File{Secrets: Keys{}, CAs: Keys{}}
+	archive := tar.NewReader(r)
+	room := int64(maxFileBytes)
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		room -= header.Size
+		if header.Typeflag != tar.TypeReg || room < 0 {
+			return nil, fmt.Errorf("%s is too large, or not a regular file", term.Quote(header.Name))
+		}
+		data, err := io.ReadAll(archive)
+		if err != nil {
+			return nil, err
+		}
+		if err := f.add(header.Name, data); err != nil {
+			return nil, err
+		}
+		f.CreatedAt = header.ModTime.UTC()
+	}
+	if f.Inventory == nil || len(f.Secrets) == 0 || len(f.CAs) == 0 {
+		return nil, errors.New("it lacks the keys or the inventory")
+	}
+	return f, nil
+}
+
+// add refuses every path that would lead out of the two directories of the keys.
+func (f *File) add(path string, data []byte) error {
+	dir, name, _ := strings.Cut(path, "/")
+	switch {
+	case path == InventoryName:
+		f.Inventory = data
+	case path == SettingsName:
+		f.Settings = data
+	case dir+"/" == secretsDir && isKeyName(name):
+		f.Secrets[name] = data
+	case dir+"/" == pkiDir && isKeyName(name):
+		f.CAs[name] = data
+	default:
+		return fmt.Errorf("it holds %s, which does not belong in a cluster directory", term.Quote(path))
+	}
+	return nil
+}
+
+// Passphrase is an identity that is called only for a file that is encrypted to a passphrase.
+type Passphrase func() (string, error)
+
+// identityError is a failure to get the passphrase, which says nothing about the file.
+type identityError struct{ error }
+
+// Unwrap implements age.Identity.
+func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
+	if len(stanzas) != 1 || stanzas[0].Type != "scrypt" {
+		return nil, identityError{term.Usagef("the recovery file is encrypted to a key, and has no passphrase: set --age-identity FILE")}
+	}
+	passphrase, err := p()
+	if err != nil {
+		return nil, identityError{err}
+	}
+	identity, err := age.NewScryptIdentity(passphrase)
+	if err != nil { // it is empty
+		return nil, age.ErrIncorrectIdentity
+	}
+	return identity.Unwrap(stanzas)
+}

@@ -1,0 +1,145 @@
+package recovery
+
+import (
+	"bytes"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+)
+
+var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+
+const inventoryText = `UNIBUS_CLUSTER=unibus
+ROUTE_NETWORK=public
+NODE_1="n1 public=198.18.0.1"
+NODE_2="n2 public=198.18.0.2"
+NODE_3="n3 public=198.18.0.3"
+`
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func wantError(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want an error with %q", err, text)
+	}
+}
+
+// directory is a cluster directory.
+type directory struct {
+	inventory *nodes.Inventory
+	secrets   string
+	cas       pki.Dir
+	backupKey *age.HybridIdentity
+}
+
+var issuer = pki.Issuer{Now: noon, Rand: rand.Reader}
+
+func newDirectory(t *testing.T) directory {
+	root := t.TempDir()
+	d := directory{secrets: filepath.Join(root, "secrets"), cas: pki.Dir(filepath.Join(root, "pki")), backupKey: must(age.GenerateHybridIdentity())}
+	check(os.WriteFile(filepath.Join(root, InventoryName), []byte(inventoryText), 0o644))
+	d.inventory = must(nodes.ReadInventory(filepath.Join(root, InventoryName)))
+	must(nodeconf.Init(d.secrets, rand.Reader, false))
+	check(Keys{"backup.key": []byte(d.backupKey.String()), "offsite/rclone.conf": []byte("pass")}.write(d.secrets))
+	check(d.cas.Init(issuer, nil, false))
+	_, _, err := d.cas.Issue(issuer, d.inventory.Path, d.inventory.Nodes, false)
+	check(err)
+	return d
+}
+
+func (d directory) collect() *File { return must(Collect(d.inventory.Path, d.secrets, d.cas, noon)) }
+
+func readText(t *testing.T, text []byte, identity age.Identity) (*File, error) {
+	path := filepath.Join(t.TempDir(), "recovery.age")
+	check(os.WriteFile(path, text, 0o600))
+	return Read(path, []age.Identity{identity})
+}
+
+// The file gives back every key, also after an editor has saved it, and nothing if it is cut or the passphrase is wrong.
+func TestFileRoundTrip(t *testing.T) {
+	f := newDirectory(t).collect()
+	recipient := must(age.NewScryptRecipient("right"))
+	recipient.SetWorkFactor(1)
+	text := must(f.Encrypt([]age.Recipient{recipient}))
+	says := func(s string) Passphrase { return func() (string, error) { return s, nil } }
+	fromNotepad := append([]byte("\uFEFF"), bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))...)
+	for _, text := range [][]byte{text, fromNotepad} {
+		got := must(readText(t, text, says("right")))
+		if len(got.Differences(f)) > 0 || string(got.Inventory) != inventoryText || !got.CreatedAt.Equal(noon) {
+			t.Errorf("read %q of %s", got.KeyNames(), got.CreatedAt)
+		}
+	}
+	for _, name := range []string{"secrets/ops.nk", "secrets/backup.key", "secrets/offsite/rclone.conf", "pki/cluster-ca.key"} {
+		if !slices.Contains(f.KeyNames(), name) {
+			t.Errorf("%s is missing", name)
+		}
+	}
+	_, err := readText(t, text, says("wrong"))
+	wantError(t, err, "does not open")
+	_, err = readText(t, text[:len(text)-100], says("right"))
+	wantError(t, err, "is damaged")
+	_, err = readText(t, []byte(inventoryText), says("right"))
+	wantError(t, err, "is not a recovery file")
+}
+
+func TestBackupKeyOf(t *testing.T) {
+	d := newDirectory(t)
+	second := must(age.GenerateHybridIdentity())
+	d.inventory.Backup.Recipients = []string{second.Recipient().String()}
+	before := d.collect().BackupKeyOf(d.inventory)
+	check(Keys{"backup-2.key": []byte(second.String())}.write(d.secrets))
+	if after := d.collect().BackupKeyOf(d.inventory); before != "" || after != "backup-2.key" {
+		t.Errorf("%q without the key, and %q with it", before, after)
+	}
+}
+
+func TestFileNamesStayInTheirDirectories(t *testing.T) {
+	for name, isAccepted := range map[string]bool{
+		"ops.nk": true, "offsite/id": true,
+		"../nodes.env": false, "offsite/../../x": false, "/x": false, "a/b": false, `..\x`: false, "..": false, ".gitignore": false,
+	} {
+		var archive bytes.Buffer
+		f := File{Inventory: []byte("x"), Secrets: Keys{name: []byte("x")}, CAs: Keys{"client-ca.key": []byte("x")}}
+		check(f.writeArchive(&archive))
+		if _, err := parseArchive(&archive); (err == nil) != isAccepted {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func FuzzArchive(f *testing.F) {
+	var archive bytes.Buffer
+	check((&File{Inventory: []byte("x"), Secrets: Keys{"ops.nk": nil}, CAs: Keys{"client-ca.key": nil}}).writeArchive(&archive))
+	f.Add(archive.Bytes())
+	f.Fuzz(func(t *testing.T, data []byte) {
+		file, err := parseArchive(bytes.NewReader(data))
+		if err != nil {
+			return
+		}
+		for _, name := range file.KeyNames() {
+			if filepath.ToSlash(filepath.Clean(name)) != name {
+				t.Errorf("accepted %q", name)
+			}
+		}
+	})
+}

@@ -1,0 +1,204 @@
+package recovery
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Keys are the files at the top of secrets/ or of pki/, and those in offsiteDir, by their relative paths.
+type Keys map[string][]byte
+
+// maxKeyBytes tells keys from the backups and programs that may lie beside them.
+const maxKeyBytes = 256 << 10
+
+// offsiteDir has the secrets with which the nodes reach the other site.
+const offsiteDir = "offsite/"
+
+func isKeyName(name string) bool {
+	name = strings.TrimPrefix(name, offsiteDir)
+	return filepath.IsLocal(name) && !strings.HasPrefix(name, ".") && !strings.ContainsAny(name, `/\`)
+}
+
+// ReadKeys reads the keys in dir. A directory that does not exist has none.
+func ReadKeys(dir string) (Keys, error) {
+	keys, err := readFiles(dir)
+	if err != nil {
+		return nil, err
+	}
+	offsite, err := readFiles(filepath.Join(dir, offsiteDir))
+	for name, data := range offsite {
+		keys[offsiteDir+name] = data
+	}
+	return keys, err
+}
+
+func readFiles(dir string) (Keys, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the keys: %w", err)
+	}
+	keys := Keys{}
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		info, err := os.Stat(path) // a key may be a link to another disk
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read the keys: %w", err)
+		}
+		isRecoveryFile := filepath.Ext(path) == ".age"
+		if !info.Mode().IsRegular() || info.Size() > maxKeyBytes || !isKeyName(entry.Name()) || isRecoveryFile {
+			continue
+		}
+		if keys[entry.Name()], err = os.ReadFile(path); err != nil {
+			return nil, fmt.Errorf("read the keys: %w", err)
+		}
+	}
+	return keys, nil
+}
+
+func (k Keys) differences(other Keys) []string {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(k)), maps.Keys(other))
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return isSameText(k[name], other[name]) })
+}
+
+// Conflicts returns the names under which both have different keys. The secrets of the other site do not count.
+func (k Keys) Conflicts(other Keys) []string {
+	return slices.DeleteFunc(k.differences(other), func(name string) bool {
+		return k[name] == nil || other[name] == nil || strings.HasPrefix(name, offsiteDir)
+	})
+}
+
+// TakeOffsiteFrom replaces the secrets of the other site with those that other has.
+func (k Keys) TakeOffsiteFrom(other Keys) {
+	for name, data := range other {
+		if strings.HasPrefix(name, offsiteDir) {
+			k[name] = data
+		}
+	}
+}
+
+func isSameText(a, b []byte) bool {
+	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
+}
+
+// Install writes the keys into dir, and removes what is left there of a rotation that has ended since. Call it within [Preserve].
+func (k Keys) Install(dir string) error {
+	present, err := ReadKeys(dir)
+	if err != nil {
+		return err
+	}
+	if err := k.write(dir); err != nil {
+		return err
+	}
+	for name := range k {
+		for _, other := range generations(name) {
+			if present[other] == nil || k[other] != nil {
+				continue
+			}
+			if err := os.Remove(filepath.Join(dir, other)); err != nil {
+				return fmt.Errorf("remove a replaced key: %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+func (k Keys) write(dir string) error {
+	for name, data := range k {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			return fmt.Errorf("make a directory for keys: %w", err)
+		}
+		mode := fs.FileMode(0o600)
+		if filepath.Ext(name) == ".crt" {
+			mode = 0o644
+		}
+		if err := term.WriteFile(path, data, mode, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Collect reads a cluster directory. It fails if a key is missing or damaged, which must not come to light only after a loss.
+func Collect(inventory, secrets string, cas pki.Dir, now time.Time) (*File, error) {
+	if _, err := nodes.ReadInventory(inventory); err != nil {
+		return nil, err
+	}
+	if err := nodeconf.Check(secrets); err != nil {
+		return nil, err
+	}
+	for _, role := range pki.CAs() {
+		if _, err := cas.Rotation(role); err != nil {
+			return nil, err
+		}
+	}
+	f := &File{CreatedAt: now.UTC().Truncate(time.Second)}
+	var err error
+	if f.Secrets, err = ReadKeys(secrets); err != nil {
+		return nil, err
+	}
+	if f.CAs, err = ReadKeys(string(cas)); err != nil {
+		return nil, err
+	}
+	if f.Inventory, err = bus.ReadText(inventory); err != nil {
+		return nil, err
+	}
+	if settings := filepath.Join(filepath.Dir(inventory), SettingsName); term.Exists(settings) {
+		f.Settings, err = bus.ReadText(settings)
+	}
+	return f, err
+}
+
+// BackupKeys returns the keys that read backups: that of backup.key, and earlier ones under any name.
+func (k Keys) BackupKeys() []age.Identity {
+	var all []age.Identity
+	for _, data := range k {
+		if identities, err := age.ParseIdentities(bytes.NewReader(bus.NormalizeText(data))); err == nil {
+			all = append(all, identities...)
+		}
+	}
+	return all
+}
+
+// BackupKeyOf returns the name of a key that reads the backups that inv declares, or "" if the file has none.
+func (f *File) BackupKeyOf(inv *nodes.Inventory) string {
+	//nolint:staticcheck // operators may have X25519 keys of age
+	recipients, _ := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n"))) // it fails if there are none
+	for _, name := range slices.Sorted(maps.Keys(f.Secrets)) {
+		if one := (Keys{name: f.Secrets[name]}); slices.ContainsFunc(recipients, one.HasKeyFor) {
+			return name
+		}
+	}
+	return ""
+}
+
+// HasKeyFor reports whether one of the keys reads what is encrypted to recipient.
+func (k Keys) HasKeyFor(recipient age.Recipient) bool {
+	var probe bytes.Buffer
+	w, err := age.Encrypt(&probe, recipient)
+	if err != nil || w.Close() != nil {
+		return false
+	}
+	_, err = age.Decrypt(&probe, k.BackupKeys()...)
+	return err == nil
+}

@@ -1,0 +1,113 @@
+package recovery
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// replacedDir is the subdirectory of secrets/ and pki/ with the keys that commands have replaced. Nothing reads it.
+const replacedDir = "replaced"
+
+const timeInName = "20060102T150405Z"
+
+// KeyChange says what a command has done to a directory that had keys.
+type KeyChange struct {
+	IsChanged bool
+	Kept      []string // the names of the files that are now only in KeptIn
+	KeptIn    string
+}
+
+// Preserve calls change, and keeps a copy of each key in dir that it overwrites or deletes. All keys are copied beforehand, so
+// that a crash loses none, and change is not called if that fails. The result is valid also if change returns an error.
+func Preserve(dir string, now time.Time, change func() error) (KeyChange, error) {
+	before, err := ReadKeys(dir)
+	if err != nil {
+		return KeyChange{}, err
+	}
+	if len(before) == 0 {
+		return KeyChange{}, change()
+	}
+	copies, err := copyKeys(before, filepath.Join(dir, replacedDir), now)
+	if err != nil {
+		return KeyChange{}, fmt.Errorf("cannot keep a copy of the keys in %s, so nothing was changed: %w", dir, err)
+	}
+	changeErr := change()
+	after, err := ReadKeys(dir)
+	if err != nil {
+		return KeyChange{}, errors.Join(changeErr, err)
+	}
+	result := KeyChange{IsChanged: len(before.differences(after)) > 0, KeptIn: copies}
+	for _, name := range slices.Sorted(maps.Keys(before)) {
+		if after.contains(before[name]) {
+			_ = os.Remove(filepath.Join(copies, name)) // a needless copy does no harm
+		} else {
+			result.Kept = append(result.Kept, name)
+		}
+	}
+	// These fail unless the directories are empty.
+	_ = os.Remove(filepath.Join(copies, offsiteDir))
+	_ = os.Remove(copies)
+	_ = os.Remove(filepath.Dir(copies))
+	return result, changeErr
+}
+
+func copyKeys(keys Keys, parent string, now time.Time) (dir string, err error) {
+	if err := os.MkdirAll(parent, 0o700); err != nil {
+		return "", err
+	}
+	dir = freeName(now, func(suffix string) string { return filepath.Join(parent, suffix) })
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return "", err
+	}
+	return dir, keys.write(dir)
+}
+
+// contains reports whether a file has data. A rotation renames keys, and adds to the file of a CA.
+func (k Keys) contains(data []byte) bool {
+	for _, have := range k {
+		if bytes.Contains(have, data) {
+			return true
+		}
+	}
+	return false
+}
+
+// PreserveFile copies a key that is about to be overwritten, and returns the path of the copy, or "" if there is no key. The copy
+// has the same extension, so that Git ignores it like the key.
+func PreserveFile(path string, now time.Time) (string, error) {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
+		return "", nil
+	}
+	kept := freeName(now, func(suffix string) string { return pki.GenerationPath(path, replacedDir+"-"+suffix) })
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = term.WriteFile(kept, data, 0o600, false)
+	}
+	if err != nil {
+		return "", bus.E(bus.Conflict, "cannot keep a copy of %s, so it was not replaced: %w", path, err).
+			WithHint("copy it to a safe place yourself, and empty it")
+	}
+	return kept, nil
+}
+
+// freeName returns a path that is named after the time, and does not exist.
+func freeName(now time.Time, pathFor func(suffix string) string) string {
+	stamp := now.UTC().Format(timeInName)
+	path := pathFor(stamp)
+	for n := 2; ; n++ {
+		if _, err := os.Lstat(path); err != nil {
+			return path
+		}
+		path = pathFor(fmt.Sprintf("%s-%d", stamp, n))
+	}
+}

@@ -1,0 +1,54 @@
+package rollout
+
+import (
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+func shopWith(streams ...bus.AppStream) bus.AppAccountList {
+	return bus.AppAccountList{Accounts: []bus.AppAccountInfo{{Name: "shop", Streams: streams}}}
+}
+
+func shopStream(name string, on ...string) bus.AppStream {
+	return bus.AppStream{Account: "shop", Name: name, Nodes: on}
+}
+
+// A copy on another node counts only if it works, and files count even if the server has not loaded them.
+func TestLastCopies(t *testing.T) {
+	list := shopWith(shopStream("ALL", "n1", "n2", "n3"), shopStream("ELSEWHERE", "n2"), shopStream("ONE", "n1"),
+		shopStream("COPYING", "n1", "n2"), shopStream("UNLOADED_PAIR", "n3"))
+	stored := []bus.AppStream{shopStream("ALL"), shopStream("UNLOADED"), shopStream("UNLOADED_PAIR")}
+	faults := map[string][]sys.StoreFault{"n2": {{Stream: "shop/ALL"}, {Stream: "shop/COPYING", Kind: sys.FaultCopying}}}
+	if got := nodes.NameStreams(lastCopies("n1", stored, list, faults)); got != "shop/COPYING, shop/ONE, shop/UNLOADED" {
+		t.Errorf("the last copies are %s", got)
+	}
+	faults["n3"] = []sys.StoreFault{{Stream: "shop/ALL"}, {Stream: "shop/UNLOADED_PAIR"}}
+	only, replicated := splitLastCopies("n1", lastCopies("n1", stored, list, faults))
+	if got := nodes.NameStreams(only) + "; " + nodes.NameStreams(replicated); got != "shop/ONE, shop/UNLOADED; shop/ALL, shop/COPYING, shop/UNLOADED_PAIR" {
+		t.Errorf("only on n1, and without another replica that works: %s", got)
+	}
+}
+
+// An account is removable only if every server has said that it has no streams.
+func TestRemovableAccounts(t *testing.T) {
+	silent := shopWith()
+	silent.Missing = []string{"n3"}
+	for name, c := range map[string]struct {
+		kept    []bus.AppAccount
+		running bus.AppAccountList
+		want    bus.Code
+	}{
+		"empty":                    {nil, shopWith(), ""},
+		"a stream on another node": {nil, shopWith(shopStream("ORDERS", "n2")), bus.Conflict},
+		"a silent node":            {nil, silent, bus.Unavailable},
+		"kept":                     {[]bus.AppAccount{"shop"}, shopWith(shopStream("ORDERS", "n2")), ""},
+		"kept, a silent node":      {[]bus.AppAccount{"shop"}, silent, ""},
+	} {
+		if err := checkRemovable("n1", c.kept, c.running); (err == nil) != (c.want == "") || (err != nil && bus.CodeOf(err) != c.want) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

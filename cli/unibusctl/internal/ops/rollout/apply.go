@@ -1,0 +1,309 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// ApplyOptions name the files that the nodes are to match. The inventory is that of Files.
+type ApplyOptions struct {
+	Options
+	Files   deploy.Options
+	Sources deploy.Sources
+	Lost    nodes.Node // the node that Files.Successor replaces
+}
+
+// Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.
+type Application struct {
+	*healthGate
+	Plan    Plan
+	Refusal error // why the plan may not be carried out, or nil
+
+	options ApplyOptions
+	staging *deploy.Staging
+	facts   clusterFacts
+}
+
+// PlanApply compares the cluster with the files, and changes no node. To carry out the plan, the caller must have held nodes.Lock
+// since before this call. Call Close afterwards.
+func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Application, error) {
+	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
+	if err != nil {
+		return nil, err
+	}
+	inv := staging.Inventory()
+	gate := &healthGate{Console: c, Options: o.Options, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
+	a := &Application{healthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
+	if a.facts, err = a.gatherFacts(ctx); err != nil {
+		a.Close()
+		return nil, cmp.Or(a.Refusal, err) // outdated keys explain a failed login
+	}
+	a.Plan, err = makePlan(a.facts)
+	a.Refusal = cmp.Or(a.Refusal, err)
+	return a, nil
+}
+
+// Close removes the temporary files.
+func (a *Application) Close() { a.staging.Close() }
+
+// Record returns the newest record, or nil.
+func (a *Application) Record() *applied.Record { return a.staging.Record() }
+
+// Versions returns the releases that the nodes have on their disks.
+func (a *Application) Versions() (versions []string) {
+	for _, n := range a.facts.nodes {
+		if n.Version != "" && !slices.Contains(versions, n.Version) {
+			versions = append(versions, n.Version)
+		}
+	}
+	return versions
+}
+
+// AwaitsFinish reports whether the cluster still writes the format of an earlier release.
+func (a *Application) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
+
+// CheckSamePlan returns an error if the plan is not the one that the operator has confirmed.
+func (a *Application) CheckSamePlan(confirmed Plan) error {
+	if a.Plan.isSameAs(confirmed) {
+		return nil
+	}
+	return bus.E(bus.Conflict, "the cluster or the files have changed since that plan, so nothing was applied").WithHint("repeat the command")
+}
+
+// WarnOfAccess says what added and removed accounts inherit and leave, and what new shares allow beyond their rows.
+func (a *Application) WarnOfAccess(ctx context.Context) {
+	var changes AccountChanges
+	changes.note(accountNames(a.facts.accounts), a.inventory.AccountNames())
+	for _, n := range a.facts.nodes {
+		changes.Stored = append(changes.Stored, n.Streams...)
+	}
+	WarnOfLeftovers(ctx, a.Console, a.Live, a.endpoints, changes)
+	added := a.facts.addedShares()
+	nodes.WarnOfIndirectShares(a.Console, nodes.SharesNotIn(added, a.inventory.Shares), added)
+	WarnOfDeletions(ctx, a.Console, a.endpoints, a.nodeNames(), added)
+}
+
+// WaitForGate returns an error if the plan restarts something, and the cluster cannot spare the first node.
+func (a *Application) WaitForGate(ctx context.Context) error {
+	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil { // a join comes before them
+		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
+	}
+	return nil
+}
+
+// Run carries out the plan. It stops at the first node that fails.
+func (a *Application) Run(ctx context.Context) error {
+	if a.Refusal != nil {
+		return a.Refusal
+	}
+	if err := a.prepareJoin(ctx); err != nil {
+		return err
+	}
+	hasTwoRounds := len(a.Plan.lateShares) > 0
+	if hasTwoRounds {
+		if err := a.staging.Withhold(ctx, a.Plan.lateShares); err != nil {
+			return err
+		}
+	}
+	if err := a.runRound(ctx, a.Plan.Steps); err != nil {
+		return err
+	}
+	if hasTwoRounds {
+		a.Infof("Every node has the new accounts. Their shares follow.")
+		if err := a.loadLateShares(ctx); err != nil {
+			return err
+		}
+	}
+	a.reportAccounts(ctx)
+	return a.finishJoin(ctx)
+}
+
+// Finish marks the end of the run on the nodes. Until then, the next run takes up its changes.
+func (a *Application) Finish(ctx context.Context) error {
+	return a.staging.MarkCurrent(ctx, a.Plan.Behind()...)
+}
+
+func (a *Application) loadLateShares(ctx context.Context) error {
+	if err := a.staging.Withhold(ctx, nil); err != nil {
+		return err
+	}
+	var reloads []Step
+	for _, s := range a.Plan.Steps {
+		reloads = append(reloads, Step{Node: s.Node, Reload: true})
+	}
+	return a.runRound(ctx, reloads)
+}
+
+func (a *Application) runRound(ctx context.Context, steps []Step) error {
+	if err := a.staging.Install(ctx, a.Plan.Changes); err != nil {
+		return err
+	}
+	// Reloads come first: they take seconds, so that the servers differ only briefly.
+	for _, s := range steps {
+		if s.Reload {
+			if err := a.reload(ctx, s); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
+	for _, s := range steps {
+		if s.Joins {
+			if err := a.join(ctx, a.factsOf(s).Host); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
+	for _, s := range steps {
+		if s.restarts() {
+			if err := a.rollNode(ctx, a.factsOf(s).Host, "restart", s.Restart); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
+	for _, s := range steps {
+		if s.servesNewCertificates() {
+			if err := a.waitForCertificates(ctx, a.factsOf(s).Host); err != nil {
+				return stoppedAt(s.Node, err)
+			}
+		}
+	}
+	return nil
+}
+
+// waitForCertificates waits for the membership service, which neither a reload nor a signal reaches: it polls its certificate's file.
+func (a *Application) waitForCertificates(ctx context.Context, h *nodes.Host) error {
+	onDisk, err := readDiskCerts(ctx, h)
+	if err != nil {
+		return err
+	}
+	return waitForCertLoad(ctx, func(ctx context.Context) error { return checkServedCerts(ctx, a.inventory, h, onDisk) })
+}
+
+func (a *Application) factsOf(s Step) nodeFacts {
+	return a.facts.nodes[slices.IndexFunc(a.facts.nodes, func(n nodeFacts) bool { return n.Host.Name == s.Node })]
+}
+
+func stoppedAt(node string, err error) error {
+	first := bus.Command("repair %s", node)
+	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
+		first = known.Hint
+	}
+	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, and is not on all nodes: %w", node, err).
+		WithHint("%s; then, to continue: unibusctl cluster apply", bus.ShellLiteral(first))}
+}
+
+// reload makes a server load its files, and waits until its node serves with them. A reload takes no node away, so it needs no gate.
+func (a *Application) reload(ctx context.Context, s Step) error {
+	h := a.factsOf(s).Host
+	if a.changes(applied.Account, applied.Ends) { // programs may have created streams since the plan
+		if _, err := a.checkConfigOf(ctx, h, "reload"); err != nil {
+			return err
+		}
+	}
+	a.Infof("%s: reload", h.Name)
+	if err := a.loadFiles(ctx, h); err != nil || s.isDown {
+		return err
+	}
+	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
+	changesTrust := a.changes(applied.Key, applied.Alters) || a.changes(applied.CA, applied.Alters)
+	if changesTrust && !isAnyDown { // only the gate tries whether users can still log in
+		return a.waitUntilHealthy(ctx, "")
+	}
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
+	defer cancel()
+	for {
+		why := a.whyNotReady(ctx, h)
+		if why == "" {
+			return nil
+		}
+		if stream.Pause(ctx, gatePollInterval) != nil {
+			return bus.E(bus.Unavailable, "after the reload %s", why).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
+		}
+	}
+}
+
+func (a *Application) changes(kind applied.Kind, effect applied.Effect) bool {
+	return slices.ContainsFunc(a.Plan.Changes, func(c applied.Change) bool { return c.Item.Kind() == kind && c.Effect == effect })
+}
+
+// loadFiles reloads a server, and waits until it reports the configuration on its disk.
+func (a *Application) loadFiles(ctx context.Context, h *nodes.Host) error {
+	reach := a.endpoints
+	reach.NATS = []string{h.NATSURL()}
+	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	nc, err := reach.DialSys(dialCtx) // beforehand, because a reload refuses the logins that it interrupts
+	cancel()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	readVarz := func() (sys.Varz, error) {
+		if !nc.IsConnected() {
+			return reach.VarzOf(ctx, h.Node)
+		}
+		ctx, cancel := context.WithTimeout(ctx, reloadTimeout/3)
+		defer cancel()
+		return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
+	}
+	output, err := h.Run(ctx, "reload")
+	if err != nil {
+		return err
+	}
+	for deadline := a.Now().Add(reloadTimeout); ; {
+		varz, err := readVarz()
+		switch {
+		case err == nil && configDigest(varz) == output.Get("config"):
+			return nil
+		case a.Now().Before(deadline):
+		case err != nil:
+			return err
+		default:
+			return refusedReload(ctx, h)
+		}
+		if err := stream.Pause(ctx, recoveryPollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// refusedReload makes the next plan restart the server. This plan could not foresee that, because the setting was on the disk
+// already, and nobody has agreed to a restart yet.
+func refusedReload(ctx context.Context, h *nodes.Host) error {
+	if _, err := h.Run(ctx, "mark_due", deploy.ConfigMark); err != nil {
+		return err
+	}
+	return bus.E(bus.Conflict, "its server has refused the reload, perhaps for a setting in its local.conf, so the next plan restarts it").
+		WithHint("the reason is on %s: journalctl -u unibus-nats", h.Name)
+}
+
+func (a *Application) reportAccounts(ctx context.Context) {
+	isNews := func(c applied.Change) bool {
+		return c.Item.Kind() == applied.Share || (c.Item.Kind() == applied.Account && c.Effect == applied.Adds)
+	}
+	if !slices.ContainsFunc(a.Plan.Changes, isNews) {
+		return
+	}
+	after, err := a.surveyAccounts(ctx)
+	if err != nil {
+		after = bus.AppAccountList{Missing: a.nodeNames()}
+	}
+	reportShares(a.Console, a.nodeNames(), a.facts.accounts, after)
+	for _, account := range after.Accounts {
+		isNew := !slices.Contains(accountNames(a.facts.accounts), account.Name)
+		if isNew && account.Usage.Connections > 0 { // see lateAccounts
+			a.Infof("WARNING: programs have connected to account %s while the nodes were loading it. Until they reconnect, "+
+				"their subscriptions may miss what is published at %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
+		}
+	}
+}

@@ -1,0 +1,173 @@
+package rollout
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// matchingCluster returns three nodes that run what the files say.
+func matchingCluster() *clusterFacts {
+	f := &clusterFacts{
+		inventory: &nodes.Inventory{Accounts: []nodes.Account{{Name: "shop"}}},
+		level:     stream.NewestLevel,
+		members:   []string{"n1", "n2", "n3"},
+		accounts:  bus.AppAccountList{Accounts: []bus.AppAccountInfo{{Name: "shop"}}},
+	}
+	for _, name := range f.members {
+		h := &nodes.Host{Node: nodes.Node{Name: name}}
+		f.inventory.Nodes = append(f.inventory.Nodes, h.Node)
+		f.nodes = append(f.nodes, nodeFacts{
+			NodeState:    deploy.NodeState{Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"}},
+			loadedDigest: "old",
+			units:        []nodes.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
+		})
+	}
+	return f
+}
+
+func (f *clusterFacts) change(item applied.Item, effect applied.Effect, marks ...string) *clusterFacts {
+	f.changes = append(f.changes, applied.Change{Item: item, Effect: effect, Text: string(item)})
+	for i := range f.nodes {
+		f.nodes[i].Trial.Digest = "new"
+		f.nodes[i].Marks = marks
+	}
+	return f
+}
+
+func (f *clusterFacts) switchOff(i int) *clusterFacts {
+	f.nodes[i] = nodeFacts{NodeState: deploy.NodeState{Host: f.nodes[i].Host, Err: errors.New("off")}, whyDown: "off"}
+	return f
+}
+
+func (f *clusterFacts) with(edit func(*clusterFacts)) *clusterFacts {
+	edit(f)
+	return f
+}
+
+func summarizeSteps(p Plan) string {
+	var words []string
+	for _, s := range p.Steps {
+		if s.Reload {
+			words = append(words, s.Node+":reload")
+		}
+		for _, unit := range s.Restart {
+			words = append(words, s.Node+":"+strings.TrimPrefix(unit, "unibus-"))
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+func replaceProgram(f *clusterFacts) {
+	f.nodes[0].units[1].StaleReason = "program"
+	f.nodes[0].replaced = []string{"unibus-membership"}
+}
+
+func TestPlanChoosesTheMildestAction(t *testing.T) {
+	limit := func() *clusterFacts { return matchingCluster().change("account shop", applied.Raises) }
+	markDue := func(f *clusterFacts) { f.nodes[2].due = []string{deploy.ConfigMark} }
+	for name, c := range map[string]struct {
+		facts *clusterFacts
+		want  string
+	}{
+		"nothing":                  {matchingCluster(), ""},
+		"a limit":                  {limit(), "n1:reload n2:reload n3:reload"},
+		"a limit with a node down": {limit().switchOff(1), "n1:reload n3:reload"},
+		"a fixed setting":          {matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark), "n1:nats n2:nats n3:nats"},
+		"an interrupted restart":   {limit().with(markDue), "n1:reload n2:reload n3:nats"},
+		"a setting taken back":     {matchingCluster().with(markDue), ""},
+		"a new package":            {matchingCluster().with(replaceProgram), ""},
+		"with --programs":          {matchingCluster().with(replaceProgram).with(func(f *clusterFacts) { f.installsPrograms = true }), "n1:membership"},
+		"a stopped node goes first": {matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark).with(func(f *clusterFacts) {
+			f.nodes[2].whyDown = "stopped"
+			f.nodes[2].units[1].State = "failed"
+		}), "n3:nats n3:membership n1:nats n2:nats"},
+		"a missed account": {matchingCluster().with(func(f *clusterFacts) {
+			f.accounts.Accounts[0].MissingOn = []string{"n2"}
+			f.accounts.Accounts[0].Usage.Connections = 1
+		}), "n2:nats"},
+	} {
+		p, err := makePlan(*c.facts)
+		if got := summarizeSteps(p); got != c.want || cmp.Or(err, p.CheckDone()) != nil {
+			t.Errorf("%s: %q, %v, %v; want %q", name, got, err, p.CheckDone(), c.want)
+		}
+	}
+}
+
+func addAccountWithShare(f *clusterFacts) {
+	f.inventory.Shares = []bus.AppShare{{From: "shop", To: "stats"}}
+}
+
+func TestPlanRefuses(t *testing.T) {
+	for want, f := range map[string]*clusterFacts{
+		"needs all nodes: restart":      matchingCluster().change("nats.conf", applied.Raises, deploy.ConfigMark).switchOff(2),
+		"needs all nodes: account chat": matchingCluster().change("account chat", applied.Adds).switchOff(2),
+		"needs all nodes: key ops":      matchingCluster().change("key ops", applied.Alters).switchOff(0),
+		"too few nodes":                 matchingCluster().switchOff(0).switchOff(1),
+		"would then run other programs": matchingCluster().change("setting X", applied.Alters, "unibus-membership").with(replaceProgram),
+		"n4 is a node of the cluster":   matchingCluster().with(func(f *clusterFacts) { f.members = append(f.members, "n4") }),
+		"n3 refuses the configuration":  matchingCluster().with(func(f *clusterFacts) { f.nodes[2].Trial.Invalid = "a typo" }),
+		"n2 has an earlier release":     matchingCluster().with(func(f *clusterFacts) { f.nodes[1].HasOlderPrograms = true }),
+		"need level 10":                 matchingCluster().with(addAccountWithShare).with(func(f *clusterFacts) { f.level = stream.Level9 }),
+		"while it has streams": matchingCluster().with(func(f *clusterFacts) {
+			f.inventory.Accounts = nil
+			f.accounts.Accounts[0].Streams = []bus.AppStream{{Account: "shop", Name: "CACHE", Memory: true}}
+		}),
+	} {
+		if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want a refusal with %q", err, want)
+		}
+	}
+}
+
+// The living nodes get such a change, but neither that run nor its repetition succeeds.
+func TestEndOfAccessIsNotDoneWithANodeDown(t *testing.T) {
+	for _, f := range []*clusterFacts{
+		matchingCluster().change("share x", applied.Ends).change("account shop", applied.Raises),
+		matchingCluster().change("account shop", applied.Alters),
+		matchingCluster(),
+	} {
+		if p, err := makePlan(*f.switchOff(2)); err != nil || bus.CodeOf(p.CheckDone()) != bus.Unavailable {
+			t.Errorf("%v is reported as done: %v", f.changes, err)
+		}
+	}
+}
+
+func TestPlanLoadsAnAccountBeforeItsShare(t *testing.T) {
+	f := matchingCluster().with(addAccountWithShare)
+	f.inventory.Accounts = append(f.inventory.Accounts, nodes.Account{Name: "stats"})
+	for _, want := range []int{1, 0} {
+		if p, err := makePlan(*f); err != nil || len(p.lateShares) != want {
+			t.Errorf("%d shares wait, want %d: %v", len(p.lateShares), want, err)
+		}
+		f.accounts.Accounts = append(f.accounts.Accounts, bus.AppAccountInfo{Name: "stats"})
+	}
+}
+
+func TestPlanNamesLosses(t *testing.T) {
+	f := matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark)
+	f.nodes[0].clients = 12
+	f.accounts.Accounts = []bus.AppAccountInfo{
+		{Name: "chat", Usage: bus.AppAccountLimits{Connections: 1}},
+		{
+			Name: "shop", Usage: bus.AppAccountLimits{Disk: 5}, Limits: bus.AppAccountLimits{Disk: 9},
+			Streams: []bus.AppStream{{Account: "shop", Name: "CACHE", Memory: true, SingleReplica: true, Nodes: []string{"n2"}}},
+		},
+	}
+	p, _ := makePlan(*f)
+	for _, want := range []string{
+		"account chat loses its 1 connection", "shop uses more disk", "n1 closes its 12 connections", "shop/CACHE, in memory: a restart loses",
+	} {
+		if !strings.Contains(strings.Join(p.Warnings, "\n"), want) {
+			t.Errorf("%q lacks %q", p.Warnings, want)
+		}
+	}
+}

@@ -1,0 +1,448 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// certLoadTimeout limits the wait for a node to serve its new certificates. nats-server has already reloaded by then, but the
+// membership service only polls its files.
+const certLoadTimeout = 30 * time.Second
+
+// CertificateOptions adds the PKI directory to Options. The trusted CA is read from that directory.
+type CertificateOptions struct {
+	Options
+	Dir  pki.Dir
+	Rand io.Reader
+
+	Successor *pki.KeyPair // an existing CA that follows the client CA; nil: RotateCA makes one
+}
+
+// certDeployer copies the certificates of a PKI directory to all nodes, and checks
+// that the nodes use them.
+type certDeployer struct {
+	*healthGate
+	dir    pki.Dir
+	issuer pki.Issuer
+	hosts  []*nodes.Host
+}
+
+func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
+	g, err := newHealthGate(c, o.Options)
+	if err != nil {
+		return nil, err
+	}
+	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
+	hosts, err := g.inventory.Hosts(o.Access)
+	return &certDeployer{g, o.Dir, pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts}, err
+}
+
+// Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
+// certificate if all is set. If only is not empty, it names the nodes that get new certificates. Renew then copies the changed
+// files to all nodes, one at a time. Without --yes it only lists the files.
+func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []string, all bool) error {
+	d, err := newCertDeployer(c, o)
+	if err != nil {
+		return err
+	}
+	for _, name := range only {
+		if _, err := d.inventory.Node(name); err != nil {
+			return err
+		}
+	}
+	cas, err := d.dir.Signers(d.Now())
+	if err != nil {
+		return err
+	}
+	states, err := d.readStates(ctx)
+	if err != nil {
+		return err
+	}
+	for _, role := range pki.CAs() {
+		rotation, err := d.dir.Rotation(role)
+		if err != nil {
+			return err
+		}
+		bundle, signer := rotation.TrustAfter("")
+		if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
+			return err
+		}
+	}
+	due := func(n nodes.Node, role pki.LeafRole, cert *x509.Certificate) bool {
+		if len(only) > 0 && !slices.Contains(only, n.Name) {
+			return false
+		}
+		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, cas)
+	}
+	return d.applyChange(ctx, certRunResult{}, states,
+		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], due) }, func() error {
+			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, cas, due)
+		})
+}
+
+// applyChange calls change to update the PKI directory, and then copies the directory to the nodes. Without --yes it
+// only lists the files; renewed returns those that would be reissued for one node.
+func (d *certDeployer) applyChange(
+	ctx context.Context, run certRunResult, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error,
+) error {
+	if !d.Yes {
+		run.Nodes = d.planNodes(states, renewed)
+		d.Infof("Nothing was changed. Next: the same with --yes")
+		return d.print(run)
+	}
+	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
+	if !expired {
+		if err := d.endpoints.AllReady(ctx); err != nil {
+			return err
+		}
+	}
+	if err := change(); err != nil {
+		return err
+	}
+	if expired {
+		if err := d.replaceExpired(ctx, states); err != nil {
+			return err
+		}
+	}
+	return d.deployAndReport(ctx, run)
+}
+
+// replaceExpired installs new certificates on all nodes after the old ones have expired. Since no client trusts these nodes,
+// it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
+// either.
+func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
+	id := nodes.BackupID(d.Now())
+	for i, h := range d.hosts {
+		changes, err := d.diffFiles(ctx, h)
+		if err == nil && len(changes) == 0 && !states[i].Expired(d.Now()) {
+			continue
+		}
+		if err == nil && len(changes) > 0 {
+			if err = h.Send(ctx, changes); err == nil {
+				_, err = h.InstallChanges(ctx, "renew", changes, id)
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if h.IsLocal() {
+			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
+			continue
+		}
+		d.Infof("%s: its certificates have expired: reload with new ones", h.Name)
+		if _, err := h.Run(ctx, "reload"); err != nil {
+			return err
+		}
+	}
+	wait, cancel := context.WithTimeout(ctx, gateTimeout)
+	defer cancel()
+	for {
+		err := d.endpoints.AllReady(wait)
+		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
+			return err
+		}
+	}
+}
+
+// RotateCA runs one stage of a CA rotation on all nodes. It refuses a stage until every node has finished the previous
+// one. Without --yes it only shows what would change.
+func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA, stage string) error {
+	d, err := newCertDeployer(c, o)
+	if err != nil {
+		return err
+	}
+	cas, err := d.dir.Signers(d.Now()) // fails if verify finds an error in one of the CAs
+	if err != nil {
+		return err
+	}
+	rotation, err := d.dir.Rotation(role)
+	if err != nil {
+		return err
+	}
+	if err := rotation.CheckOrder(stage); err != nil {
+		return err
+	}
+	if rotation, err = rotation.WithSuccessor(o.Successor, stage, d.issuer, d.inventory.Nodes, cas); err != nil {
+		return err
+	}
+	states, err := d.readStates(ctx)
+	if err != nil {
+		return err
+	}
+	bundle, signer := rotation.TrustAfter(stage)
+	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
+		return err
+	}
+	run := certRunResult{Authority: role.Name(), Stage: stage}
+	err = d.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
+		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, cas)
+	})
+	if err != nil || !d.Yes {
+		return err
+	}
+	switch {
+	case stage == pki.StageTrust && rotation.Role == pki.ClientCA:
+		d.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
+	case stage == pki.StageTrust:
+		d.Infof("Every node trusts both. Next: --stage issue")
+	case stage == pki.StageIssue:
+		d.Infof("Every node uses certificates of the new CA. Next: --stage retire")
+	default:
+		d.Infof("No node trusts the old CA any more.")
+	}
+	return nil
+}
+
+// readStates reads the certificates that each node stores and serves. It returns an error if any node does not respond,
+// because changing certificates could then cut that node off.
+func (d *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
+	return nodes.MapConcurrently(d.hosts, func(h *nodes.Host) (*pki.State, error) {
+		changes, err := d.diffFiles(ctx, h)
+		if err != nil {
+			return nil, err
+		}
+		s, err := readCertState(ctx, d.inventory, h)
+		if err == nil {
+			s.Changes = nodes.Names(changes)
+		}
+		return s, err
+	})
+}
+
+// diffFiles returns the files in which a node differs from the PKI directory.
+func (d *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
+	files, err := d.dir.NodeFiles(d.inventory.Path, h.Name)
+	if err != nil {
+		return nil, err
+	}
+	return h.Compare(ctx, files)
+}
+
+// readCertState reads the certificates on a node's disk and on its ports.
+func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*pki.State, error) {
+	s, err := readDiskCerts(ctx, h)
+	if err != nil {
+		return nil, err
+	}
+	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
+	if err != nil {
+		return nil, err
+	}
+	s.SetServedCerts(ports)
+	return s, nil
+}
+
+func readDiskCerts(ctx context.Context, h *nodes.Host) (*pki.State, error) {
+	files, err := h.Read(ctx, pki.CertificateFiles()...)
+	if err != nil {
+		return nil, err
+	}
+	return pki.ReadNodeCerts(h.Name, files)
+}
+
+// nodeCertResult describes one node in the JSON output of `pki renew` and `pki rotate-ca`.
+type nodeCertResult struct {
+	Node        string   `json:"node"`
+	Files       []string `json:"files"`   // files that were replaced, or would be
+	Reload      bool     `json:"reload"`  // nats-server reloaded its configuration, or would
+	Clients     int      `json:"clients"` // connections to all servers before the reload
+	Dropped     int      `json:"dropped"` // peak number of disconnected clients
+	ReconnectMS int64    `json:"back_ms"` // milliseconds until all clients had reconnected
+	Done        bool     `json:"done"`    // the node uses the files of the PKI directory
+}
+
+// planNodes lists, for each node, the files that would be replaced: those that would be reissued, and those that already
+// differ from the PKI directory.
+func (d *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
+	var out []nodeCertResult
+	for i, s := range states {
+		files := append(slices.Clone(s.Changes), renewed(i, s)...)
+		slices.Sort(files)
+		files = slices.Compact(files)
+		needsReload := s.StaleServerCerts() != "" || slices.ContainsFunc(files, pki.IsReadByServer)
+		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: needsReload})
+	}
+	return out
+}
+
+// certRunResult is the JSON output of renew and rotate-ca.
+type certRunResult struct {
+	Authority     string           `json:"authority,omitempty"`
+	Stage         string           `json:"stage,omitempty"`
+	Done          bool             `json:"done"` // false: only a plan
+	Nodes         []nodeCertResult `json:"nodes"`
+	Routes        int              `json:"routes"`         // route connections between servers before the run
+	RoutesDropped int              `json:"routes_dropped"` // how many of these were closed, whether or not they came back
+}
+
+func (d *certDeployer) print(run certRunResult) error {
+	return d.Print(run, func(t table.Writer) {
+		t.AppendHeader(table.Row{"node", "files", "server", "done"})
+		for _, n := range run.Nodes {
+			files := strings.Join(n.Files, " ")
+			server := ""
+			if files == "" {
+				files = "nothing differs"
+			}
+			switch {
+			case n.Reload && !run.Done:
+				server = "to be reloaded"
+			case n.Reload && n.Dropped == 0:
+				server = fmt.Sprintf("reloaded; none of %d clients was cut off", n.Clients)
+			case n.Reload:
+				server = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.ReconnectMS)
+			}
+			var done any = n.Done
+			if d.IsPretty() {
+				done = map[bool]string{true: "yes", false: "not yet"}[n.Done]
+			}
+			t.AppendRow(table.Row{n.Node, files, server, done})
+		}
+	})
+}
+
+// deployAndReport copies the PKI directory to the nodes and prints the result.
+func (d *certDeployer) deployAndReport(ctx context.Context, run certRunResult) error {
+	before, err := d.routes(ctx)
+	if err != nil {
+		return err
+	}
+	run.Routes = len(before)
+	run.Nodes, err = d.updateNodes(ctx)
+	if err == nil {
+		var after map[sys.Route]bool
+		if after, err = d.routes(ctx); err == nil {
+			for route := range before {
+				if !after[route] {
+					run.RoutesDropped++
+				}
+			}
+		}
+	}
+	run.Done = err == nil
+	if printErr := d.print(run); printErr != nil && err == nil {
+		err = printErr
+	}
+	if err == nil && !d.JSON {
+		d.Infof("%d routes between the servers, %d of them dropped", run.Routes, run.RoutesDropped)
+	}
+	return err
+}
+
+func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
+	nc, err := d.endpoints.DialSys(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer nc.Close()
+	return sys.Routes(ctx, nc, len(d.hosts))
+}
+
+// updateNodes updates one node after the other, and waits until each uses the files of
+// the PKI directory. It stops at the first node that fails. A new run continues
+// there, because it compares the nodes with the PKI directory again.
+func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
+	id := nodes.BackupID(d.Now())
+	var out []nodeCertResult
+	for _, h := range d.hosts {
+		result, err := d.updateNode(ctx, h, id)
+		out = append(out, result)
+		if err != nil {
+			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
+				err).WithHint("repair %s, then repeat the command", h.Name)
+		}
+	}
+	return out, nil
+}
+
+func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
+	result := nodeCertResult{Node: h.Name, Files: []string{}}
+	changes, err := d.diffFiles(ctx, h)
+	if err != nil {
+		return result, err
+	}
+	if len(changes) > 0 {
+		result.Files = nodes.Names(changes)
+		if err := d.endpoints.AllReady(ctx); err != nil {
+			return result, err
+		}
+		if err := h.Send(ctx, changes); err != nil {
+			return result, err
+		}
+		if _, err := h.InstallChanges(ctx, "renew", changes, id); err != nil {
+			return result, err
+		}
+	}
+	s, err := readCertState(ctx, d.inventory, h)
+	if err != nil {
+		return result, err
+	}
+	if why := s.StaleServerCerts(); why != "" {
+		result.Reload = true
+		d.Infof("%s: its server %s: reload", h.Name, why)
+		if err := d.endpoints.AllReady(ctx); err != nil {
+			return result, err
+		}
+		reloaded, err := reloadServer(ctx, d.endpoints, h.Name, d.Now)
+		if err != nil {
+			return result, err
+		}
+		result.Clients = reloaded.Clients
+		result.Dropped = reloaded.Dropped
+		result.ReconnectMS = reloaded.ReconnectMS
+	}
+	if err := d.waitForServedCerts(ctx, h, s); err != nil {
+		return result, err
+	}
+	result.Done = true
+	return result, nil
+}
+
+// waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.
+func (d *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
+	return waitForCertLoad(ctx, func(ctx context.Context) error {
+		if err := checkServedCerts(ctx, d.inventory, h, s); err != nil {
+			return err
+		}
+		return d.endpoints.AllReady(ctx)
+	})
+}
+
+// waitForCertLoad repeats check until it passes, and otherwise returns its last error.
+func waitForCertLoad(ctx context.Context, check func(context.Context) error) error {
+	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
+	defer cancel()
+	for {
+		if err := check(wait); err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
+			return err
+		}
+	}
+}
+
+// checkServedCerts returns an error unless the node's ports use the certificates that s has read from its disk.
+func checkServedCerts(ctx context.Context, inv *nodes.Inventory, h *nodes.Host, s *pki.State) error {
+	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
+	if err != nil {
+		return err
+	}
+	s.SetServedCerts(ports)
+	if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
+		return bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
+	}
+	return nil
+}

@@ -1,0 +1,70 @@
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// forgetTimeout limits the removal of a dead node. It allows for a leader election, in case the dead node was the leader.
+const forgetTimeout = 20 * time.Second
+
+// RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
+// running.
+func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
+	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
+	defer cancel()
+	nc, err := reach.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	answering, err := sys.Servers(ctx, nc, 0)
+	if err != nil {
+		return err
+	}
+	running := serverNames(answering)
+	if slices.Contains(running, node) {
+		return bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
+			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
+	}
+	if len(running) < 2 {
+		return bus.E(bus.Unavailable, "only %s answers, and removing a node needs a quorum of two",
+			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
+	}
+	if accounts, _ := (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}).Run(ctx); len(accounts.Accounts) > 0 {
+		c.Infof("WARNING: streams of application accounts whose only replica is on %s are lost with it; unibusctl cluster status names them", node)
+	}
+	if err := c.Confirm(fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node)); err != nil {
+		return err
+	}
+	if err := sys.RemovePeer(ctx, nc, node); err != nil {
+		return err
+	}
+	if !c.JSON {
+		defer c.Infof("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
+	}
+	return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
+}
+
+// forgetNode removes a node that is known to be dead from the JetStream cluster, unless that has been done.
+func forgetNode(ctx context.Context, reach nodes.Reach, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
+	defer cancel()
+	nc, err := reach.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	if err := sys.RemovePeer(ctx, nc, node); bus.CodeOf(err) != bus.NotFound {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,211 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
+const deadNodeTimeout = 5 * time.Second
+
+// gatherJoinFacts examines the machine that joins, and the node whose place it takes.
+func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
+	j := &joinFacts{JoinState: n.Join, host: n.Host, lost: a.options.Lost.Name, mayLose: a.DiscardsLastCopies}
+	var err error
+	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
+		return nil, err
+	}
+	if j.signOfLife != "" || j.HasStore { // it is refused, or has passed the rest before
+		return j, nil
+	}
+	if err := a.checkOthersWhole(ctx, j.host.Name); err != nil {
+		return nil, err
+	}
+	machine, err := j.host.Inspect(ctx, a.Now)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(nodes.ReportMachines(a.Console, machine.Check(a.inventory)), a.checkRoutes(ctx, j.host)); err != nil {
+		return nil, err
+	}
+	if j.lost != "" {
+		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
+	}
+	if a.options.Sources.KeepsPrograms {
+		j.programs, err = a.staging.FindPrograms(ctx, machine)
+	}
+	return j, err
+}
+
+// without returns a gate that knows only the other nodes.
+func (g *healthGate) without(node string) *healthGate {
+	others := *g.inventory
+	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n nodes.Node) bool { return n.Name == node })
+	return &healthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
+}
+
+// findSignOfLife returns why the predecessor of a joining node is not dead, or "". Silence proves nothing, so the operator must
+// confirm too.
+func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
+	if j.hasStarted() && !j.renames() { // the new node answers to that name
+		return "", nil
+	}
+	nc, err := a.without(j.host.Name).endpoints.DialSys(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer nc.Close()
+	servers, err := sys.Servers(ctx, nc, 0)
+	if err != nil {
+		return "", err
+	}
+	if slices.Contains(serverNames(servers), j.predecessor()) {
+		return "the other servers are connected to it", nil
+	}
+	old := a.options.Lost
+	if old.Public == "" || old.Public == j.host.Public {
+		return "", nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, deadNodeTimeout)
+	defer cancel()
+	if conn, err := new(net.Dialer).DialContext(ctx, "tcp", old.NATSAddress()); err == nil { // it may be frozen, or cut off
+		_ = conn.Close() // nothing was written
+		return "it accepts connections at " + old.NATSAddress(), nil
+	}
+	if hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{old}}).Hosts(a.Access); err == nil && old.SSH != j.host.SSH {
+		if state, _ := hosts[0].JoinState(ctx); state.StartsAtBoot {
+			return old.SSH + " would start it at its next boot", nil
+		}
+	}
+	return "", nil
+}
+
+// checkOthersWhole returns an error if a new node could copy a loss from the others.
+func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error {
+	others := g.without(joining)
+	health, err := others.endpoints.Health(ctx)
+	if err != nil {
+		return err
+	}
+	why, _ := judgeDoubts(health, "", false)
+	for _, n := range health {
+		if n.DamagedReplicas > 0 {
+			why = "damage was found on " + n.Name()
+		}
+	}
+	stores, err := others.storeFaults(ctx)
+	if err != nil {
+		return err
+	}
+	if why = cmp.Or(why, describeIncompleteStore(others.inventory, stores, "")); why != "" {
+		return unhealthyError(joining, why)
+	}
+	return nil
+}
+
+// checkRoutes returns an error unless a new machine and the nodes reach each other's route ports.
+func (a *Application) checkRoutes(ctx context.Context, joining *nodes.Host) error {
+	for _, n := range a.staging.Nodes() {
+		if n.Joins {
+			continue
+		}
+		for _, link := range []struct{ from, to *nodes.Host }{{joining, n.Host}, {n.Host, joining}} {
+			blocked, err := link.from.Unreachable(ctx, []string{a.inventory.RouteAddress(link.to.Node)})
+			if err != nil {
+				return err
+			}
+			if len(blocked) > 0 {
+				return bus.E(bus.Conflict, "%s does not reach %s at %s", link.from.Name, link.to.Name, blocked[0]).
+					WithHint("check that address, and open the port between the machines")
+			}
+		}
+	}
+	return nil
+}
+
+// findLostCopies returns the streams that the accounts have, and of which no running server has a replica. What it cannot find
+// out counts as lost.
+func (g *healthGate) findLostCopies(ctx context.Context, joining string) (lost []string) {
+	others := g.without(joining)
+	held, err := others.surveyAccounts(ctx)
+	if err != nil {
+		return []string{fmt.Sprintf("streams that cannot be listed (%v)", err)}
+	}
+	for _, account := range held.Accounts {
+		client := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) {
+			return others.endpoints.DialForBackup(ctx, g.endpoints.OpsSeed, account.Name)
+		})
+		names, err := client.StreamNames(ctx)
+		client.Close()
+		if err != nil {
+			lost = append(lost, fmt.Sprintf("streams of %s that cannot be listed (%v)", account.Name, err))
+		}
+		for _, name := range names {
+			if !slices.ContainsFunc(account.Streams, func(s bus.AppStream) bool { return s.Name == name }) {
+				lost = append(lost, string(account.Name)+"/"+name)
+			}
+		}
+	}
+	return lost
+}
+
+// prepareJoin does what must come before the nodes get their new files.
+func (a *Application) prepareJoin(ctx context.Context) error {
+	j := a.facts.join
+	if j == nil {
+		return a.staging.SaveFiles() // the row of a forgotten node may be gone
+	}
+	if err := a.staging.CopyPrograms(ctx, j.programs, j.host); err != nil {
+		return err
+	}
+	switch sign, err := a.findSignOfLife(ctx, j); { // the copy may have taken minutes
+	case err != nil:
+		return err
+	case sign != "":
+		return stillAnswersError(j.predecessor(), sign)
+	}
+	if err := j.host.BeginJoin(ctx, j.predecessor()); err != nil {
+		return err
+	}
+	if err := a.staging.SaveFiles(); err != nil {
+		return err
+	}
+	if j.lost == "" || !j.renames() { // a node that keeps its name keeps its place
+		return nil
+	}
+	a.Infof("%s: remove it from the cluster", j.lost)
+	return forgetNode(ctx, a.endpoints, j.lost)
+}
+
+// join starts the new node, and waits until it has copied the data of the others.
+func (a *Application) join(ctx context.Context, h *nodes.Host) error {
+	a.Infof("%s: start, and copy the data. Restart no other node meanwhile", h.Name)
+	if _, err := h.Run(ctx, "start"); err != nil {
+		return err
+	}
+	patient := *a.healthGate
+	patient.StallTimeout = NewNodeTimeout
+	return patient.waitUntilHealthy(ctx, "")
+}
+
+func (a *Application) finishJoin(ctx context.Context) error {
+	j := a.facts.join
+	if j == nil {
+		return nil
+	}
+	if len(a.inventory.MetricsHashes) > 0 {
+		a.Infof("If %s has a new address or name, tell Prometheus: unibusctl monitoring config", j.host.Name)
+	}
+	return j.host.EndJoin(ctx)
+}

@@ -1,0 +1,129 @@
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// This file decides whether a machine may join the cluster, as a further node or in place of a lost one. It does no I/O.
+
+// joinFacts is what a plan knows about the machine that joins.
+type joinFacts struct {
+	nodes.JoinState
+	host *nodes.Host
+	lost string // the node that the operator gives up in this run; empty for cluster apply
+
+	signOfLife string   // why the node whose place it takes is not dead, or ""
+	lostCopies []string // streams that only that node had
+	mayLose    bool
+	programs   deploy.ClusterPrograms
+}
+
+// hasStarted reports whether an interrupted run has started the new node.
+func (j *joinFacts) hasStarted() bool { return j.Replaces != "" && j.HasStore }
+
+// predecessor returns the node whose place it takes, or else its own name.
+func (j *joinFacts) predecessor() string { return cmp.Or(j.lost, j.Replaces, j.host.Name) }
+
+func (j *joinFacts) renames() bool { return j.predecessor() != j.host.Name }
+
+// isMember reports whether member, as the servers list it, is this node. They describe a node that has been dead since their
+// start by its ID.
+func isMember(member, node string) bool {
+	return member == node || (!nodes.IsName(member) && strings.Contains(member, sys.PeerID(node)))
+}
+
+func (f clusterFacts) hasMember(node string) bool {
+	return slices.ContainsFunc(f.members, func(member string) bool { return isMember(member, node) })
+}
+
+// findJoining returns the node that joins, or nil. The new node copies from the others, and two empty replicas could overrule the
+// one with the data. So it returns an error unless all others serve.
+func findJoining(all []nodeFacts) (*nodeFacts, error) {
+	i := slices.IndexFunc(all, func(n nodeFacts) bool { return n.Joins })
+	if i < 0 {
+		return nil, nil
+	}
+	name := all[i].Host.Name
+	for _, n := range all {
+		switch {
+		case n.Host.Name == name:
+		case n.Joins:
+			return nil, bus.E(bus.Conflict, "%s and %s would start without data at the same time, which can lose all data", name, n.Host.Name).
+				WithHint("add one row at a time. If two nodes are lost: unibusctl help when-something-is-wrong")
+		case n.whyDown != "":
+			return nil, unhealthyError(name, n.Host.Name+": "+n.whyDown)
+		}
+	}
+	return &all[i], nil
+}
+
+func unhealthyError(joining, why string) error {
+	return bus.E(bus.Unavailable, "%s cannot join while another node is unhealthy: %s", joining, why).WithHint("unibusctl cluster status")
+}
+
+// checkJoin returns an error unless the machine may start as a node.
+func (f clusterFacts) checkJoin() error {
+	j := f.join
+	if j == nil {
+		return nil
+	}
+	name := j.host.Name
+	old := j.predecessor()
+	isConfirmed := j.lost != "" || j.Replaces != ""
+	switch {
+	case j.signOfLife != "":
+		return stillAnswersError(old, j.signOfLife)
+	case j.HasStore && j.Replaces != old:
+		return j.host.StoreInUseError()
+	case f.members == nil:
+		return bus.E(bus.Unavailable, "the servers do not list the nodes of the cluster").WithHint("unibusctl cluster status")
+	case !isConfirmed && f.hasMember(name):
+		return bus.E(bus.Conflict, "%s is an empty machine", name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
+	case j.renames() && !j.hasStarted() && f.hasMember(name):
+		return bus.E(bus.Conflict, "the cluster has a node %s already", name).WithHint("choose another --name")
+	case j.renames() && j.lost == "" && f.hasMember(old):
+		return bus.E(bus.Conflict, "the replacement of %s was interrupted", old).WithHint("unibusctl cluster replace %s %s", old, j.host.SSH)
+	case len(j.lostCopies) > 0 && !j.mayLose:
+		return bus.E(bus.Conflict, "%s", j.describeLosses()).
+			WithHint("if its disk can be saved, start that machine instead; or give them up with --discard-last-copies")
+	}
+	for _, c := range f.changes {
+		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
+			return bus.E(bus.Conflict, "%s cannot join together with this change: %s", name, c.Text).WithHint("use the keys that the nodes have")
+		}
+	}
+	return nil
+}
+
+func stillAnswersError(node, signOfLife string) error {
+	return bus.E(bus.Conflict, "%s still answers: %s", node, signOfLife).
+		WithHint("to give it up, switch it off, or run there: systemctl disable --now unibus.target unibus-nats")
+}
+
+func (j *joinFacts) describeLosses() string {
+	return fmt.Sprintf("%s had the only copy of %s: those messages are lost", j.lost, strings.Join(j.lostCopies, ", "))
+}
+
+// adjust adds to the step of a node what the join needs of it.
+func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
+	const authUnit = "unibus-authcallout"
+	switch {
+	case j == nil:
+	case n.Joins && n.loadedDigest == "":
+		step = Step{Node: step.Node, Files: step.Files, Restart: []string{}, Joins: true}
+	case n.Joins:
+		step.Joins = true
+	case j.renames() && !slices.Contains(step.Restart, authUnit): // it would go on asking the old server for its connections
+		step.Restart = append(step.Restart, authUnit)
+	}
+	return step
+}

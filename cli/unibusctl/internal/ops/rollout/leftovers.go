@@ -1,0 +1,141 @@
+package rollout
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxNamedLeftovers is how many users, tokens, invites or groups a line names.
+const maxNamedLeftovers = 5
+
+// AccountChanges names the application accounts that the servers gain and lose.
+type AccountChanges struct {
+	Added, Removed []bus.AppAccount
+	Stored         []bus.AppStream // the streams on the disks; an added account has some only from an earlier one of its name
+}
+
+// note adds the differences between two lists of accounts.
+func (changes *AccountChanges) note(before, after []bus.AppAccount) {
+	for _, name := range after {
+		if !slices.Contains(before, name) && !slices.Contains(changes.Added, name) {
+			changes.Added = append(changes.Added, name)
+		}
+	}
+	for _, name := range before {
+		if !slices.Contains(after, name) && !slices.Contains(changes.Removed, name) {
+			changes.Removed = append(changes.Removed, name)
+		}
+	}
+}
+
+// WarnOfLeftovers says what each added account inherits from an earlier one with its name, and what each removed one leaves.
+// Removing an account from the servers' configuration removes nothing else, and all that refers to its name stays.
+func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveFunc, reach nodes.Reach, changes AccountChanges) {
+	if len(changes.Added)+len(changes.Removed) == 0 {
+		return
+	}
+	var all []bus.AppAccountLeftovers
+	if live, err := open(ctx, reach); err != nil {
+		c.Infof("WARNING: cannot read which grants, invites and groups name account %s: %v", slices.Concat(changes.Added, changes.Removed)[0], err)
+	} else {
+		all = live.AppAccountLeftovers()
+		live.Close()
+	}
+	changes.warn(c, all)
+}
+
+func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftovers) {
+	for _, name := range changes.Removed {
+		if left, ok := findLeftovers(all, name); ok {
+			c.Infof("WARNING: a new account with the name %s would inherit:", name)
+			PrintLeftovers(c, left)
+		}
+	}
+	for _, name := range changes.Added {
+		left, ok := findLeftovers(all, name)
+		streams := slices.DeleteFunc(slices.Clone(changes.Stored), func(s bus.AppStream) bool { return s.Account != name })
+		if !ok && len(streams) == 0 {
+			continue
+		}
+		c.Infof("WARNING: account %s inherits from an earlier account with this name:", name)
+		PrintLeftovers(c, left)
+		if len(streams) > 0 {
+			c.Infof("- stored streams: %s", nodes.NameStreams(streams))
+		}
+	}
+}
+
+func findLeftovers(all []bus.AppAccountLeftovers, name bus.AppAccount) (bus.AppAccountLeftovers, bool) {
+	i := slices.IndexFunc(all, func(left bus.AppAccountLeftovers) bool { return left.Account == name })
+	if i < 0 {
+		return bus.AppAccountLeftovers{}, false
+	}
+	return all[i], true
+}
+
+// PrintLeftovers prints a line on stderr for each kind of leftover, with the command that ends the first one.
+func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
+	if len(left.Grants) > 0 {
+		c.Infof("- grants and their tokens that stay valid: %s. To end one: %s", nameFirst(left.Grants),
+			bus.Command("unibusctl account revoke %s %s", left.Account, left.Grants[0]))
+	}
+	if len(left.Tokens) > 0 {
+		c.Infof("- login tokens: %s. Each ends with its user's grant", nameFirst(left.Tokens))
+	}
+	if len(left.Workloads) > 0 {
+		c.Infof("- workload logins: %s. Each ends with its machine's grant", nameFirst(left.Workloads))
+	}
+	if len(left.Defaults) > 0 {
+		c.Infof("- users whose default account it is: %s. To change one: %s", nameFirst(left.Defaults),
+			bus.Command("unibusctl user set %s --no-default-account", left.Defaults[0]))
+	}
+	if len(left.Invites) > 0 {
+		c.Infof("- reusable invites: %s. To end one: %s", nameFirst(left.Invites), bus.Command("unibusctl invite withdraw %s", left.Invites[0]))
+	}
+	if len(left.Groups) > 0 {
+		c.Infof("- groups of single sign-on: %s. Take the account from them in the access file", nameFirst(left.Groups))
+	}
+	if len(left.EndedGrants) > 0 {
+		c.Infof("- ended grants: %s. A new grant without rights of its own gets their rights, and a revoked user gets no access through a group",
+			nameFirst(left.EndedGrants))
+	}
+	if len(left.EndedInvites) > 0 {
+		c.Infof("- ended invites: %s. They grant it again if they are renewed", nameFirst(left.EndedInvites))
+	}
+}
+
+func nameFirst[Name ~string](names []Name) string {
+	var first []string
+	for _, name := range names[:min(len(names), maxNamedLeftovers)] {
+		first = append(first, string(name))
+	}
+	return term.JoinFirst(first, maxNamedLeftovers, len(names))
+}
+
+func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {
+	for _, a := range list.Accounts {
+		names = append(names, a.Name)
+	}
+	return names
+}
+
+// noteChangesOn adds what the configuration on the disk of a node changes about the running accounts.
+func (changes *AccountChanges) noteChangesOn(ctx context.Context, h *nodes.Host, running bus.AppAccountList) error {
+	files, err := h.Read(ctx, nodeconf.AccountsConf)
+	if err != nil {
+		return err
+	}
+	changes.note(accountNames(running), nodeconf.DeclaredAccounts(files[nodeconf.AccountsConf]))
+	if len(changes.Added) == 0 {
+		return nil
+	}
+	stored, err := h.StoredAppStreams(ctx)
+	changes.Stored = append(changes.Stored, stored...)
+	return err
+}

@@ -1,0 +1,327 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// refillResult is the JSON output of Refill and RefillStream, which rebuild a node's replicas from the other nodes.
+type refillResult struct {
+	Node        string               `json:"node"`
+	Stream      string               `json:"stream,omitempty"` // set if only one stream was refilled
+	Differences []replica.Difference `json:"found"`            // what the node had lost
+	Missing     []string             `json:"missing"`          // streams of which the node has no replica
+	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
+	ElapsedMS   int64                `json:"elapsed_ms"`
+	// Unjudged has the streams of application accounts that could not be compared message by message.
+	Unjudged []nodes.AppComparison `json:"app_replicas,omitempty"`
+
+	holders []string // the nodes that have a replica of the one stream of an account
+}
+
+// Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,
+// and done reports whether the store was rebuilt. busSeed is passed to nodes.Reach.CompareReplicas.
+//
+// A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
+// are ready and hold the same messages in every stream, also in those of application accounts. When the node's server stops, another node becomes the leader of its
+// streams. It refuses to destroy the last copy of a stream of an application account, unless o.DiscardsLastCopies is set.
+//
+// Refill leaves the node unchanged if it is not running or has merely timed out. It also does so if the node has all data,
+// unless anyway is set. Repeating the command resumes after an interruption: Refill waits while the node is still catching up,
+// and the server never starts with a half-deleted store.
+func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
+	o.StallTimeout = NewNodeTimeout
+	g, err := newHealthGate(c, o)
+	if err != nil {
+		return false, err
+	}
+	g.isRepair = true
+	h, err := g.host(node)
+	if err != nil {
+		return false, err
+	}
+	started := c.Now()
+	result, err := g.findDamage(ctx, node, busSeed)
+	if err != nil {
+		return false, err
+	}
+	wipes := anyway || result.differs()
+	acceptsUnread := o.DiscardsLastCopies
+	if !wipes && !acceptsUnread {
+		if err := requireAllRead(node, result.Unjudged); err != nil {
+			return false, err
+		}
+	}
+	if wipes {
+		for _, d := range result.Differences {
+			c.Infof("%s: %s", d.Stream, d.Found)
+		}
+		for _, name := range result.Missing {
+			c.Infof("%s: %s has no replica that can be read", name, node)
+		}
+		if err := g.requireOthersWhole(ctx, node); err != nil {
+			return false, err
+		}
+		if err := g.checkLastCopies(ctx, h); err != nil {
+			return false, err
+		}
+		accounts, _ := g.surveyAccounts(ctx) // only for a warning
+		g.warnOfLosses(ctx, accounts, result)
+		if leftOut := nodes.DescribeUnjudged(result.Unjudged); leftOut != "" {
+			c.Infof("%s", leftOut)
+		}
+		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
+			return false, err
+		}
+		hosts, err := g.inventory.Hosts(g.Access)
+		if err != nil {
+			return false, err
+		}
+		var unlock func()
+		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+			return false, err
+		}
+		defer unlock()
+		if err := cmp.Or(g.requireOthersReady(ctx, node), g.requireOthersWhole(ctx, node), g.checkLastCopies(ctx, h)); err != nil {
+			return false, err
+		}
+		if err := h.WipeStore(ctx); err != nil {
+			return false, err
+		}
+		c.Infof("%s is empty now; it starts, and copies the data of the other nodes", node)
+	}
+	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
+		return false, err
+	}
+	if wipes {
+		g.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
+		left, err := g.findDamage(ctx, node, busSeed)
+		if err == nil && left.differs() {
+			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
+		}
+		if err == nil && !acceptsUnread {
+			err = requireAllRead(node, left.Unjudged)
+		}
+		if err != nil {
+			return false, err
+		}
+		result.Done = true
+		result.Unjudged = left.Unjudged
+	}
+	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
+	if !result.Done {
+		if health, err := g.endpoints.Health(ctx); err == nil &&
+			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
+			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
+		}
+		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
+	}
+	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
+}
+
+// caveat returns the end of a line that says that replicas have the same data. It is "" if all were compared in full.
+func (r refillResult) caveat() string {
+	if len(r.Unjudged) == 0 {
+		return ""
+	}
+	return "; " + nodes.DescribeUnjudged(r.Unjudged)
+}
+
+func (g *healthGate) host(node string) (*nodes.Host, error) {
+	if _, err := g.inventory.Node(node); err != nil {
+		return nil, err
+	}
+	hosts, err := g.inventory.Hosts(g.Access)
+	if err != nil {
+		return nil, err
+	}
+	return hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })], nil
+}
+
+// requireOthersReady returns an error unless every node other than the named one is ready.
+func (g *healthGate) requireOthersReady(ctx context.Context, node string) error {
+	health, err := g.endpoints.Health(ctx)
+	if err != nil {
+		return err
+	}
+	for i, n := range health {
+		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
+			return bus.E(bus.Unavailable, "%s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
+				WithHint("unibusctl cluster status")
+		}
+	}
+	return nil
+}
+
+// findDamage compares a node's replicas with those of the other nodes, and returns what the node lacks. It returns an error
+// unless the other nodes are ready and hold identical data.
+func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
+	if err := g.requireOthersReady(ctx, node); err != nil {
+		return refillResult{}, err
+	}
+	if err := g.waitForCatchUp(ctx, node); err != nil {
+		return refillResult{}, err
+	}
+	g.Infof("comparing the data of the nodes")
+	progress := g.Progress("messages compared")
+	defer progress.Clear()
+	reach := g.endpoints
+	reach.OnCompared = progress.Add
+	compared, err := reach.CompareReplicas(ctx, busSeed)
+	if err != nil {
+		return refillResult{}, err
+	}
+	result, err := collectLosses(node, compared)
+	if err != nil {
+		return result, err
+	}
+	apps := reach.CompareAppReplicas(ctx)
+	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
+	result.Differences = append(result.Differences, own...)
+	// Leave out streams with one replica. Such a stream is either not on this node, or is a last copy, of which the operator is told anyway.
+	result.Unjudged = slices.DeleteFunc(nodes.Unjudged(apps), func(c nodes.AppComparison) bool { return c.Replicas == 1 })
+	if err != nil || len(result.Missing) == 0 {
+		return result, err
+	}
+	return result, g.confirmStreamsMissing(ctx, node, result.Missing)
+}
+
+const (
+	// missingStreamChecks is how many times a server must report a stream as missing before that is believed, since the server
+	// could still be starting.
+	missingStreamChecks        = 3
+	missingStreamCheckInterval = 2 * time.Second
+)
+
+// confirmStreamsMissing returns an error unless the node's own server reports these streams as missing. A busy node
+// that timed out may still have all data.
+func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
+	nc, err := g.endpoints.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	for try := 1; ; try++ {
+		held, err := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes))
+		if err != nil {
+			return err
+		}
+		faults, err := sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
+		if err != nil {
+			return err
+		}
+		if err := checkReplicasLost(node, streams, held, faults); err != nil || try == missingStreamChecks {
+			return err
+		}
+		if err := stream.Pause(ctx, missingStreamCheckInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// checkReplicasLost returns an error unless the servers' reports prove that node has lost its replica of each of the streams.
+// That requires that two other nodes hold the stream, and that the node's own server lacks it or cannot run it.
+func checkReplicasLost(
+	node string, streams []string, held map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault,
+) error {
+	own, answered := held[node]
+	for _, name := range streams {
+		others := 0
+		for n, replicas := range held {
+			if _, holds := replicas[name]; holds && n != node {
+				others++
+			}
+		}
+		_, hasReplica := own[name]
+		broken := slices.ContainsFunc(faults[node],
+			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
+		hasWorkingReplica := hasReplica && !broken
+		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
+			return bus.E(bus.Unavailable,
+				"%s did not answer in time about %s, and may be intact: its store was not changed", node, name).
+				WithHint("repeat the command when the cluster is less busy")
+		}
+	}
+	return nil
+}
+
+// stallTimeout is how long a lagging server may go without copying before it counts as stalled. It may have lost a
+// stream, or its Raft log may be damaged.
+const stallTimeout = time.Minute
+
+// waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
+// replicas lack messages without being damaged.
+func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
+	ctx, cancel := g.withLimit(ctx, NewNodeTimeout)
+	defer cancel()
+	wait := newCopyWait(g.Now())
+	var log WaitLog
+	for {
+		survey, late, err := g.followCopy(ctx, wait, node)
+		if err != nil {
+			return err
+		}
+		lacks, err := catchUpStatus(node, survey.stores)
+		if err != nil || lacks == "" || g.Now().Sub(wait.movedAt) > stallTimeout {
+			return err
+		}
+		lacks = cmp.Or(describeCopy(late, false), lacks)
+		if log.IsDue(lacks, g.Now()) {
+			g.Infof("waiting until %s has caught up: %s", node, lacks)
+		}
+		if stream.Pause(ctx, gatePollInterval) != nil {
+			return bus.E(bus.Unavailable, "%s is still copying data from the other nodes: %s", node, lacks).WithHint("repeat the command later")
+		}
+	}
+}
+
+// catchUpStatus describes what a node's server has yet to replicate, or returns "" if nothing. It returns an error if the server does
+// not respond, because a stopped server may have all data.
+func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, err error) {
+	faults, answered := stores[node]
+	if !answered {
+		return "", bus.E(bus.Unavailable, "the server of %s is not running, and its store may be intact", node).
+			WithHint("on %s: systemctl start unibus.target; then the same command", node)
+	}
+	for _, f := range faults {
+		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && lacks == "") {
+			lacks = f.Detail
+		}
+	}
+	return lacks, nil
+}
+
+// collectLosses returns what a node's replicas lack. It returns an error unless all other nodes
+// were compared and have the same data.
+func collectLosses(node string, compared []replica.Comparison) (refillResult, error) {
+	result := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
+	for _, c := range compared {
+		for _, d := range c.Differences {
+			if d.Node != node {
+				return result, bus.E(bus.Conflict,
+					"the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
+					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
+			}
+			result.Differences = append(result.Differences, d)
+		}
+		if others := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(others) > 0 {
+			return result, bus.E(bus.Unavailable, "%s has no replica of %s to compare", strings.Join(others, " and "), c.Stream).
+				WithHint("unibusctl cluster status")
+		}
+		if len(c.Missing) > 0 {
+			result.Missing = append(result.Missing, c.Stream)
+		}
+	}
+	return result, nil
+}

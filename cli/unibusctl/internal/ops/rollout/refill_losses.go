@@ -1,0 +1,45 @@
+package rollout
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/appstream"
+)
+
+// This file says, before a refill asks for confirmation, what the other nodes cannot give back.
+
+// warnOfLosses names the messages and the positions of consumers that are lost with the replicas that r is about. Each
+// kind of refill restarts a server, so it also names the sources that would lose their position by that.
+func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, r refillResult) {
+	g.warnOfDuplicates(ctx, running)
+	for _, d := range r.Differences {
+		if d.Holder == r.Node && !d.Lags {
+			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, nodes.DescribeRescue(d))
+		}
+	}
+	nc, err := g.endpoints.DialSys(ctx)
+	if err != nil {
+		g.WarnAlways("cannot tell whether a consumer has its only replica on %s: %v", r.Node, err)
+		return
+	}
+	defer nc.Close()
+	for _, a := range running.Accounts {
+		isReplaced := func(s bus.AppStream) bool { return r.Stream == "" || r.Stream == s.FullName() }
+		if !slices.ContainsFunc(a.Streams, isReplaced) {
+			continue
+		}
+		lone, _ := appstream.LoneConsumers(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{r.Node}}, a.Name, r.Node) // only for a warning
+		for _, name := range slices.Sorted(maps.Keys(lone)) {
+			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
+				g.WarnAlways("in %s, these consumers have their only replica on %s, and will get all messages again: %s. "+
+					"To keep their positions, first run in that account, for each: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
+					bus.Command("nats consumer edit %s %s --replicas 3", name, lone[name][0]))
+			}
+		}
+	}
+}

@@ -1,0 +1,369 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// nodeRolloutResult is a node in the JSON of a rollout.
+type nodeRolloutResult struct {
+	Node      string   `json:"node"`
+	Units     []string `json:"units"` // units that were, or need to be, restarted or reloaded
+	Done      bool     `json:"done"`
+	ElapsedMS int64    `json:"elapsed_ms"` // includes the wait until the cluster is healthy again
+}
+
+// Options selects the nodes of a rollout, and sets how to connect to them and how long to wait for the cluster to be
+// healthy.
+type Options struct {
+	Inventory string       // path of the inventory file
+	Access    nodes.Access // must use ssh, because units are restarted
+	From      string       // name of the first node; empty: the first of the inventory
+
+	Endpoints    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
+	GateTimeout  time.Duration // if set, it limits each wait for a healthy cluster, also while a copy advances
+	StallTimeout time.Duration // limits such a wait otherwise, and begins anew whenever a copy advances; 0 means 120 s
+	Live         doctor.OpenLiveFunc
+
+	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
+	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
+}
+
+func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
+	inv, err := nodes.ReadInventory(o.Inventory)
+	if err != nil {
+		return nil, err
+	}
+	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
+}
+
+// OpenGate describes a cluster that has passed the gate.
+type OpenGate struct {
+	Nodes    int
+	Warnings []string // about replicas that may not be current
+}
+
+// WaitHealthy waits until the cluster is healthy enough to take a node down. On timeout it returns bus.Unavailable with the reason.
+func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, error) {
+	g, err := newHealthGate(c, o)
+	if err != nil {
+		return OpenGate{}, err
+	}
+	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
+	warnings, err := g.waitForGate(ctx, "")
+	if err != nil {
+		return OpenGate{}, err
+	}
+	running, _ := g.surveyAccounts(ctx) // only for a warning
+	g.warnOfDuplicates(ctx, running)
+	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings}, nil
+}
+
+// Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster
+// before and after each. verb is "restart" (all services), "upgrade" (restart the services whose files have changed since they
+// started) or "reload" (nats-server loads changed files). Run stops at the first failure. Without --yes it only shows which
+// nodes need the change. It prints a single result.
+func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
+	g, err := newHealthGate(c, o)
+	if err != nil {
+		return err
+	}
+	hosts, err := g.inventory.Hosts(o.Access)
+	if err != nil {
+		return err
+	}
+	if c.Yes {
+		var unlock func()
+		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+			return err
+		}
+		defer unlock()
+	}
+	if o.From != "" {
+		if _, err := g.inventory.Node(o.From); err != nil {
+			return err
+		}
+		hosts = hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == o.From }):]
+	}
+	rolled := make([]nodeRolloutResult, len(hosts))
+	for i, h := range hosts { // query all nodes before changing any
+		rolled[i].Node = h.Name
+		if rolled[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
+			return err
+		}
+	}
+	before, err := g.checkPlan(ctx, hosts, rolled, verb)
+	if err != nil {
+		return err
+	}
+	if c.Yes {
+		err := rollSequentially(rolled, func(i int) error {
+			started := c.Now()
+			if err := g.rollNode(ctx, hosts[i], verb, rolled[i].Units); err != nil {
+				return withResumeHint(err, rolled[i].Node, verb, o)
+			}
+			rolled[i].ElapsedMS = c.Now().Sub(started).Milliseconds()
+			c.Infof("%s: done, the cluster is healthy again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
+			return nil
+		})
+		if len(before.Accounts) > 0 {
+			reportSharesSince(ctx, c, g.endpoints, g.nodeNames(), before)
+		}
+		if err != nil {
+			return err
+		}
+	} else {
+		c.Infof("Nothing was changed. Next: the same with --yes")
+	}
+	return printRolled(c, verb, rolled)
+}
+
+func printRolled(c *term.Console, verb string, rolled []nodeRolloutResult) error {
+	return c.Print(map[string]any{"verb": verb, "nodes": rolled}, func(t table.Writer) {
+		if c.IsPretty() {
+			t.AppendHeader(table.Row{"node", verb, "state"})
+			for _, r := range rolled {
+				t.AppendRow(table.Row{r.Node, strings.Join(r.Units, " "), r.describeState()})
+			}
+			return
+		}
+		t.AppendHeader(table.Row{"node", verb, "done", "seconds"})
+		for _, r := range rolled {
+			units := strings.Join(r.Units, " ")
+			if units == "" {
+				units = "nothing: it is current"
+			}
+			t.AppendRow(table.Row{r.Node, units, r.Done, r.ElapsedMS / 1000})
+		}
+	})
+}
+
+func (r nodeRolloutResult) describeState() string {
+	switch {
+	case len(r.Units) == 0:
+		return "nothing to do"
+	case r.Done:
+		return fmt.Sprintf("done in %d s", r.ElapsedMS/1000)
+	}
+	return "planned"
+}
+
+// checkPlan refuses a rollout that would remove an application account with streams, or add a share too early, before it
+// changes any node. It also names the streams that the restarts affect, and what added and removed accounts inherit and leave. It
+// returns the accounts of the running servers, if it had to ask for them.
+func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
+	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
+		return bus.AppAccountList{}, nil
+	}
+	running, err := g.surveyAccounts(ctx)
+	if err != nil {
+		return running, nil // the gate says what is wrong, and rollNode checks again
+	}
+	var changes AccountChanges
+	var addedShares []bus.AppShare
+	for i, h := range hosts {
+		if !slices.Contains(rolled[i].Units, natsUnit) {
+			continue
+		}
+		if err := checkAccountsKept(ctx, h, running); err != nil {
+			return running, err
+		}
+		added, err := g.checkShares(ctx, h, verb, running)
+		if err != nil {
+			return running, err
+		}
+		addedShares = append(addedShares, nodes.SharesNotIn(addedShares, added)...)
+		if verb != "reload" {
+			warnOfRestart(g.Console, running, h.Name)
+		}
+		if err := changes.noteChangesOn(ctx, h, running); err != nil {
+			g.Infof("WARNING: cannot tell whether %s gets an account that inherits from an earlier one: %v", h.Name, err)
+		}
+	}
+	if verb != "reload" {
+		g.warnOfDuplicates(ctx, running)
+	}
+	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
+	for _, s := range addedShares {
+		g.Infof("The rollout adds the share %q.", s)
+	}
+	nodes.WarnOfIndirectShares(g.Console, nodes.SharesNotIn(addedShares, sharesAnywhere(running)), addedShares)
+	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
+	return running, nil
+}
+
+// rollSequentially calls do, in order, for each node in rolled that has systemd units to restart or reload. It stops at the
+// first failure, because continuing would take a second node down.
+func rollSequentially(rolled []nodeRolloutResult, do func(i int) error) error {
+	for i := range rolled {
+		if len(rolled[i].Units) == 0 {
+			continue
+		}
+		if err := do(i); err != nil {
+			return err
+		}
+		rolled[i].Done = true
+	}
+	return nil
+}
+
+// withResumeHint adds the command that resumes the rollout to an error, and keeps the error's code and hint.
+func withResumeHint(err error, node, verb string, o Options) error {
+	first := bus.Command("repair %s", node)
+	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
+		first = known.Hint
+	}
+	options := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Endpoints.SysSeed}
+	if o.Access.SSHConfig != "" {
+		options = append(options, "--ssh-config", o.Access.SSHConfig)
+	}
+	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and no node after it was touched: %w", node, err).
+		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(first), verb, options)
+}
+
+// pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. systemd restarts
+// them in the right order.
+func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb string) ([]string, error) {
+	current := false // the server runs the configuration on its disk
+	if verb != "restart" {
+		output, err := h.Run(ctx, "digest")
+		if err != nil {
+			return nil, err
+		}
+		varz, err := g.endpoints.VarzOf(ctx, h.Node)
+		current = err == nil && configDigest(varz) == output.Get("config")
+		if verb == "reload" && !current {
+			return []string{natsUnit}, err
+		}
+		// The digest does not cover certificates, so pendingUnits compares those of the ports
+		// with the files. New certificates alone need only a reload, not a restart.
+		why, err := g.describeStaleCerts(ctx, h)
+		switch {
+		case verb == "reload" && (err != nil || why == ""):
+			return []string{}, err
+		case verb == "reload":
+			g.Infof("%s: its server %s", h.Name, why)
+			return []string{natsUnit}, nil
+		case why != "" && current:
+			g.Infof("%s: its server %s: unibusctl cluster rollout reload applies them without a restart", h.Name, why)
+		}
+	}
+	output, err := h.Run(ctx, "report")
+	if err != nil {
+		return nil, err
+	}
+	units := []string{}
+	for _, u := range output.Units() {
+		hasOldConfig := u.Name == natsUnit && !current
+		if verb == "restart" || !u.IsCurrent() || hasOldConfig {
+			units = append(units, u.Name)
+		}
+	}
+	return units, nil
+}
+
+func configDigest(varz sys.Varz) string { return strings.TrimPrefix(varz.ConfigDigest, "sha256:") }
+
+// describeStaleCerts says how the certificates of a running server differ from the
+// files on its disk. It returns "" if they are the same.
+func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (string, error) {
+	s, err := readCertState(ctx, g.inventory, h)
+	if err != nil {
+		return "", err
+	}
+	return s.StaleServerCerts(), nil
+}
+
+const natsUnit = "unibus-nats"
+
+// checkConfigOf returns the accounts of the running servers, or an error if verb may not give a node the configuration on its disk.
+func (g *healthGate) checkConfigOf(ctx context.Context, h *nodes.Host, verb string) (bus.AppAccountList, error) {
+	running, err := g.surveyAccounts(ctx)
+	if err != nil {
+		return running, err
+	}
+	if err := checkAccountsKept(ctx, h, running); err != nil {
+		return running, err
+	}
+	_, err = g.checkShares(ctx, h, verb, running)
+	return running, err
+}
+
+// rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
+// nodes are.
+func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, units []string) error {
+	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
+		return err
+	}
+	var accounts bus.AppAccountList
+	if slices.Contains(units, natsUnit) { // programs may have created streams since checkPlan
+		var err error
+		if accounts, err = g.checkConfigOf(ctx, h, verb); err != nil {
+			return err
+		}
+	}
+	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
+	words := append([]string{"restart"}, units...)
+	var before []sys.Server
+	if verb == "reload" {
+		words = []string{"reload"}
+		nc, err := g.endpoints.DialSys(ctx)
+		if err != nil {
+			return err
+		}
+		before, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
+		nc.Close()
+		if err != nil {
+			return err
+		}
+	}
+	output, err := h.Run(ctx, words...)
+	if err != nil {
+		return err
+	}
+	for _, u := range output.Units() {
+		if u.State != "active" {
+			return bus.E(bus.Unavailable, "%s: %s is %s after the restart", h.Name, u.Name,
+				u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
+		}
+	}
+	if err := g.waitUntilHealthy(ctx, ""); err != nil {
+		return err
+	}
+	if !slices.Contains(units, natsUnit) {
+		return nil
+	}
+	varz, err := g.endpoints.VarzOf(ctx, h.Node)
+	switch {
+	case err != nil:
+		return err
+	case configDigest(varz) != output.Get("config"):
+		return bus.E(bus.Conflict, "the server of %s still runs its old configuration: it refused the new one", h.Name).
+			WithHint("on %s: journalctl -u unibus-nats; a setting that needs a restart needs cluster rollout upgrade", h.Name)
+	}
+	if err := checkHarmfulReload(before, h.Name, varz); err != nil {
+		return err
+	}
+	if verb == "reload" && len(accounts.Accounts) > 0 {
+		after, _ := g.surveyAccounts(ctx) // only for a warning
+		warnOfLateAccounts(g.Console, h.Name, accounts, after)
+	}
+	why, err := g.describeStaleCerts(ctx, h)
+	if err == nil && why != "" {
+		err = bus.E(bus.Conflict, "the server of %s %s after the %s", h.Name, why,
+			verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
+	}
+	return err
+}

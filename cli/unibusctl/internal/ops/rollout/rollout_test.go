@@ -1,0 +1,97 @@
+package rollout
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// If a rollout stops, its error keeps the exit code of the cause and gives the
+// command that continues.
+func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
+	reason := bus.E(bus.Unavailable, "cannot continue: n2 is not ready")
+	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
+	var e *bus.Error
+	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitUnavailable ||
+		!strings.Contains(err.Error(), "n2 is not ready") ||
+		!strings.Contains(e.Hint, "--inventory nodes.env --from n2 --yes --sys-seed sys.nk") {
+		t.Errorf("%v (exit %d)", err, term.ExitCode(err))
+	}
+}
+
+// A rollout stops at the node that fails, skips nodes that are current, and
+// reports the finished ones.
+func TestRolloutStopsAtTheFirst(t *testing.T) {
+	rolled := []nodeRolloutResult{
+		{Node: "n1", Units: []string{"unibus-nats"}},
+		{Node: "n2"},
+		{Node: "n3", Units: []string{"unibus-nats"}},
+		{Node: "n4", Units: []string{"unibus-nats"}},
+	}
+	var touched []string
+	err := rollSequentially(rolled, func(i int) error {
+		touched = append(touched, rolled[i].Node)
+		if rolled[i].Node == "n3" {
+			return bus.E(bus.Unavailable, "cannot continue")
+		}
+		return nil
+	})
+	if bus.CodeOf(err) != bus.Unavailable || !slices.Equal(touched, []string{"n1", "n3"}) {
+		t.Errorf("touched %q: %v", touched, err)
+	}
+	var done []string
+	for _, r := range rolled {
+		if r.Done {
+			done = append(done, r.Node)
+		}
+	}
+	if !slices.Equal(done, []string{"n1"}) {
+		t.Errorf("done %q", done)
+	}
+}
+
+// The gate stays closed while a server still fills any store, that of a room too. Only
+// the node that is changed next may be incomplete or silent.
+func TestGateNeedsCompleteStores(t *testing.T) {
+	inv := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
+	filling := []sys.StoreFault{{Stream: "ROOM_ops", Detail: "JetStream stream 'BUS > ROOM_ops' is not current: stream catching up"}}
+	for name, c := range map[string]struct {
+		stores       map[string][]sys.StoreFault
+		except, want string
+	}{
+		"all complete":                 {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": nil}, "", ""},
+		"a room is being filled":       {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": filling}, "", "n3 is not complete: JetStream stream 'BUS > ROOM_ops'"},
+		"that of the next node":        {map[string][]sys.StoreFault{"n1": nil, "n2": nil, "n3": filling}, "n3", ""},
+		"another one as the next node": {map[string][]sys.StoreFault{"n1": nil, "n2": filling}, "n3", "n2 is not complete"},
+		"a silent server":              {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "", "the server of n2 does not answer"},
+		"the next node is silent":      {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "n2", ""},
+	} {
+		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || (c.want == "" && got != "") {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// A terminal shows the state of each node in words, and a pipe the released columns.
+func TestRolloutTable(t *testing.T) {
+	rolled := []nodeRolloutResult{
+		{Node: "n1", Units: []string{natsUnit}, Done: true, ElapsedMS: 12500}, {Node: "n2", Units: []string{natsUnit}}, {Node: "n3"},
+	}
+	var out strings.Builder
+	for want, screen := range map[string]term.Screen{
+		"NODE RELOAD STATE n1 unibus-nats done in 12 s n2 unibus-nats planned n3 nothing to do":                    term.NewTerminalScreen(&out, 80),
+		"NODE RELOAD DONE SECONDS n1 unibus-nats true 12 n2 unibus-nats false 0 n3 nothing: it is current false 0": term.NewScreen(&out),
+	} {
+		out.Reset()
+		err := printRolled(&term.Console{Out: screen}, "reload", rolled)
+		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
+			t.Errorf("%q, want %q: %v", got, want, err)
+		}
+	}
+}

@@ -1,0 +1,74 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+)
+
+// CheckDeployed returns a bus.Conflict error unless every node runs with the keys and configuration that want describes. A
+// node's files must match, its server must report their digest, and its services must have started after the files were
+// written. The last check needs ssh. want's Name, Etc and State are filled in for each node.
+func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, want nodeconf.Node) error {
+	hosts, err := want.Inventory.Hosts(access)
+	if err != nil {
+		return err
+	}
+	reach.CA = cmp.Or(reach.CA, want.PKI.CACert(pki.ClientCA))
+	for _, h := range hosts {
+		want.Name = h.Name
+		want.Etc = h.EtcDir
+		want.State = h.State
+		if err := checkNodeCurrent(ctx, reach, h, want); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, want nodeconf.Node) error {
+	files, err := want.Files()
+	if err != nil {
+		return err
+	}
+	files = slices.DeleteFunc(files, func(f nodes.File) bool {
+		return !strings.HasPrefix(f.Name, "nats/") && !strings.HasPrefix(f.Name, "creds/")
+	})
+	changes, err := h.Compare(ctx, files)
+	if err != nil {
+		return err
+	}
+	const hint = "unibusctl cluster apply"
+	if len(changes) > 0 {
+		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
+			strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
+	}
+	varz, err := reach.VarzOf(ctx, h.Node)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(files, func(f nodes.File) bool { return f.Name == nodeconf.NodeConf })
+	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
+		return bus.E(bus.Conflict, "the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
+	}
+	if h.IsLocal() {
+		return nil
+	}
+	output, err := h.Run(ctx, "report")
+	if err != nil {
+		return err
+	}
+	for _, u := range output.Units() {
+		if !u.IsCurrent() {
+			return bus.E(bus.Conflict, "on %s, %s has not been restarted with its new files yet", h.Name,
+				u.Name).WithHint(hint)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,185 @@
+package rollout
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/appstream"
+)
+
+// sharesOf returns each share that any server has, once.
+func sharesOf(list bus.AppAccountList) (all []bus.AppShareInfo) {
+	for _, a := range list.Accounts {
+		for _, s := range a.Shares {
+			if s.From == a.Name {
+				all = append(all, s)
+			}
+		}
+	}
+	return all
+}
+
+func sharesAnywhere(list bus.AppAccountList) (shares []bus.AppShare) {
+	for _, s := range sharesOf(list) {
+		shares = append(shares, s.AppShare)
+	}
+	return shares
+}
+
+// sharesOn returns the shares that the server of a node has. A server that has not answered is taken to have all shares.
+func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
+	for _, s := range sharesOf(list) {
+		if !slices.Contains(s.MissingOn, node) {
+			shares = append(shares, s.AppShare)
+		}
+	}
+	return shares
+}
+
+// checkShareOrder is nodes.CheckShareOrder for the accounts of the running servers.
+func checkShareOrder(added []bus.AppShare, running bus.AppAccountList) error {
+	return nodes.CheckShareOrder(added, func(name bus.AppAccount) bool {
+		return slices.ContainsFunc(running.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == name && len(a.MissingOn) == 0 })
+	})
+}
+
+// CheckShareLevel returns an error unless a cluster at this level may have shares. Before level 10 a node can go back to a release
+// that neither shows nor audits them.
+func CheckShareLevel(level stream.Level) error {
+	if level >= stream.Level10 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "shares between accounts need level %d, and the cluster has level %d", stream.Level10, level).
+		WithHint("finish the upgrade without SHARE rows first: unibusctl cluster rollout finish")
+}
+
+// CheckLiveShareLevel is CheckShareLevel for a running cluster.
+func CheckLiveShareLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach) error {
+	live, err := open(ctx, reach)
+	if err != nil {
+		return err
+	}
+	defer live.Close()
+	return CheckShareLevel(live.View.Level())
+}
+
+// checkShares returns the shares that verb would give to a node, or an error if it may not.
+func (g *healthGate) checkShares(ctx context.Context, h *nodes.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
+	files, err := h.Read(ctx, nodeconf.NodeConf)
+	if err != nil {
+		return nil, err
+	}
+	added := nodes.SharesNotIn(sharesOn(running, h.Name), nodeconf.DeclaredShares(files[nodeconf.NodeConf]))
+	if len(added) == 0 {
+		return nil, nil
+	}
+	// A server that restarts gets new routes, over which the others announce all their subscriptions again.
+	if err := checkShareOrder(added, running); err != nil && verb == "reload" {
+		return nil, bus.E(bus.Conflict, "%w", err).
+			WithHint("unibusctl cluster apply, which rolls out the account without its SHARE rows first")
+	}
+	return added, CheckLiveShareLevel(ctx, g.Live, g.endpoints)
+}
+
+// checkLoadedShares is checkShares for a command that sees a node's configuration only after its server has loaded it.
+func checkLoadedShares(
+	ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach, node string, before, after bus.AppAccountList,
+) error {
+	added := nodes.SharesNotIn(sharesOn(before, node), sharesOn(after, node))
+	if len(added) == 0 {
+		return nil
+	}
+	if err := checkShareOrder(added, before); err != nil {
+		return bus.E(bus.Conflict, "%w: restart all nodes, one at a time, before programs use the share", err)
+	}
+	if err := CheckLiveShareLevel(ctx, open, reach); err != nil {
+		return bus.E(bus.CodeOf(err), "it has loaded a share that must be taken out again: %w", err)
+	}
+	return nil
+}
+
+// WarnOfDeletions names each of the shared consumers whose acks delete messages. reach needs the seed of the system account.
+func WarnOfDeletions(ctx context.Context, c *term.Console, reach nodes.Reach, running []string, shares []bus.AppShare) {
+	for _, s := range shares {
+		if s.Kind != bus.ShareConsumer {
+			continue
+		}
+		retention := readRetention(ctx, reach, running, s)
+		if retention == "" {
+			c.Infof("WARNING: no server reports a stream %s in account %s. If it is a work queue or has interest retention, "+
+				"the acks of account %s will delete its messages", s.Stream, s.From, s.To)
+		} else if warning := appstream.DeletionWarning(s, retention); warning != "" {
+			c.Infof("WARNING: %s", warning)
+		}
+	}
+}
+
+// readRetention returns the retention of a shared consumer's stream, or "" if no server tells it.
+func readRetention(ctx context.Context, reach nodes.Reach, running []string, s bus.AppShare) string {
+	if len(running) == 0 {
+		return ""
+	}
+	nc, err := reach.DialSys(ctx)
+	if err != nil {
+		return ""
+	}
+	defer nc.Close()
+	retentions, _ := appstream.Retentions(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}, s.From)
+	return retentions[s.Stream]
+}
+
+// reportShares says of each share that has changed between two surveys of the named nodes whether it has begun or ended on all.
+func reportShares(c *term.Console, all []string, before, after bus.AppAccountList) {
+	earlier := map[bus.AppShare]bus.AppShareInfo{}
+	for _, s := range sharesOf(before) {
+		earlier[s.AppShare] = s
+	}
+	for _, s := range sharesOf(after) {
+		was, isKnown := earlier[s.AppShare]
+		delete(earlier, s.AppShare)
+		isChanged := !isKnown || len(was.MissingOn) > 0
+		switch {
+		case len(s.MissingOn) > 0:
+			c.Infof("WARNING: the share %q is missing on %s, and works on the other nodes", s.AppShare, strings.Join(s.MissingOn, " and "))
+		case isChanged && len(after.Missing) == 0:
+			c.Infof("The share %q works on all %d nodes.", s.AppShare, len(all))
+		}
+	}
+	for _, s := range sharesOf(before) {
+		if _, isGone := earlier[s.AppShare]; !isGone {
+			continue
+		}
+		if len(after.Missing) > 0 {
+			c.Infof("WARNING: the share %q may still work on %s, which did not answer", s.AppShare, strings.Join(after.Missing, " and "))
+			continue
+		}
+		c.Infof("The share %q has ended on all %d nodes.", s.AppShare, len(all))
+		WarnOfOpenPulls(c, s.AppShare)
+	}
+}
+
+// reportSharesSince is reportShares with a new survey.
+func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, all []string, before bus.AppAccountList) {
+	after, err := surveyAccounts(ctx, reach, all)
+	if err != nil {
+		after = bus.AppAccountList{Missing: all}
+	}
+	reportShares(c, all, before, after)
+}
+
+// WarnOfOpenPulls warns that messages may still flow after a share has ended. nats-server still routes the responses to a request
+// that has already crossed to the other account, and a pull request can ask for any number of messages.
+func WarnOfOpenPulls(c *term.Console, s bus.AppShare) {
+	if s.Kind == bus.ShareConsumer {
+		c.Infof("An open pull request of account %s still gets messages. To end it, delete the consumer with its position and backlog, in account %s: %s",
+			s.To, s.From, bus.Command("nats consumer rm %s %s", s.Stream, s.Consumer))
+	}
+}

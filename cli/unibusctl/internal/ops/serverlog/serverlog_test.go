@@ -1,0 +1,160 @@
+package serverlog
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+var (
+	aliceKey = bus.UserKey{1}.NKey()
+	bobKey   = bus.UserKey{2}.NKey()
+)
+
+// logLine formats a line about alice as nats-server does: the client's name becomes part of the format.
+func logLine(clientName, format string, args ...any) string {
+	prefix := fmt.Sprintf("[17] 2027/01/31 12:00:00.000001 [ERR] 192.0.2.7:4711 - cid:9 - %q - %q - ", clientName, "APP_shop/user:"+aliceKey)
+	return fmt.Sprintf(prefix+format, args...)
+}
+
+func TestParseLine(t *testing.T) {
+	const publish = "Publish Violation - Subject %q"
+	bob := ` - "APP_shop/user:` + bobKey + `" - Publish Violation - Subject "x"`
+	for _, c := range []struct{ line, want string }{
+		{logLine("v1:go:job", publish, "orders.new"), "publish_violation orders.new  v1:go:job"},
+		{logLine("job", "Publish Violation - Reply %q", "$JS.ACK.x"), "reply_violation $JS.ACK.x  job"},
+		{logLine("job", `Subscription Violation - Subject "a.>", SID 1`), "subscribe_violation a.>  job"},
+		{logLine("job", `Subscription Violation - Subject "a", Queue: "q", SID 1`), "subscribe_violation a q job"},
+		{logLine("job", "Slow Consumer Detected: MaxPending of %d Exceeded", 64), "slow_consumer   job"},
+		{logLine("job", "maximum subscriptions exceeded"), "subscription_limit   job"},
+		{logLine("job", publish, "\x1b[2J"), "publish_violation \x1b[2J  job"},
+		{logLine(bob, publish, "real"), "publish_violation real  " + bob},
+	} {
+		e, ok := parseLine(c.line)
+		got := fmt.Sprintf("%s %s %s %s", e.Kind, e.Subject, e.Queue, e.Client)
+		if !ok || got != c.want || e.NKey != aliceKey || e.Account != "shop" || e.Address != "192.0.2.7:4711" {
+			t.Errorf("%s\ngives %+v, want %q", c.line, e, c.want)
+		}
+	}
+	const handshake = "[ERR] 192.0.2.9:4711 - cid:9 - TLS handshake error: remote error: tls: bad certificate"
+	if e, _ := parseLine("[17] 2027/01/31 12:00:00.000001 " + handshake); e.Kind != TLSFailure || e.Address != "192.0.2.9" {
+		t.Errorf("a wrong CA gives %+v", e)
+	}
+	if e, _ := parseLine(logLine(handshake, publish, "a")); e.Kind != Publish {
+		t.Errorf("a client's name gives %+v", e)
+	}
+	// With a formatting verb in its name, a client gets its subject into the line unquoted.
+	forged := logLine(strings.ReplaceAll(bob, `"`, "%[1]s"), publish, `"`)
+	if e, _ := parseLine(forged); e.NKey != aliceKey {
+		t.Errorf("%s\nis ascribed to %s", forged, e.NKey)
+	}
+	if e, ok := parseLine(`[17] 2027/01/31 12:00:00.000001 [INF] 192.0.2.8:6222 - rid:9 - Slow Consumer Detected: WriteDeadline`); ok {
+		t.Errorf("a route gives %+v", e)
+	}
+}
+
+func TestJournalIsCounted(t *testing.T) {
+	line := func(at string) string {
+		return "log " + at + " n1 sh[17]: " + logLine("job", "Publish Violation - Subject %q", "a")
+	}
+	l := nodeLog{node: "n1", since: time.Unix(1_800_000_001, 0), entries: tally{}}
+	l.addJournal(nodes.ScriptOutput{"log lation - cut", line("1800000000.000000"), line("1800000001.500000"), line("1800000002.000000")})
+	for _, e := range l.entries {
+		if e.Count != 2 || e.Last.Sub(e.First) != 500*time.Millisecond || e.Node != "n1" {
+			t.Errorf("%+v", e)
+		}
+	}
+	if len(l.entries) != 1 || l.isCut {
+		t.Errorf("%+v", l)
+	}
+}
+
+func TestDropIsCountedOnce(t *testing.T) {
+	pending := logLine("job", "Slow Consumer Detected: MaxPending of 67108864 Exceeded")
+	deadline := logLine("job", "Slow Consumer Detected: WriteDeadline of 10s exceeded with 9 chunks of 524311 total bytes.")
+	l := nodeLog{node: "n1", entries: tally{}}
+	for _, step := range []struct {
+		line string
+		want int
+	}{
+		{pending, 1},
+		{deadline, 1},
+		{strings.Replace(deadline, "cid:9", "cid:10", 1), 2},
+		{strings.Replace(pending, ":4711", ":4712", 1), 3},
+	} {
+		l.addLine(step.line, time.Unix(1_800_000_000, 0))
+		if got := l.entries[tallyKey{kind: SlowConsumer, client: aliceKey, account: "APP_shop"}].Count; got != step.want {
+			t.Errorf("%d drops, want %d, after %s", got, step.want, step.line)
+		}
+	}
+}
+
+// A node without a log is named, and the logs of the other nodes are read, including what a rotation has moved.
+func TestReadFiles(t *testing.T) {
+	dir := t.TempDir()
+	inventory := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}}}
+	for _, sub := range []string{"n1/etc/tls", "n1/log", "n2/etc/tls"} {
+		if err := os.MkdirAll(filepath.Join(dir, sub), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"nats.log", "nats.log.1"} {
+		text := "noise\n" + logLine("job", "Publish Violation - Subject %q", "a") + "\n"
+		if err := os.WriteFile(filepath.Join(dir, "n1", "log", name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hosts, err := inventory.Hosts(nodes.Access{Local: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	report, err := Read(t.Context(), hosts, time.Time{})
+	if err == nil || fmt.Sprint(report.Missing) != "[n2]" || len(report.Entries) != 1 || report.Entries[0].Count != 2 {
+		t.Errorf("%+v, %v", report, err)
+	}
+}
+
+// No client name or subject can make a line count for another user.
+func FuzzParseLine(f *testing.F) {
+	f.Add("job", "orders.new")
+	f.Add(` - %[1]sBUS/user:`+bobKey+`%[1]s - Publish Violation - `, `"`)
+	f.Fuzz(func(t *testing.T, clientName, subject string) {
+		if strings.ContainsAny(subject, " \t\r\n") { // the protocol cannot carry these
+			return
+		}
+		line := logLine(clientName, "Publish Violation - Subject %q", subject)
+		if e, ok := parseLine(line); ok && e.NKey != aliceKey {
+			t.Errorf("%s\nis ascribed to %s", line, e.NKey)
+		}
+	})
+}
+
+// The node's script passes on only the wanted lines of the journal, whatever else a client has got into it.
+func TestReadJournal(t *testing.T) {
+	dir := t.TempDir()
+	violation := "1800000001.000000 n1 sh[17]: " + logLine("job\xff", "Publish Violation - Subject %q", "a")
+	for name, text := range map[string]string{
+		"journal":    "1800000001.000000 n1 sh[17]: noise\n" + violation + "\nfault Violation - \nend\n" + violation + "\n",
+		"ssh":        "#!/bin/sh\nexec sh -s\n",
+		"journalctl": "#!/bin/sh\ncase \"$*\" in *'--since @1800000000 '*) cat \"${0%/*}/journal\" ;; esac\n",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
+	hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{{Name: "n1", SSH: "n1.invalid"}}}).Hosts(nodes.Access{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	report, err := Read(t.Context(), hosts, time.Unix(1_800_000_000, 0))
+	if err != nil || len(report.Entries) != 1 || report.Entries[0].Count != 2 {
+		t.Errorf("%+v, %v", report, err)
+	}
+}

@@ -1,0 +1,221 @@
+// Package forward delivers the messages of a room to a shell command, one at a time. It retries each message
+// until the command succeeds, and stores its cursor in a file or on the bus. Messages of a durable room are thus
+// delivered at least once and in order, even if the process is killed.
+package forward
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	minBackoff = 10 * time.Millisecond
+	maxBackoff = time.Minute
+	// warnBackoff is the shortest retry delay that prints a warning.
+	warnBackoff = time.Second
+	// deletedCheckTimeout limits the request that checks whether a message was deleted.
+	deletedCheckTimeout = 10 * time.Second
+	// truncateAfter is how long the command may keep rejecting a message before the forwarder tries a version truncated to
+	// about maxTruncatedBytes. ntfy accepts 4,095 bytes of UTF-8, and chat services often 2,000 characters.
+	truncateAfter     = 5 * time.Second
+	maxTruncatedBytes = 1000
+	// truncateWindow is the period after a truncation in which other rejected messages are truncated without waiting. A burst
+	// of long messages therefore delays an alert no more than a single one does.
+	truncateWindow = 10 * time.Second
+)
+
+// Forwarder runs a command for each message. Deliver and the methods for the cursor are not safe for concurrent use.
+type Forwarder struct {
+	*term.Console
+	Command    string        // shell command, run with /bin/sh
+	Environ    []string      // the command's environment, without the per-message variables
+	Timeout    time.Duration // limit for one run, after which the command is killed and counts as failed
+	MayOverlap bool          // go on beside processes of an earlier run that cannot be killed
+	CursorFile string        // path of the cursor file; empty: the cursor is not stored
+	Lease      *Lease        // stores the cursor on the bus instead; may be nil
+	// IsDeleted reports whether a stored message has been deleted. It may be nil.
+	IsDeleted func(ctx context.Context, seq uint64) (bool, error)
+
+	processes     supervisor.Supervisor
+	lastTruncated time.Time // when the command last rejected a message but accepted its truncated version
+}
+
+// storedCursor is the JSON content of CursorFile: see client.FromCursor.
+type storedCursor struct {
+	Room bus.RoomID `json:"room"`
+	Next uint64     `json:"next"`
+	At   time.Time  `json:"at"`
+}
+
+// LoadCursor reads the room's cursor from CursorFile. next is 0 if there is none yet.
+func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err error) {
+	if f.CursorFile == "" {
+		return 0, at, nil
+	}
+	raw, err := os.ReadFile(f.CursorFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, at, nil
+	}
+	if err != nil {
+		return 0, at, bus.E(bus.Invalid, "the cursor for room %s cannot be read: %w", room, err)
+	}
+	if len(bytes.TrimSpace(raw)) == 0 { // pre-created for a container, which can only mount an existing file
+		return 0, at, nil
+	}
+	var p storedCursor
+	switch err := json.Unmarshal(raw, &p); {
+	case err != nil || p.Next == 0:
+		return 0, at, bus.E(bus.Invalid,
+			"%s contains no cursor; without this file, the command gets only new messages", f.CursorFile).
+			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
+	case p.Room != room:
+		return 0, at, bus.E(bus.Conflict,
+			"%s contains a cursor for room %s, not for %s: each room needs a file of its own", f.CursorFile, p.Room, room)
+	}
+	return p.Next, p.At, nil
+}
+
+// SaveCursor stores the position from which to resume.
+func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error {
+	if f.Lease != nil {
+		f.Lease.Advance(next, at)
+		return nil
+	}
+	if f.CursorFile == "" || next == 0 {
+		return nil
+	}
+	raw, err := json.Marshal(storedCursor{room, next, at})
+	if err != nil {
+		return err
+	}
+	return term.WriteFile(f.CursorFile, append(raw, '\n'), 0o600, true)
+}
+
+// Deliver retries the command until it succeeds, and then saves the cursor. If saving fails, as on a full disk,
+// it retries only the save, so that the command does not get the message twice. It returns an error only if ctx
+// ends.
+func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string) error {
+	tried := false
+	start := time.Now()
+	err := f.retry(ctx, m, "forwarded", func() error {
+		if f.Lease != nil {
+			f.Lease.RenewIfStale(ctx)
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if tried && f.wasDeleted(ctx, m) {
+			return errDeleted
+		}
+		tried = true
+		err := f.attemptDelivery(ctx, m, sender, time.Since(start) >= truncateAfter)
+		if f.Lease != nil && (err == nil || time.Since(start) > warnBackoff) {
+			f.Lease.SetStalled(err)
+		}
+		return err
+	})
+	if errors.Is(err, errDeleted) {
+		f.Infof("message %d of room %s was deleted meanwhile, and is not forwarded", m.Seq, m.Room)
+		err = nil
+	}
+	if err != nil {
+		return err
+	}
+	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
+}
+
+// attemptDelivery runs the command for m, and falls back to a truncated version if the command has been rejecting m for a
+// while. If the truncated version fails too, the destination is at fault and delivery stays blocked. If it succeeds, the full
+// message is tried once more, in case the destination has just recovered.
+func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, refused bool) error {
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	short := truncate(m, text)
+	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
+	err := f.runCommand(ctx, m, sender, text)
+	mayTruncate := short != nil && (recentlyTruncated || refused)
+	if err == nil || ctx.Err() != nil || !mayTruncate {
+		return err
+	}
+	if f.runCommand(ctx, m, sender, short, "UNIBUS_CUT=1") != nil {
+		return err
+	}
+	if !recentlyTruncated && f.runCommand(ctx, m, sender, text) == nil {
+		return nil
+	}
+	f.lastTruncated = time.Now()
+	f.Infof("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
+	f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
+	return nil
+}
+
+// truncate returns the start of a message as valid UTF-8, followed by the command that shows the rest. It
+// returns nil if the result would equal text.
+func truncate(m client.Message, text []byte) []byte {
+	valid := strings.ToValidUTF8(string(text), "\uFFFD")
+	prefix := bus.Truncate(valid, maxTruncatedBytes)
+	if prefix == string(text) {
+		return nil
+	}
+	if prefix != valid {
+		prefix += fmt.Sprintf("\n[the beginning of %d bytes", len(text))
+		if m.Seq > 0 {
+			prefix += bus.Command(": unibusctl room history %s --from %s --limit 1", m.Room, strconv.FormatUint(m.Seq, 10))
+		}
+		prefix += "]"
+	}
+	return []byte(prefix)
+}
+
+var errDeleted = errors.New("the message was deleted")
+
+// wasDeleted reports whether m has been deleted. If no node answers, it returns false, and m is delivered.
+func (f *Forwarder) wasDeleted(ctx context.Context, m client.Message) bool {
+	if f.IsDeleted == nil || m.Seq == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, deletedCheckTimeout)
+	defer cancel()
+	is, err := f.IsDeleted(ctx, m.Seq)
+	return err == nil && is
+}
+
+// retry calls do with exponential backoff until it succeeds, and once more after ctx has ended. done describes
+// the outcome in log messages.
+func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do func() error) error {
+	warned := false
+	for wait := minBackoff; ; wait = min(2*wait, maxBackoff) {
+		ended := ctx.Err()
+		err := do()
+		switch {
+		case err == nil && warned:
+			f.Infof("message %d of room %s is %s", m.Seq, m.Room, done)
+			return nil
+		case err == nil, errors.Is(err, errDeleted):
+			return err
+		case ended != nil:
+			return ended
+		case wait >= warnBackoff:
+			warned = true
+			f.Infof("WARNING: message %d of room %s is not %s yet: %v; again in %s", m.Seq, m.Room, done, err,
+				wait.Round(time.Second))
+			f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(wait):
+		}
+	}
+}

@@ -1,0 +1,60 @@
+package messaging
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// warnGap warns the user about a range of messages that will not be delivered.
+func warnGap(c *term.Console, g client.Gap) {
+	if g.Reason == client.GapLost {
+		warnMissed(c, g.Err())
+		return
+	}
+	c.WarnAlways("%v", g.Err())
+}
+
+// warnMissed prints a warning that messages were missed. It does so even with --quiet, because nothing else reveals the loss.
+func warnMissed(c *term.Console, why error) {
+	if c.Quiet {
+		c.WarnAlways("%v", why)
+		return
+	}
+	c.Warn(why)
+}
+
+// parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that a
+// program processed. The time reveals whether the room has since been restored from a backup.
+func parseCursor(text, next, at string) (From, error) {
+	seq, seqErr := strconv.ParseUint(next, 10, 62)
+	stored, timeErr := time.Parse(time.RFC3339Nano, at)
+	if seqErr != nil || timeErr != nil || seq == 0 {
+		return From{}, bus.E(bus.Invalid, "a cursor must be NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
+	}
+	return From{
+		text: text, start: client.FromCursor(seq, stored), query: client.MessageQuery{After: seq - 1},
+		isCursor: true, at: stored,
+	}, nil
+}
+
+// historyQuery returns the query for the first page of stored messages at position from. If the room was restored from a
+// backup after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
+func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
+	if from.at.IsZero() {
+		return from.query, nil
+	}
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	next := from.query.After + 1
+	rewound, err := s.API.RewindCursor(ctx, id, next, from.at)
+	if err != nil || rewound == next {
+		return from.query, err
+	}
+	s.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", id, rewound)
+	return client.MessageQuery{After: rewound - 1}, nil
+}

@@ -1,0 +1,39 @@
+package messaging
+
+import (
+	"context"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Last prints the newest message of a topic, or with raw only its payload.
+func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw bool) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+		defer cancel()
+		m, found, err := r.Last(ctx, topic)
+		switch {
+		case err != nil:
+			return err
+		case !found:
+			return bus.E(bus.NotFound, "topic %s in room %s has no message", topic, id).WithHint("unibusctl room history %s", id)
+		case raw:
+			text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+			return s.printRaw(text)
+		}
+		names := &memberCache{Session: s, room: r}
+		return s.printMessage(m, names.lookupSender(ctx, m.Sender))
+	})
+}
+
+// printRaw writes bytes unchanged, except to a terminal.
+func (s *Session) printRaw(data []byte) error {
+	w, err := s.Stdout()
+	if err != nil {
+		return s.Printf("%s", data)
+	}
+	_, err = w.Write(data)
+	return err
+}

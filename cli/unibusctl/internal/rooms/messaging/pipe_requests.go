@@ -1,0 +1,200 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	// maxOpenRequests is the maximum number of requests that a pipe may have awaiting responses.
+	maxOpenRequests = 1024
+	// maxRemembered limits how many received requests a pipe remembers in order to respond to them. The same limit applies to
+	// the requests that it has sent.
+	maxRemembered = 16 << 10
+	// requestHeader marks a message sent by Room.Request. Replies use the topic _re.<requester's key>.<header value>.
+	requestHeader = bus.HeaderPrefix + "Request"
+)
+
+// pipeLine is a line of a pipe's stdin: a message, a live request or the response to one.
+type pipeLine struct {
+	outgoingLine
+	Responses *int             `json:"responses"` // makes the line a request for this many responses; 0: all
+	Timeout   float64          `json:"timeout"`   // seconds for which the request waits
+	ReplyTo   int              `json:"reply_to"`  // makes the line the response to a received request
+	Failure   *responseFailure `json:"failure"`
+}
+
+// parsePipeLine parses one JSON line of a pipe's input, and stores the message that it describes in o.
+func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err error) {
+	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
+		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine) // released words: a pipe prints them
+	}
+	problem := ""
+	isRequest := in.Responses != nil
+	isResponse := in.ReplyTo != 0
+	isTimeoutValid := in.Timeout >= 0 && in.Timeout <= MaxRequestTimeout.Seconds()
+	hasMessageFields := in.Topic != "" || in.ID != "" || in.Headers != nil
+	switch {
+	case isRequest && isResponse:
+		problem = "a line may have responses or reply_to, not both"
+	case in.Timeout != 0 && !isRequest:
+		problem = "timeout is only valid in a request, which has responses"
+	case in.Failure != nil && !isResponse:
+		problem = "failure is only valid in a response, which has reply_to"
+	case isRequest && (*in.Responses < 0 || !isTimeoutValid):
+		problem = "responses must be 0 or more, and timeout at most 60 seconds"
+	case isRequest && in.ID != "":
+		problem = "a request must not have an id"
+	case isResponse && hasMessageFields:
+		problem = "a response must not have a topic, id or headers"
+	}
+	if problem != "" {
+		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
+	}
+	if in.Failure != nil && !in.Data.present { // it needs no text
+		in.Text.present = true
+	}
+	return in, in.copyTo(o)
+}
+
+// recent is a map that forgets its oldest entries. It is safe for concurrent use.
+type recent[K comparable, V any] struct {
+	mu           sync.Mutex
+	newer, older map[K]V
+}
+
+func (r *recent[K, V]) put(k K, v V) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.newer == nil || len(r.newer) == maxRemembered {
+		r.older = r.newer
+		r.newer = map[K]V{}
+	}
+	r.newer[k] = v
+}
+
+func (r *recent[K, V]) get(k K) (v V, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if v, ok = r.newer[k]; !ok {
+		v, ok = r.older[k]
+	}
+	return v, ok
+}
+
+// subscribeRequests subscribes to the live requests of room g, if the pipe has a responder topic. If no rooms were named
+// explicitly, it skips rooms in which the user cannot receive requests.
+func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
+	cannotRespond := g.Encrypted || !g.Role.MayPublish()
+	isSkipped := p.requestedRooms == nil && cannotRespond
+	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || isSkipped {
+		return nil
+	}
+	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	r, err := p.conn.Room(subscribeCtx, g.Room)
+	if err != nil {
+		return err
+	}
+	p.requestSubs[g.Room], err = r.SubscribeRequests(subscribeCtx, p.responder, func(m client.Message) {
+		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
+		line.Request = int(p.lastRequest.Add(1))
+		m.Data = nil // a response needs neither the payload nor the headers
+		m.Header = nil
+		p.received.put(line.Request, m)
+		if err := p.PrintJSONLine(line); err != nil {
+			p.Warn(err)
+		}
+	})
+	return err
+}
+
+func (p *pipe) namesOf(r *client.Room) *syncMemberCache {
+	names, _ := p.names.LoadOrStore(r.ID(), newSyncMemberCache(p.Session, r))
+	return names.(*syncMemberCache)
+}
+
+// startRequest sends the request on input line n in the background, and prints its responses followed by its result. It never
+// blocks, because the next input line may be the response that an open request is waiting for.
+func (pp *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
+	select {
+	case pp.openRequests <- struct{}{}:
+	default:
+		pp.printResult(pipeResponse{Sent: n, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
+		return
+	}
+	pp.inFlight.Go(func() {
+		defer func() { <-pp.openRequests }()
+		count, err := pp.request(ctx, n, in, out)
+		pp.printResult(pipeResponse{Sent: n, Room: in.Room, Responses: count}, err)
+	})
+}
+
+func (p *pipe) request(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) (count int, err error) {
+	r, err := p.openRoom(ctx, p.conn, in.Room)
+	if err != nil {
+		return 0, err
+	}
+	opts := client.RequestOptions{Header: out.Header, Max: *in.Responses}
+	waiting, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(in.Timeout*float64(time.Second)), defaultRequestTimeout))
+	defer cancel()
+	for m, err := range r.RequestMany(waiting, out.Topic, out.Data, opts) {
+		if err != nil {
+			return count, err
+		}
+		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
+		line.ResponseTo = n
+		if err := p.PrintJSONLine(line); err != nil {
+			return count, err
+		}
+		count++
+	}
+	return count, nil
+}
+
+// reply sends data as the response to the received request that in.ReplyTo identifies. It returns the request's room.
+func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID, error) {
+	request, ok := p.received.get(in.ReplyTo)
+	switch {
+	case !ok:
+		return in.Room, bus.E(bus.NotFound, "this pipe has received no request %d, or too long ago", in.ReplyTo)
+	case in.Room != "" && in.Room != request.Room:
+		return in.Room, bus.E(bus.Invalid, "request %d came from room %s, so its response must go there", in.ReplyTo, request.Room)
+	}
+	ctx, cancel := p.WithTimeout(ctx, defaultRequestTimeout)
+	defer cancel()
+	r, err := p.conn.Room(ctx, request.Room)
+	if err == nil {
+		err = respond(ctx, r, request, data, in.Failure)
+	}
+	return request.Room, err
+}
+
+// roomTopic is a topic of one room.
+type roomTopic struct {
+	room  bus.RoomID
+	topic string
+}
+
+// expectReplies registers the reply topic of out, so that the pipe prints the replies to it. It does nothing unless out
+// carries requestHeader.
+func (p *pipe) expectReplies(room bus.RoomID, out client.OutgoingMessage) {
+	if id := out.Header.Get(requestHeader); id != "" {
+		p.replyTopics.put(roomTopic{room, "_re." + p.conn.Key().NKey() + "." + id}, true)
+	}
+}
+
+// isPrinted reports whether the pipe prints a message of a room. It skips the replies to the requests of others.
+func (p *pipe) isPrinted(m client.Message) bool {
+	if client.TopicMatches("", m.Topic) {
+		return true
+	}
+	_, expected := p.replyTopics.get(roomTopic{m.Room, m.Topic})
+	return expected
+}

@@ -1,0 +1,82 @@
+package messaging
+
+import (
+	"context"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxNamedRooms is how many rooms a note names.
+const maxNamedRooms = 5
+
+// InRoom connects to the cluster, opens room id and calls do with it.
+func (s *Session) InRoom(ctx context.Context, id bus.RoomID, do func(context.Context, *client.Room) error) error {
+	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error { return do(ctx, r) })
+}
+
+// WatchQueues calls show with the queues of a room, or of all rooms of the user if id is empty: see term.Console.Watch.
+func (s *Session) WatchQueues(ctx context.Context, id bus.RoomID, show func([]client.QueueInfo) error) error {
+	conn, err := s.Dial(ctx, func(*client.DialConfig) {})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return s.Watch(ctx, func() error {
+		all, err := s.readQueues(ctx, conn, id)
+		if err != nil {
+			return err
+		}
+		return show(all)
+	})
+}
+
+func (s *Session) readQueues(ctx context.Context, conn *client.Conn, id bus.RoomID) (_ []client.QueueInfo, err error) {
+	rooms := []bus.RoomID{id}
+	if id == "" {
+		if rooms, err = s.roomsWithStreams(ctx); err != nil {
+			return nil, err
+		}
+	}
+	all := []client.QueueInfo{}
+	for _, room := range rooms {
+		r, err := s.openRoom(ctx, conn, room)
+		if err != nil {
+			return nil, err
+		}
+		if id == "" && r.IsState() {
+			continue
+		}
+		readCtx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
+		queues, err := r.Queues(readCtx)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, queues...)
+	}
+	return all, nil
+}
+
+// roomsWithStreams returns the user's durable rooms that are not encrypted. It names and leaves out those in which the user is
+// limited to some topics, and so sees no queue.
+func (s *Session) roomsWithStreams(ctx context.Context) (rooms []bus.RoomID, err error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	me, err := s.API.Me(ctx)
+	var limited []string
+	for _, g := range me.Rooms {
+		switch {
+		case !g.Durable || g.Encrypted:
+		case g.Topics != nil:
+			limited = append(limited, string(g.Room))
+		default:
+			rooms = append(rooms, g.Room)
+		}
+	}
+	if len(limited) > 0 {
+		s.Infof("Left out, because you have only some of their topics: the rooms %s.", term.JoinFirst(limited, maxNamedRooms, len(limited)))
+	}
+	return rooms, err
+}

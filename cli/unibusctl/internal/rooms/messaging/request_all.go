@@ -1,0 +1,158 @@
+package messaging
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// requestSummary is the last line of `request --all --json`.
+type requestSummary struct {
+	Expected  int          `json:"expected"`
+	Responded int          `json:"responded"`
+	Failed    []bus.Handle `json:"failed"`            // machines whose response reports a failure
+	Missing   []bus.Handle `json:"missing"`           // machines that have not responded in time
+	Skipped   []bus.Handle `json:"skipped,omitempty"` // machines to which nothing was sent
+}
+
+// RequestAll sends a live request, prints the responses until every machine that may read its topic has responded, and then
+// names those that have not.
+func (s *Session) RequestAll(ctx context.Context, o RequestOptions) error {
+	var pending map[string]bus.Handle
+	loaded := make(chan error, 1)
+	go func() { // while the connection is being made
+		var err error
+		pending, err = s.loadExpected(ctx, o)
+		loaded <- err
+	}()
+	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		err := <-loaded
+		if bus.CodeOf(err) == bus.Unavailable { // withRoom has waited for the cluster meanwhile
+			pending, err = s.loadExpected(ctx, o)
+		}
+		if err != nil {
+			return err
+		}
+		summary, err := s.collectResponses(ctx, r, o, pending)
+		if err != nil {
+			return err
+		}
+		return s.reportSummary(o.Room, summary)
+	})
+}
+
+// loadExpected returns the handles of the machines that should respond to a request, by nkey. It fails if there are none.
+func (s *Session) loadExpected(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
+	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
+		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).
+			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
+	}
+	if err != nil {
+		return nil, err
+	}
+	expected := make(map[string]bus.Handle, len(machines))
+	for _, m := range machines {
+		expected[m.NKey] = m.Handle
+	}
+	delete(expected, s.API.Key().NKey())
+	if len(expected) == 0 {
+		return nil, errNoMachines(o)
+	}
+	return expected, nil
+}
+
+func errNoMachines(o RequestOptions) error {
+	return bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
+		WithHint("unibusctl room members %s --machines", o.Room)
+}
+
+// collectResponses sends the request, and removes each machine that responds from pending. Other responses are printed, but
+// not counted.
+func (s *Session) collectResponses(
+	ctx context.Context, r *client.Room, o RequestOptions, pending map[string]bus.Handle,
+) (requestSummary, error) {
+	summary := requestSummary{Expected: len(pending), Failed: []bus.Handle{}}
+	opts := client.RequestOptions{Header: nats.Header{}, Idle: o.Idle}
+	maps.Copy(opts.Header, o.Header)
+	opts.Header.Set(bus.OneEachHeader, "true")
+	names := newSyncMemberCache(s, r)
+	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
+	waiting, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
+	defer cancel()
+	for m, err := range r.RequestMany(waiting, o.Topic, o.Data, opts) {
+		if errors.Is(err, client.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded) {
+			break
+		}
+		if err != nil {
+			return summary, err
+		}
+		nkey := m.Header.Get(bus.ResponderHeader)
+		handle, isPending := pending[nkey]
+		if isPending {
+			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle}
+		}
+		if err := s.printResponse(ctx, m, names, false); err != nil {
+			return summary, err
+		}
+		if nkey == "" {
+			s.Infof("WARNING: a response without a name counts for no machine, and further ones are dropped: unibusctl help requests")
+		}
+		if isPending && m.Err() != nil {
+			summary.Failed = append(summary.Failed, handle)
+		}
+		delete(pending, nkey)
+		if len(pending) == 0 {
+			break
+		}
+	}
+	slices.Sort(summary.Failed)
+	summary.Responded = summary.Expected - len(pending)
+	summary.Missing = append([]bus.Handle{}, slices.Sorted(maps.Values(pending))...)
+	return summary, nil
+}
+
+// reportSummary prints the machines that have not responded. It returns an error unless all have responded with success.
+func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
+	if s.JSON {
+		if err := s.PrintJSONLine(summary); err != nil {
+			return err
+		}
+	} else if len(summary.Missing)+len(summary.Skipped) > 0 {
+		var lines strings.Builder
+		for _, handle := range summary.Missing {
+			lines.WriteString(string(handle) + " did not respond\n")
+		}
+		for _, handle := range summary.Skipped {
+			lines.WriteString(string(handle) + " was skipped\n")
+		}
+		if err := s.PrintText(lines.String()); err != nil {
+			return err
+		}
+	}
+	machines := term.Pluralize(summary.Expected, "machine")
+	skipped := ""
+	if len(summary.Skipped) > 0 {
+		skipped = fmt.Sprintf("; %d skipped", len(summary.Skipped))
+	}
+	switch {
+	case len(summary.Missing) > 0:
+		return bus.E(bus.Unavailable, "%d of %s did not respond%s", len(summary.Missing), machines, skipped).
+			WithHint("as an owner: unibusctl room members %s --machines --presence", room)
+	case len(summary.Failed) > 0:
+		return bus.E(bus.Invalid, "%d of %s reported a failure%s", len(summary.Failed), machines, skipped)
+	}
+	s.Infof("%d of %s responded%s", summary.Responded, machines, skipped)
+	return nil
+}

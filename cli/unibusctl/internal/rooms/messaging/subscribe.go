@@ -1,0 +1,432 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wildcard"
+)
+
+// SubscribeOptions selects the messages that Subscribe prints or forwards to a command.
+type SubscribeOptions struct {
+	Room      bus.RoomID
+	From      From
+	Topic     string
+	Follow    bool               // continue with new messages
+	Count     int                // stop after this many messages; 0: never
+	Forwarder *forward.Forwarder // nil: print them
+}
+
+// Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
+// that a service can start during a node failure.
+func (s *Session) Subscribe(ctx context.Context, opts SubscribeOptions) error {
+	if opts.Forwarder == nil {
+		_, err := s.subscribeOnce(ctx, opts)
+		return err
+	}
+	return s.retryUntilStarted(ctx, func() (bool, error) { return s.subscribeOnce(ctx, opts) })
+}
+
+// retryUntilStarted retries try with backoff while the cluster is unavailable and try has not started its work.
+func (s *Session) retryUntilStarted(ctx context.Context, try func() (started bool, err error)) error {
+	for wait := time.Second; ; wait = min(2*wait, time.Minute) {
+		started, err := try()
+		if started || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil {
+			return err
+		}
+		s.Infof("WARNING: %v; trying again in %s", err, wait)
+		select {
+		case <-ctx.Done():
+		case <-time.After(wait):
+		}
+	}
+}
+
+// subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
+func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (started bool, err error) {
+	f := opts.Forwarder
+	next := uint64(0)
+	at := time.Time{}
+	if f != nil {
+		if next, at, err = f.LoadCursor(opts.Room); err != nil {
+			return false, err
+		}
+	}
+	err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+		from, err := s.resolveFrom(ctx, r, opts.From)
+		if err != nil {
+			return err
+		}
+		names := &memberCache{Session: s, room: r}
+		if f == nil && opts.From.text != "now" && !opts.Follow {
+			_, err := s.printHistory(ctx, names, from, Filter{Topic: opts.Topic}, opts.Count)
+			return err
+		}
+		handle := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+		if f != nil {
+			handle = forwardHandler(ctx, r, f, names)
+			if from.start, err = s.resumeCursor(ctx, r, f, next, at, from.start); err != nil {
+				return err
+			}
+		}
+		err = s.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: opts.Topic}, opts.Count, handle, func() {
+			o.subscribedRoom.Store(r)
+			started = true
+			if s.IsStderrBrief() {
+				s.Infof("Subscribed to room %s. Ctrl-C stops.", opts.Room)
+			}
+		})
+		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
+		if !started && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict {
+			return &term.UsageError{
+				Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.CursorFile),
+			}
+		}
+		return err
+	})
+	return started, err
+}
+
+// forwardHandler returns a message handler that delivers to f's command.
+func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, names *memberCache) func(client.Message) error {
+	if r.Durable() {
+		f.IsDeleted = r.IsDeleted
+	}
+	return func(m client.Message) error {
+		return f.Deliver(ctx, m, names.senderName(ctx, m.Sender, names.findName))
+	}
+}
+
+// consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
+// established.
+func (s *Session) consume(
+	ctx context.Context, r *client.Room, opts client.SubscribeOptions, count int, handle func(client.Message) error, onSubscribed func(),
+) error {
+	opts.OnGap = func(g client.Gap) { warnGap(s.Console, g) }
+	handled, done := 0, false // only for the callback
+	result := make(chan error, 1)
+	subscribeCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	sub, err := r.Subscribe(subscribeCtx, opts, func(m client.Message) {
+		if done {
+			return
+		}
+		err := handle(m)
+		if handled++; err != nil || handled == count {
+			done = true
+			result <- err
+		}
+	})
+	if err != nil {
+		return err
+	}
+	onSubscribed()
+	select {
+	case err = <-result:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	sub.Unsubscribe()
+	switch dropped := sub.Err(); {
+	case err == nil:
+		return dropped
+	case dropped != nil && sub.Stats().Dropped > 0:
+		s.Warn(dropped)
+	}
+	return err
+}
+
+// resumeCursor returns the position at which a forwarder starts reading. next and at are the cursor from its cursor file. If
+// there is no cursor yet, it resolves from to a cursor and saves that before returning.
+func (s *Session) resumeCursor(
+	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
+	from client.StartPosition) (client.StartPosition, error,
+) {
+	switch {
+	case f.CursorFile == "":
+		return from, nil
+	case !r.Durable():
+		s.Infof("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
+		return from, nil
+	case next == 0:
+		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+		defer cancel()
+		var err error
+		if next, at, err = r.Cursor(ctx, from); err != nil {
+			return from, err
+		}
+	}
+	// always save, to detect an unwritable file before the first message
+	return client.FromCursor(next, at), f.SaveCursor(r.ID(), next, at)
+}
+
+// Filter selects stored messages. Empty fields match everything.
+type Filter struct {
+	Topic  string
+	Words  string // words that must all occur in the text or in the details of its alerts, ignoring case
+	Sender string // handle of the sender, or the name of a hook
+	Since  time.Time
+	Until  time.Time
+}
+
+// Matches reports whether a message passes the filter.
+func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
+	isTooLate := !f.Until.IsZero() && !m.Time.Before(f.Until)
+	if !client.TopicMatches(f.Topic, m.Topic) || m.Time.Before(f.Since) || isTooLate {
+		return false
+	}
+	if f.Sender != "" && !strings.EqualFold(f.Sender, string(sender.Handle)) && !strings.EqualFold(f.Sender, string(sender.Hook)) {
+		return false
+	}
+	if f.Words == "" {
+		return true
+	}
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	missing := dropFound(strings.Fields(strings.ToLower(f.Words)), string(text))
+	return len(missing) == 0 || len(dropFound(missing, alerts.SearchText(m))) == 0
+}
+
+// dropFound removes from words, which are in lower case, those that occur in text in any case.
+func dropFound(words []string, text string) []string {
+	text = strings.ToLower(text)
+	return slices.DeleteFunc(words, func(word string) bool { return strings.Contains(text, word) })
+}
+
+// checkTopic returns an error if the filter's topic is not a valid pattern.
+func (f Filter) checkTopic() error {
+	withoutStars := strings.ReplaceAll(f.Topic, "*", "x") // the SDK has the better message for a * inside a token
+	if f.Topic == "" || wildcard.IsTopicFilter(withoutStars) {
+		return nil
+	}
+	_, err := bus.ParseTopic(f.Topic) // the filter is not a valid topic either, and this error explains the syntax
+	return err
+}
+
+// topicHint returns the client.MessageQuery.Topic for the filter. It leaves out a topic that selects everything or nothing.
+func (f Filter) topicHint() string {
+	if f.Topic == ">" || f.checkTopic() != nil {
+		return ""
+	}
+	return f.Topic
+}
+
+// History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It
+// returns how many it printed.
+func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
+	err = s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
+		begin := From{query: client.MessageQuery{Newest: limit > 0, Since: filter.Since}}
+		if from != nil {
+			if begin, err = s.resolveFrom(ctx, r, *from); err != nil {
+				return err
+			}
+		}
+		printed, err = s.printHistory(ctx, &memberCache{Session: s, room: r}, begin, filter, limit)
+		return err
+	})
+	return printed, err
+}
+
+func (s *Session) printHistory(
+	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
+) {
+	if err := filter.checkTopic(); err != nil {
+		return 0, err
+	}
+	q, err := s.historyQuery(ctx, names.room.ID(), from)
+	if err != nil {
+		return 0, err
+	}
+	match := func(m client.Message) bool { return filter.Matches(m, names.lookupSender(ctx, m.Sender)) }
+	show := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+	if q.Newest {
+		found, err := s.FindNewest(ctx, names.room, filter, match, limit)
+		if err != nil {
+			return printed, err
+		}
+		for _, m := range client.Ordered(found) {
+			if err := show(m); err != nil {
+				return printed, err
+			}
+		}
+		return len(found), nil
+	}
+	q.Topic = filter.topicHint()
+	q.Limit = limit
+	for m, err := range client.InOrder(s.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
+		if err != nil {
+			return printed, err
+		}
+		if !match(m) {
+			continue
+		}
+		if err := show(m); err != nil {
+			return printed, err
+		}
+		printed++
+		if printed == limit {
+			return printed, nil
+		}
+	}
+	return printed, nil
+}
+
+// FindNewest returns up to limit of the newest messages that match, in stored order. It scans backwards in
+// growing batches, because deleted and non-matching messages may lie in between. On error it also returns the
+// matches so far.
+func (s *Session) FindNewest(
+	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
+	limit int) (found []client.Message, err error,
+) {
+	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	first := uint64(1)
+	end, _, err := r.Cursor(reqCtx, client.FromNow())
+	if err == nil && !filter.Since.IsZero() {
+		first, _, err = r.Cursor(reqCtx, client.FromTime(filter.Since))
+	}
+	topic := filter.topicHint()
+	if err == nil && topic != "" && !r.Encrypted() { // the nodes find these without reading other topics
+		var newest []client.Message
+		var gaps []client.Gap
+		newest, gaps, err = r.HistoryPage(reqCtx, client.MessageQuery{Newest: true, Limit: min(limit, maxHistoryPage), Topic: topic})
+		if len(newest) > 0 && len(gaps) == 0 { // otherwise the loop reports the gaps in their order
+			end = newest[0].Seq
+			found = slices.DeleteFunc(newest, func(m client.Message) bool { return !match(m) })
+		}
+	}
+	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 {
+		begin := end - min(end-first, step)
+		var earlier []client.Message
+		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
+			if err != nil {
+				return append(earlier, found...), err
+			}
+			if match(m) {
+				earlier = append(earlier, m)
+			}
+		}
+		found = append(earlier, found...)
+		end = begin
+	}
+	return found[max(0, len(found)-limit):], err
+}
+
+const (
+	maxHistoryPage = 1000
+	// The nodes select a topic's messages one at a time, which costs about filteredReadCost times as much for each as reading
+	// all. So a page of at least minDensePage messages of a frequent topic makes a reader go on without the filter.
+	filteredReadCost, minDensePage = 4, 100
+)
+
+// readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
+// each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
+// cursor. q.Limit, if set, is the size of the first page; the pages grow if the caller needs more.
+func (s *Session) readStored(
+	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
+) iter.Seq2[client.Message, error] {
+	return func(yield func(client.Message, error) bool) {
+		for size := min(cmp.Or(q.Limit, maxHistoryPage), maxHistoryPage); q.After+1 < end; size = min(4*size, maxHistoryPage) {
+			q.Limit = int(min(uint64(size), end-1-q.After))
+			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+			page, gaps, err := r.HistoryPage(reqCtx, q)
+			cancel()
+			if err != nil {
+				yield(client.Message{}, err)
+				return
+			}
+			warnBefore := func(seq uint64) {
+				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
+					if g := gaps[0]; resumes || g.Reason == client.GapLost {
+						g.Last = min(g.Last, end-1)
+						warnGap(s.Console, g)
+					}
+				}
+			}
+			for _, m := range page {
+				warnBefore(min(m.Seq, end))
+				if m.Seq >= end || !yield(m, nil) {
+					return
+				}
+			}
+			if len(page) == 0 {
+				warnBefore(end)
+				return
+			}
+			last := page[len(page)-1].Seq
+			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
+				q.Topic = ""
+			}
+			q = client.MessageQuery{After: last, Topic: q.Topic}
+			resumes = true
+		}
+	}
+}
+
+// keyWarningPeriod is how long readers are warned after a member's key was replaced by somebody else.
+const keyWarningPeriod = 7 * 24 * time.Hour
+
+// warnKeyReplaced warns, once per member, if someone other than the member has recently replaced the member's key. Whoever
+// made the new key can read and write as that member.
+func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
+	g := member.KeyGiven
+	if g == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||
+		m.Now().Sub(g.At) > keyWarningPeriod || m.warned[member.SignPub] {
+		return
+	}
+	if m.warned == nil {
+		m.warned = map[bus.UserKey]bool{}
+	}
+	m.warned[member.SignPub] = true
+	if g.By == bus.InviteActor {
+		m.Infof("%s", RebuiltHostNotice(member))
+		return
+	}
+	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.RotatedByName(),
+		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
+}
+
+// RebuiltHostNotice describes a member whose handle a new key has reclaimed with a reusable invite.
+func RebuiltHostNotice(member bus.MemberInfo) string {
+	return fmt.Sprintf("%s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
+		term.FormatTime(&member.KeyGiven.At))
+}
+
+// printMessage prints one received message.
+func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
+	at := m.Time
+	if at.IsZero() {
+		at = s.Now().UTC()
+	}
+	if !s.JSON {
+		who := cmp.Or(sender.DisplayName(), m.Sender.NKey())
+		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&at), who, m.Topic)
+		if s.IsPretty() {
+			heading = Heading(at, m.Seq, who, m.Topic)
+		}
+		return s.PrintMessage(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
+	}
+	headers := []bus.MessageHeader{}
+	for name, values := range m.Header {
+		if bus.IsKeptHeader(name) && len(values) > 0 {
+			headers = append(headers, bus.MessageHeader{Name: name, Value: values[0]})
+		}
+	}
+	slices.SortFunc(headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
+	stored := bus.StoredMessage{
+		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
+		Data: append([]byte{}, m.Data...),
+	}
+	return s.PrintJSONLine(stored.ToReceived(m.Room, sender.Handle, sender.Hook, m.Next))
+}

@@ -1,0 +1,309 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+)
+
+// Exit codes of a worker's command that are handled differently from an ordinary failure.
+const (
+	exitShellError    = 2  // wrong syntax, or a missing script
+	exitBadJob        = 65 // EX_DATAERR of sysexits(3)
+	exitNotExecutable = 126
+	exitNotFound      = 127
+	exitTerminated    = 128 + int(syscall.SIGTERM)
+)
+
+const (
+	// maxRetryDelay limits the doubling of WorkerOptions.RetryDelay.
+	maxRetryDelay = 10 * time.Minute
+	// signalDelay is how long a worker waits for a SIGTERM of its own after its command has died of SIGTERM. systemd signals all
+	// processes of a service, in no fixed order.
+	signalDelay = time.Second
+	// unstartedDelay is the delay of a job that is handed back because no process can be started. It is longer than the worker's
+	// pending request for jobs, which would otherwise get the job again.
+	unstartedDelay = 5 * time.Second
+)
+
+// WorkerOptions configures a worker that runs a command for each job of a queue.
+type WorkerOptions struct {
+	Room        bus.RoomID
+	Queue       string
+	Concurrency int
+	RetryDelay  time.Duration // before the second delivery of a job that has failed; it doubles with each further one
+	Grace       time.Duration // for running commands, after the worker is told to stop
+	Command     *forward.Forwarder
+
+	MaxJobs    int  // end after this many deliveries; 0: no limit
+	UntilEmpty bool // end when the queue has no unfinished job
+	// ExitZero makes a stop by a signal no error, unless it has cut a job short or left a result unconfirmed.
+	ExitZero bool
+}
+
+// Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to finish; if
+// they do not, their jobs are handed back. A job in its last delivery cannot be handed back, so its command may run to its end.
+func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
+	var isUnclean atomic.Bool
+	err := s.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+			queue, err := r.Queue(ctx, o.Queue)
+			if err != nil {
+				return err
+			}
+			started = true
+			ctx, stop := context.WithCancelCause(ctx)
+			defer stop(nil)
+			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r), isUnclean: &isUnclean}
+			w.health = workerHealth{command: o.Command, now: s.Now}
+			return w.run(ctx)
+		})
+		return started, err
+	})
+	if isStopped := ctx.Err() != nil && errors.Is(err, context.Cause(ctx)); isStopped && o.ExitZero && !isUnclean.Load() {
+		return nil
+	}
+	return err
+}
+
+// worker holds the state of one call to Session.Work, which runs a command for each job in a queue.
+type worker struct {
+	*Session
+	WorkerOptions
+	queue   *client.Queue
+	stop    context.CancelCauseFunc
+	names   *syncMemberCache
+	health  workerHealth
+	running atomic.Int64 // jobs
+
+	isUnclean *atomic.Bool // the stop has cut a job short, or a result is unconfirmed
+}
+
+func (w *worker) run(ctx context.Context) error {
+	if err := w.checkCommandAtStart(ctx); err != nil {
+		return err
+	}
+	if w.IsStderrBrief() {
+		w.Infof("Working on queue %s of room %s. Ctrl-C stops.", w.Queue, w.Room)
+	}
+	go w.notePause(ctx) // in the background, so that a slow response does not delay the work
+	defer context.AfterFunc(ctx, func() {
+		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
+		if n := w.running.Load(); n > 0 && isSignal {
+			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running", w.Grace, n)
+		}
+	})()
+	err := w.queue.Consume(ctx, client.ConsumeOptions{
+		Concurrency: w.Concurrency, Grace: w.Grace, MaxJobs: w.MaxJobs, UntilEmpty: w.UntilEmpty,
+		Callbacks: &client.ConsumeCallbacks{CheckReady: w.health.checkReady, OnStall: w.reportStall, OnUnreported: w.warnUnreported},
+	}, func(job *client.Job) { w.handle(ctx, job) })
+	return cmp.Or(err, context.Cause(ctx))
+}
+
+func (w *worker) notePause(ctx context.Context) {
+	if info, err := w.queue.Info(ctx); err == nil && info.Paused {
+		w.Infof("The queue is paused. To go on: %s", bus.Command("unibusctl queue resume %s %s", w.Room, w.Queue))
+	}
+}
+
+// checkCommandAtStart warns of a command that cannot be run; it may be installed before the first job comes. But if the queue has
+// jobs that were delivered before, it returns an error that ends the worker at once. Otherwise a service manager that restarts the
+// worker would use up their deliveries.
+func (w *worker) checkCommandAtStart(ctx context.Context) error {
+	fault := w.health.diagnose(ctx)
+	if fault == nil {
+		return nil
+	}
+	if info, err := w.queue.Info(ctx); err != nil || info.InProgress+info.Returned > 0 {
+		return bus.E(bus.Invalid, "the command cannot be run: %w", fault)
+	}
+	w.Infof("WARNING: the first job will end this worker, unless this is corrected: %v", fault)
+	return nil
+}
+
+func (w *worker) reportStall(why error) {
+	if why == nil {
+		w.Infof("taking jobs again")
+		return
+	}
+	w.WarnAlways("%v; trying again", why)
+}
+
+func (w *worker) warnUnreported(job *client.Job, why error) {
+	w.isUnclean.Store(true)
+	w.Infof("WARNING: the result of job %d is not confirmed, so it may be delivered again: %v", job.Seq, why)
+}
+
+// hasLostAccess reports whether ctx has ended because the user was revoked or removed.
+func hasLostAccess(ctx context.Context) bool {
+	code := bus.CodeOf(context.Cause(ctx))
+	return code == bus.Unauthenticated || code == bus.Forbidden
+}
+
+// handle runs the command for one job, and reports the result. ctx ends when the worker is told to stop.
+func (w *worker) handle(ctx context.Context, job *client.Job) {
+	w.running.Add(1)
+	defer w.running.Add(-1)
+	jobCtx, cancel := context.WithCancel(job.Context())
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		if hasLostAccess(ctx) { // the job goes to another worker, whatever the grace period
+			time.AfterFunc(forward.DefaultGrace, cancel)
+		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
+			w.Infof("job %d is in its last delivery, and may finish beyond --grace: another signal would make it a dead letter", job.Seq)
+		}
+	})()
+
+	failure := w.runJob(ctx, jobCtx, job)
+	var err error
+	if failure == nil {
+		err = job.Ack(jobCtx)
+	} else {
+		if ctx.Err() != nil {
+			w.isUnclean.Store(true)
+		}
+		err = w.reportFailure(ctx, jobCtx, job, failure)
+	}
+	switch code := bus.CodeOf(err); {
+	case err == nil:
+	case code == bus.Conflict:
+		w.Infof("WARNING: %v", err)
+	case code != bus.Unavailable:
+		w.warnUnreported(job, err)
+	case jobCtx.Err() == nil: // otherwise Consume makes the first attempt
+		w.Infof("WARNING: the result of job %d is not confirmed yet, and is kept: %v", job.Seq, err)
+	}
+}
+
+// runJob runs the command. In a job's last delivery it repeats a run that may have failed through no fault of the job, which
+// would otherwise become a dead letter.
+func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
+	m := job.Message
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	sender := w.senderName(jobCtx, m.Sender, w.names.findName)
+	for {
+		wasStopping := ctx.Err() != nil
+		failure := w.Command.RunUntil(jobCtx, m, sender, text, w.environment(job)...)
+		w.health.record(job.Seq, failure)
+		code := exitCodeOf(failure)
+		if code == exitTerminated {
+			pause(ctx, signalDelay)
+		}
+		isUnstarted := errors.As(failure, new(*supervisor.StartError))
+		mayBeInterrupted := code > 0 && code != exitBadJob && ctx.Err() != nil
+		isOwnFailure := !isUnstarted && !mayBeInterrupted
+		if wasStopping || jobCtx.Err() != nil || isOwnFailure {
+			return failure
+		}
+		if isLast, _ := job.IsLastDelivery(jobCtx); !isLast {
+			return failure
+		}
+		w.Infof("WARNING: job %d is in its last delivery, so it runs again here: %v", job.Seq, failure)
+		if isUnstarted {
+			pause(ctx, unstartedDelay)
+		}
+	}
+}
+
+// environment returns the variables that only a job has. The UNIBUS_DEAD_ variables are set to empty unless the job is a dead
+// letter, so that the command never inherits them from the worker.
+func (w *worker) environment(job *client.Job) []string {
+	var dead nats.Header
+	if job.Sender == bus.SystemKey() && client.TopicMatches(bus.DeadLetterTopics("*"), job.Topic) {
+		dead = job.Header
+	}
+	return []string{
+		"UNIBUS_QUEUE=" + w.Queue,
+		"UNIBUS_DELIVERIES=" + strconv.Itoa(job.Deliveries),
+		"UNIBUS_DEAD_TOPIC=" + dead.Get(bus.DeadLetterTopicHeader),
+		"UNIBUS_DEAD_REASON=" + dead.Get(bus.DeadLetterReasonHeader),
+	}
+}
+
+func pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// exitCodeOf returns the code of a command that has ended by itself, as a shell shows it: 128 plus the number for a signal. It
+// returns 0 for nil, and -1 for a command that was stopped or has not started.
+func exitCodeOf(failure error) int {
+	exit := new(exec.ExitError)
+	switch {
+	case failure == nil:
+		return 0
+	case !errors.As(failure, &exit):
+		return -1
+	}
+	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+		const signalBase = 128 // as in a shell
+		return signalBase + int(status.Signal())
+	}
+	return exit.ExitCode()
+}
+
+// reportFailure hands a failed job back for a retry, or terminates it for good. The dead letter of a terminated job records only
+// the exit code, because the command's output may contain secrets.
+func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, failure error) error {
+	defer w.Command.PrintFailureOutput(fmt.Sprint("job ", job.Seq), failure)
+	code := exitCodeOf(failure)
+	reason := "the command did not finish"
+	if exit := new(exec.ExitError); errors.As(failure, &exit) {
+		reason = exit.String()
+	}
+	if code == exitNotFound || code == exitNotExecutable || code == exitShellError || errors.As(failure, new(*supervisor.StartError)) {
+		if fault := w.health.diagnose(jobCtx); fault != nil { // every job would fail, and the queue would end up as dead letters
+			w.stop(bus.E(bus.Invalid, "the command cannot be run: %w", fault))
+		}
+	}
+	isLast, err := job.IsLastDelivery(jobCtx)
+	switch {
+	case code == exitBadJob:
+	case isLast && err == nil: // if the limit is unknown, the servers enforce it
+		reason = fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries)
+	case ctx.Err() != nil && jobCtx.Err() != nil:
+		w.Infof("job %d is handed back", job.Seq)
+		return job.Nak(jobCtx)
+	case ctx.Err() != nil:
+		w.Infof("job %d is handed back: %v", job.Seq, failure)
+		return job.Nak(jobCtx)
+	case errors.As(failure, new(*supervisor.StartError)):
+		w.Infof("WARNING: job %d is handed back: %v", job.Seq, failure)
+		return job.NakWithDelay(jobCtx, unstartedDelay)
+	default:
+		delay := retryDelay(w.RetryDelay, job.Deliveries)
+		w.Infof("WARNING: job %d has failed in delivery %d: %v; again in %s", job.Seq, job.Deliveries, failure, delay)
+		return job.NakWithDelay(jobCtx, delay)
+	}
+	if err := job.Term(jobCtx, reason); err != nil {
+		w.Infof("WARNING: job %d has failed permanently: %v", job.Seq, failure)
+		return err
+	}
+	w.Infof("WARNING: job %d has failed permanently, and is a dead letter: %v", job.Seq, failure)
+	return nil
+}
+
+// retryDelay returns the time between a failed delivery and the next one.
+func retryDelay(first time.Duration, deliveries int) time.Duration {
+	const maxDoublings = 40 // enough to reach maxRetryDelay from any delay in use
+	delay := first
+	for range min(deliveries-1, maxDoublings) {
+		delay = max(first, min(2*delay, maxRetryDelay))
+	}
+	return delay
+}

@@ -1,0 +1,145 @@
+package pager
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+)
+
+// quotaPeriod is the time window over which Options.Quota limits the number of ntfy messages.
+const quotaPeriod = 24 * time.Hour
+
+// channels sends notifications through the pager's two delivery channels: ntfy and a shell command. It is safe for concurrent
+// use.
+type channels struct {
+	ntfy     *ntfy.Server       // nil: there is only the command
+	command  *forward.Forwarder // its Command may be empty
+	execFrom int
+	quota    int
+	now      func() time.Time
+	status   *status
+	// sender returns the room (as a message) and the user to pass to the shell command in its environment.
+	sender func() (client.Message, bus.Handle)
+
+	mu   sync.Mutex
+	sent []time.Time // when ntfy has accepted a message, within quotaPeriod
+}
+
+// route selects the channels for a notification: ntfy, the shell command, or both.
+type route struct{ ntfy, exec bool }
+
+func (r route) isEmpty() bool { return r == route{} }
+
+// delivery is one notification for one person.
+type delivery struct {
+	ntfy.Notification
+	via  route
+	open int // for UNIBUS_OPEN
+}
+
+// routeAt returns the delivery channels to use at the given escalation step.
+func (c *channels) routeAt(step int) route {
+	isCommandDue := c.ntfy == nil || step >= c.execFrom
+	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && isCommandDue}
+}
+
+// sendAll sends the notifications concurrently and returns, for each one, the channels that accepted it.
+func (c *channels) sendAll(ctx context.Context, all []delivery) []route {
+	accepted := make([]route, len(all))
+	ntfyErrs := make([]error, len(all))
+	execErrs := make([]error, len(all))
+	var running sync.WaitGroup
+	for i, d := range all {
+		run := func() {
+			execErrs[i] = c.runCommand(ctx, d)
+			accepted[i].exec = execErrs[i] == nil
+		}
+		if d.via.exec {
+			running.Go(run)
+		}
+		if !d.via.ntfy {
+			continue
+		}
+		running.Go(func() {
+			ntfyErrs[i] = c.ntfy.Notify(ctx, d.Notification)
+			accepted[i].ntfy = ntfyErrs[i] == nil
+			if accepted[i].ntfy {
+				c.count()
+			} else if d.Urgent && !d.via.exec && c.command.Command != "" { // a page takes any way that is left
+				run()
+			}
+		})
+	}
+	running.Wait()
+	if ctx.Err() != nil {
+		return accepted
+	}
+	if err := cmp.Or(ntfyErrs...); err != nil {
+		c.status.set(checkSending, fmt.Errorf("a notification was not sent: %w", err))
+	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.ntfy }) {
+		c.status.set(checkSending, nil)
+	}
+	if err := cmp.Or(execErrs...); err != nil {
+		c.status.set(checkCommand, fmt.Errorf("the command has failed: %w", err))
+		c.command.PrintFailureOutput("command", err)
+	} else if slices.ContainsFunc(accepted, func(r route) bool { return r.exec }) {
+		c.status.set(checkCommand, nil)
+	}
+	return accepted
+}
+
+func (c *channels) runCommand(ctx context.Context, d delivery) error {
+	m, handle := c.sender()
+	m.Topic = "alert"
+	m.Data = []byte(d.Text)
+	return c.command.RunOnce(ctx, m, string(handle),
+		"UNIBUS_TO="+string(d.To), "UNIBUS_OPEN="+strconv.Itoa(d.open), "UNIBUS_RINGS="+strconv.FormatBool(d.Urgent))
+}
+
+// deleteAll deletes superseded notifications from users' phones. It ignores errors, because a failure only leaves an extra
+// notification on a phone.
+func (c *channels) deleteAll(ctx context.Context, ids map[bus.Handle]string) {
+	var running sync.WaitGroup
+	for user, id := range ids {
+		running.Go(func() {
+			if c.ntfy.Delete(ctx, user, id) == nil {
+				c.count()
+			}
+		})
+	}
+	running.Wait()
+}
+
+func (c *channels) count() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.quota > 0 {
+		c.sent = append(c.sent, c.now())
+	}
+}
+
+// hasUsed reports whether the ntfy messages sent in the last day have reached the given fraction of the daily quota.
+func (c *channels) hasUsed(share float64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for start := c.now().Add(-quotaPeriod); len(c.sent) > 0 && c.sent[0].Before(start); {
+		c.sent = c.sent[1:]
+	}
+	return c.quota > 0 && float64(len(c.sent)) >= share*float64(c.quota)
+}
+
+// newNotificationID returns an ID that no earlier notification of this kind has.
+func newNotificationID(room bus.RoomID, kind string, now time.Time) string {
+	return notificationPrefix(room, kind) + strconv.FormatInt(now.UnixMicro(), 36)
+}
+
+func notificationPrefix(room bus.RoomID, kind string) string { return string(room) + "_" + kind + "_" }

@@ -1,0 +1,153 @@
+// Package pager pages people for the alerts of a room, until one of them acknowledges. When in doubt it rings, and
+// when it cannot ring it says so by another way: in its status, on the phones, and by no longer pinging a monitor.
+//
+// Several processes can run with one identity. All of them watch the cluster and listen for buttons (monitor.go,
+// outage.go, buttons.go). The one that holds the lease reads the room (worker.go), and sends what is due
+// (scheduler.go, updates.go). It remembers what each phone shows (lane.go), and records each page for the others
+// (records.go). Who is paged (roster.go), when (escalation.go) and with which text (notification.go) is decided by
+// pure functions.
+package pager
+
+import (
+	"context"
+	"net/url"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// requestTimeout limits API requests. It is short, so that pages are barely delayed when the cluster has no quorum.
+const requestTimeout = 3 * time.Second
+
+// maxQueuedNotes limits the notes that wait for the worker. Further ones are logged, but not published.
+const maxQueuedNotes = 100
+
+// Options configures a pager. At least one delivery channel must be set: Ntfy or Forwarder.Command.
+type Options struct {
+	messaging.ForwarderOptions
+	First       []bus.RoomID    // rooms whose members are the first escalation steps
+	Wait        time.Duration   // time between escalation steps
+	MinSeverity alerts.Severity // less severe alerts arrive silently, and do not escalate
+	Ntfy        *ntfy.Server    // may be nil
+	ExecFrom    int             // the first step at which the command runs beside ntfy
+	Quota       int             // messages that ntfy accepts in a day; 0: no limit
+	Ping        *url.URL        // requested every minute while the pager works; may be nil
+	MemoryFile  string          // keeps the members and the confirmed phones across restarts; empty: nothing does
+}
+
+// pager is the state of one call of Run.
+type pager struct {
+	*term.Console
+	opts     Options
+	api      *client.Client
+	channels *channels
+	status   *status
+
+	clockOffset atomic.Int64 // the cluster's time minus the local time
+	isConnected atomic.Bool  // to a NATS server
+	hasWorked   atomic.Bool  // this process has held the lease
+	hasListened atomic.Bool  // ntfy has accepted a subscription to the buttons
+	hasChecked  atomic.Bool  // the login to ntfy has been checked
+
+	pressed          chan struct{} // presses has grown
+	listenersChanged chan struct{} // the people who can be paged have changed
+	notes            chan string   // for the active worker to publish
+
+	probedRosterAt time.Time // only watchCluster uses it
+
+	mu          sync.Mutex
+	memory      memory
+	refreshedAt time.Time // when the request for memory.Roster began
+	presses     []press
+
+	reviewMu           sync.Mutex // before mu
+	printed            []string   // the escalation steps as last printed
+	printedUnconfirmed []bus.Handle
+	listeners          []bus.Handle
+
+	saveMu    sync.Mutex // before mu
+	saved     []byte
+	hasWarned bool // that the memory cannot be saved
+}
+
+// Run runs the pager. It pages people while this process is the active worker, and stands by otherwise. It returns when ctx is
+// done, or when the pager loses its access, in which case it first notifies the people on call.
+func Run(ctx context.Context, session *messaging.Session, o Options) error {
+	p := newPager(session.Console, session.API, o)
+	p.load()
+	watched := *session
+	watched.Dial = func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error) {
+		conn, err := session.Dial(ctx, func(cfg *client.DialConfig) {
+			configure(cfg)
+			onStatus := cfg.OnStatus
+			cfg.OnStatus = func(s client.Status) {
+				p.isConnected.Store(s == client.Connected)
+				onStatus(s)
+			}
+		})
+		p.isConnected.Store(err == nil)
+		return conn, err
+	}
+
+	watchCtx, stop := context.WithCancel(ctx)
+	var watchers sync.WaitGroup
+	watchers.Go(func() { p.watchCluster(watchCtx) })
+	if o.Ntfy != nil {
+		watchers.Go(func() { p.listenForButtons(watchCtx) })
+		watchers.Go(func() { p.watchLogin(watchCtx) })
+	}
+	if o.Ping != nil {
+		watchers.Go(func() { p.pingMonitor(watchCtx) })
+	}
+	err := watched.WithLease(ctx, o.ForwarderOptions, p.work)
+	stop()
+	watchers.Wait()
+	if ctx.Err() == nil && err != nil {
+		p.sendLastNotice(ctx, err)
+	}
+	return err
+}
+
+func newPager(c *term.Console, api *client.Client, o Options) *pager {
+	p := &pager{
+		Console: c, opts: o, api: api, status: &status{Console: c}, memory: newMemory(),
+		pressed: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, maxQueuedNotes),
+	}
+	p.channels = &channels{
+		ntfy: o.Ntfy, command: o.Forwarder, execFrom: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,
+		sender: func() (client.Message, bus.Handle) {
+			members := p.cachedRoster()
+			self, _ := members.member(members.Pager)
+			return client.Message{Room: o.Room, Sender: members.Pager}, self.Handle
+		},
+	}
+	return p
+}
+
+// now returns the time of the cluster, even if the local clock is wrong.
+func (p *pager) now() time.Time { return p.Now().Round(0).Add(time.Duration(p.clockOffset.Load())) }
+
+// sleep waits, and returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// signal does a non-blocking send on c, which must have a buffer of one.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

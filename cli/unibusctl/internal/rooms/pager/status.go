@@ -1,0 +1,112 @@
+package pager
+
+import (
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// check identifies one of the pager's health checks, all of which must pass for its status to be "works". The constants are
+// ordered by decreasing severity.
+type check int
+
+const (
+	checkCluster check = iota
+	checkRoom
+	checkSubscription
+	checkLogin
+	checkSending
+	checkButtons
+	checkCommand
+	checkAcknowledging
+	checkRecipients
+	checkCount
+)
+
+// status tracks the results of the pager's health checks. It logs changes and reports them to the cluster, through the pager's
+// lease record. It is safe for concurrent use.
+type status struct {
+	*term.Console
+
+	mu       sync.Mutex
+	problems [checkCount]error
+	loggedAt [checkCount]time.Time
+	report   func(error) // nil while this process stands by
+}
+
+// set records the result of a check.
+func (s *status) set(c check, problem error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	was := s.problems[c]
+	s.problems[c] = problem
+	switch {
+	case problem == nil && was != nil:
+		s.Infof("solved: %v", was)
+	case problem != nil && s.isWorthLogging(c, was, problem):
+		s.loggedAt[c] = time.Now()
+		s.WarnAlways("%v", problem)
+	}
+	if s.report != nil {
+		s.report(s.join())
+	}
+}
+
+// isWorthLogging reports whether problem differs enough from the previous problem, was, to be logged. The text of a network
+// error can differ at each attempt, so a change is logged once a minute at most. A change in the recipients is always logged,
+// because only people cause it. The caller must hold mu.
+func (s *status) isWorthLogging(c check, was, problem error) bool {
+	if was == nil {
+		return true
+	}
+	if was.Error() == problem.Error() {
+		return false
+	}
+	return c == checkRecipients || time.Since(s.loggedAt[c]) > time.Minute
+}
+
+func (s *status) get(c check) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.problems[c]
+}
+
+// setActive marks this process as the active pager, and calls report with its current problems, now and after every change. A
+// nil report marks it as a standby.
+func (s *status) setActive(report func(error)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.report = report
+	if report != nil {
+		report(s.join())
+	}
+}
+
+func (s *status) isActive() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.report != nil
+}
+
+// isWorking reports whether this process is the active worker, and has no problem.
+func (s *status) isWorking() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.report != nil && s.join() == nil
+}
+
+func (s *status) join() error {
+	var texts []string
+	for _, problem := range s.problems {
+		if problem != nil {
+			texts = append(texts, problem.Error())
+		}
+	}
+	if texts == nil {
+		return nil
+	}
+	return errors.New(strings.Join(texts, "; "))
+}

@@ -1,0 +1,291 @@
+package pager
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+)
+
+const (
+	// catchUpTimeout is how long a worker waits without receiving a message before it assumes that it has read the room's
+	// backlog.
+	catchUpTimeout = 3 * time.Second
+	// ackTimeout limits the publishing of an acknowledgement.
+	ackTimeout = 5 * time.Second
+	// requestsInterval is how often a worker polls for access requests.
+	requestsInterval = 3 * time.Second
+	// lookupInterval is the shortest time between two lookups of one unknown sender.
+	lookupInterval = 5 * time.Second
+	// queueLength is how many messages, and how many deletions, may wait while a page is being sent.
+	queueLength = 4096
+)
+
+// worker feeds the scheduler with the room's messages and publishes on its behalf, while this process is the active pager.
+// Only the goroutine that calls run uses it.
+type worker struct {
+	*pager
+	room      *client.Room
+	scheduler *scheduler
+
+	ownersByRoom      map[bus.RoomID][]bus.Handle // as last known
+	lookedUpAt        map[bus.UserKey]time.Time
+	publishedRequests map[string]bool // topics of the request messages that are published already
+	handledPresses    map[press]bool
+	retryPressesAt    time.Time // zero: no press waits
+}
+
+// work reads the alert room from the cursor (next, at) and pages for its alerts until ctx is done.
+func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at time.Time) error {
+	p.clockOffset.Store(int64(p.opts.Forwarder.Lease.ServerTime().Sub(p.Now().Round(0))))
+	if _, err := p.refresh(ctx); err != nil { // without the members, acknowledgements would be ignored
+		return err
+	}
+	if room.IsState() { // only a warning: refusing would silence a pager that partly works there
+		p.WarnAlways("room %s is a state room, where a later message replaces an alert or its acknowledgement: use a durable room", room.ID())
+	}
+	w := &worker{
+		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
+		publishedRequests: map[string]bool{}, handledPresses: map[press]bool{},
+	}
+	w.scheduler = newScheduler(p.Console, p.opts, p.api.Key(), w, p.channels)
+	for _, c := range []check{checkSubscription, checkAcknowledging} {
+		p.status.set(c, nil)
+	}
+	p.status.setActive(p.opts.Forwarder.Lease.SetStalled)
+	defer p.status.setActive(nil)
+	p.hasWorked.Store(true)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return w.run(ctx, next, at)
+}
+
+func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
+	end, _, err := w.room.Cursor(ctx, client.FromNow())
+	if err != nil {
+		return err
+	}
+	incoming := make(chan client.Message, queueLength)
+	deletions := make(chan uint64, queueLength)
+	requests := make(chan []bus.AccessRequestInfo)
+	sub, err := w.room.Subscribe(ctx, client.SubscribeOptions{
+		From: client.FromCursor(next, at), OnStall: func(why error) { w.status.set(checkSubscription, why) },
+		OnGap: func(g client.Gap) { w.WarnAlways("%v", g.Err()) },
+		OnHidden: func(seq uint64) {
+			select {
+			case deletions <- seq:
+			default: // dropDeleted finds it before the next repeat
+			}
+		},
+	}, func(m client.Message) {
+		select {
+		case incoming <- m:
+		case <-ctx.Done():
+		}
+	})
+	if err != nil {
+		return err
+	}
+	defer sub.Unsubscribe()
+	go w.pollRequests(ctx, requests)
+
+	// A worker catches up before it acts: a later message may acknowledge, or announce a request already.
+	for next < end {
+		select {
+		case m := <-incoming:
+			next, at = w.apply(ctx, m)
+		case <-time.After(catchUpTimeout): // the last messages may be deleted, or not meant for subscribers
+			end = 0
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for wait := time.Duration(0); ; {
+		select {
+		case m := <-incoming:
+			next, at = w.apply(ctx, m)
+		case seq := <-deletions:
+			w.scheduler.remove(seq)
+		case all := <-requests:
+			w.publishRequests(ctx, all)
+		case <-w.pressed:
+			w.retryPressesAt = time.Time{}
+		case text := <-w.notes:
+			w.publishAsync(ctx, client.OutgoingMessage{Topic: noteTopic, Data: []byte(text)})
+		case <-time.After(wait):
+		case <-ctx.Done():
+		}
+		for range len(incoming) { // not until it is empty, which a flood would prevent
+			next, at = w.apply(ctx, <-incoming)
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		w.handlePresses(ctx)
+		wait = w.scheduler.run(ctx)
+		if !w.retryPressesAt.IsZero() {
+			wait = min(wait, time.Until(w.retryPressesAt))
+		}
+		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
+		if len(w.scheduler.open) > 0 || arePhonesCurrent { // otherwise keep the cursor, so that a standby replays what the phones do not show yet
+			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
+		}
+	}
+}
+
+// apply passes a message to the scheduler, and returns the cursor after it.
+func (w *worker) apply(ctx context.Context, m client.Message) (next uint64, at time.Time) {
+	from, isKnown := w.cachedRoster().member(m.Sender)
+	if !isKnown && time.Since(w.lookedUpAt[m.Sender]) >= lookupInterval {
+		w.lookedUpAt[m.Sender] = time.Now()
+		from, _ = w.currentRoster(ctx).member(m.Sender)
+	}
+	w.scheduler.apply(m, from)
+	return m.Next, m.Time
+}
+
+// handlePresses publishes the acknowledgements for new button presses. Those that fail are tried again later.
+func (w *worker) handlePresses(ctx context.Context) {
+	if time.Now().Before(w.retryPressesAt) {
+		return
+	}
+	w.mu.Lock()
+	all := slices.Clone(w.presses)
+	w.mu.Unlock()
+	maps.DeleteFunc(w.handledPresses, func(p press, _ bool) bool { return w.now().Sub(p.sentAt()) > 2*buttonLifetime })
+	for _, p := range all {
+		if w.handledPresses[p] {
+			continue
+		}
+		if err := w.acknowledge(ctx, p); err != nil {
+			w.retryPressesAt = time.Now().Add(minRetryInterval)
+			if ctx.Err() == nil {
+				w.status.set(checkAcknowledging, fmt.Errorf("the acknowledgement of %s is not stored yet: %w", p.By, err))
+			}
+			return
+		}
+		w.handledPresses[p] = true
+	}
+	w.retryPressesAt = time.Time{}
+	w.status.set(checkAcknowledging, nil)
+}
+
+// acknowledge publishes the acknowledgement for a button press, provided that the user who pressed it may still write in the
+// room.
+func (w *worker) acknowledge(ctx context.Context, p press) error {
+	pressed := w.scheduler.selectPressed(p, w.now())
+	if len(pressed) == 0 {
+		return nil
+	}
+	members, err := w.refresh(ctx)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(members.pageable(w.now()), p.By) {
+		w.WarnAlways("%s has pressed a button, but may not write in room %s now", p.By, w.opts.Room)
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
+	defer cancel()
+	state := &w.scheduler.state
+	action := alerts.Action{Verb: alerts.Ack, By: string(p.By)}
+	for _, m := range state.Messages(action, pressed) {
+		if _, err := w.room.PublishAsync(ctx, m).Wait(ctx); err != nil {
+			return err
+		}
+	}
+	w.scheduler.noteEvents(state.Do(action, pressed, w.now())) // a step may be due before the messages come back
+	return nil
+}
+
+// pollRequests sends the access requests for the pager's rooms to out, until ctx ends.
+func (p *pager) pollRequests(ctx context.Context, out chan<- []bus.AccessRequestInfo) {
+	for {
+		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		all, err := p.api.AccessRequests(reqCtx, "")
+		cancel()
+		if err == nil {
+			select {
+			case out <- all:
+			case <-ctx.Done():
+			}
+		}
+		if !sleep(ctx, requestsInterval) {
+			return
+		}
+	}
+}
+
+// publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
+// repeat a message that is still in flight.
+func (w *worker) publishRequests(ctx context.Context, all []bus.AccessRequestInfo) {
+	owners := func(id bus.RoomID) string {
+		return joinHandles(w.scheduler.pageableOwners(ctx, id, w.cachedRoster()), ",")
+	}
+	for _, m := range w.scheduler.state.RequestMessages(all, owners) {
+		if !w.publishedRequests[m.Topic] {
+			w.publishedRequests[m.Topic] = true
+			w.publishAsync(ctx, m)
+		}
+	}
+}
+
+func (w *worker) currentRoster(ctx context.Context) roster {
+	members, err := w.refresh(ctx)
+	if err != nil && ctx.Err() == nil {
+		w.Infof("WARNING: using the last known members: %v", err)
+	}
+	return members
+}
+
+func (w *worker) owners(ctx context.Context, id bus.RoomID) []bus.Handle {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if all, err := w.api.Members(ctx, id, false); err == nil {
+		w.ownersByRoom[id] = nil
+		for _, m := range all {
+			if m.Role == bus.Owner && m.UserStatus != bus.Revoked {
+				w.ownersByRoom[id] = append(w.ownersByRoom[id], m.Handle)
+			}
+		}
+	}
+	return w.ownersByRoom[id]
+}
+
+func (w *worker) deleted(ctx context.Context, seqs []uint64) []uint64 {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	found := make([]uint64, len(seqs))
+	var running sync.WaitGroup
+	for i, seq := range seqs {
+		running.Go(func() {
+			if is, err := w.room.IsDeleted(ctx, seq); err == nil && is {
+				found[i] = seq
+			}
+		})
+	}
+	running.Wait()
+	return filter(found, func(seq uint64) bool { return seq > 0 })
+}
+
+func (w *worker) isStillActive(ctx context.Context) bool {
+	w.opts.Forwarder.Lease.RenewIfStale(ctx)
+	return ctx.Err() == nil
+}
+
+// publishAsync publishes m without waiting for the result. The attempt outlives ctx but ends after an hour. Otherwise a long
+// outage would fill the room's queue of in-flight messages and block paging.
+func (w *worker) publishAsync(ctx context.Context, m client.OutgoingMessage) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
+	sending := w.room.PublishAsync(ctx, m)
+	go func() {
+		defer cancel()
+		<-sending.Done()
+	}()
+}

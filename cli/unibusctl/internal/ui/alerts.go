@@ -1,0 +1,348 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	maxGroupAlerts      = 100 // alerts of a group that the page lists
+	maxGroupLinks       = 4
+	maxGroupHosts       = 2 // hosts or pods that the row of a group names
+	replayRetryInterval = 10 * time.Second
+)
+
+// firingAlerts lists the firing alerts, most severe first.
+type firingAlerts struct {
+	Groups   []alertGroup `json:"groups"`
+	Complete bool         `json:"known"` // the history of every room has been read
+}
+
+// alertGroup is the web UI's view of a room's alerts that share a name and severity.
+type alertGroup struct {
+	ID           string      `json:"id"`
+	Room         bus.RoomID  `json:"room,omitempty"`
+	Name         string      `json:"name"`
+	Text         string      `json:"says"` // text of the first alert
+	Rank         int         `json:"rank"` // 0: critical or unknown; 1: warning; 2: info
+	Count        int         `json:"n"`
+	Resolved     bool        `json:"over,omitempty"`
+	Since        *time.Time  `json:"since,omitempty"`
+	Until        *time.Time  `json:"until,omitempty"`
+	LastSeen     *time.Time  `json:"heard,omitempty"`       // time of the latest report
+	Seq          uint64      `json:"seq,omitempty"`         // sequence number of the first message
+	Where        string      `json:"where,omitempty"`       // the hosts or pods
+	Description  string      `json:"description,omitempty"` // description of the first alert
+	Unacked      int         `json:"waiting"`               // number of alerts that need a response
+	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged others
+	SnoozedBy    []string    `json:"snoozed,omitempty"`
+	QuietUntil   *time.Time  `json:"quiet,omitempty"` // the earliest end of an acknowledgement or snooze
+	Selection    string      `json:"which,omitempty"` // names the alerts of the group in an action; empty: not permitted
+	Links        []string    `json:"links,omitempty"`
+	CommonLabels string      `json:"shared,omitempty"` // labels common to all alerts
+	Alerts       []alertItem `json:"alarms"`
+}
+
+// alertItem is one alert of a group.
+type alertItem struct {
+	ID        string `json:"id"` // stable across all messages about the alert
+	Text      string `json:"says"`
+	Labels    string `json:"own"` // labels that are not common to the group
+	AckedBy   string `json:"by,omitempty"`
+	SnoozedBy string `json:"snoozed,omitempty"`
+	Selection string `json:"which"` // names this alert in an action
+}
+
+// loadFiringAlerts returns the firing alerts in all of the user's rooms.
+func (s *server) loadFiringAlerts(context.Context) (any, error) {
+	manager := s.manager
+	manager.mu.Lock()
+	defer manager.mu.Unlock()
+	out := firingAlerts{Groups: []alertGroup{}}
+	if manager.me == nil {
+		return out, nil
+	}
+	out.Complete = true
+	for _, grant := range manager.me.Rooms {
+		r := manager.rooms[grant.Room]
+		if r == nil {
+			out.Complete = false
+			continue
+		}
+		out.Complete = out.Complete && r.replay == nil
+		r.alertState.Expire(s.now())
+		for _, group := range groupByName(r.alertState.Open()) {
+			group.Room = grant.Room
+			if !grant.Role.MayPublish() {
+				group.Selection = ""
+			}
+			out.Groups = append(out.Groups, group)
+		}
+	}
+	slices.SortStableFunc(out.Groups, func(a, b alertGroup) int {
+		return cmp.Or(cmp.Compare(a.Rank, b.Rank), cmp.Compare(min(b.Unacked, 1), min(a.Unacked, 1)),
+			a.Since.Compare(*b.Since), cmp.Compare(a.Room, b.Room))
+	})
+	return out, nil
+}
+
+// groupByName groups the alerts of one room by name and severity.
+func groupByName(all []alerts.Alert) (out []alertGroup) {
+	byName := map[string][]alerts.Alert{}
+	var names []string
+	for _, a := range all {
+		name := a.Level().String() + " " + a.Name
+		if byName[name] == nil {
+			names = append(names, name)
+		}
+		byName[name] = append(byName[name], a)
+	}
+	for _, name := range names {
+		out = append(out, newAlertGroup(byName[name]))
+	}
+	return out
+}
+
+func newAlertGroup(all []alerts.Alert) alertGroup {
+	first := all[0]
+	g := alertGroup{
+		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
+		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(all)),
+		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(all), Seq: first.Seq,
+		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: all[len(all)-1].Seq}.String(),
+	}
+	if first.Summary == "" && g.Where != "" { // the text would repeat the labels
+		g.Text = g.Name
+	}
+	shared := maps.Clone(first.Labels)
+	for _, a := range all {
+		maps.DeleteFunc(shared, func(k, v string) bool { return a.Labels[k] != v })
+		since := a.At
+		if !a.Since.IsZero() {
+			since = a.Since
+		}
+		g.Since = earliest(g.Since, since)
+		g.LastSeen = latest(g.LastSeen, a.LastSeen)
+		g.Until = latest(g.Until, a.Until)
+		g.QuietUntil = earliest(g.QuietUntil, cmp.Or(a.AckedUntil, a.SnoozedUntil))
+		switch by := term.Printable(cmp.Or(a.AckedBy, a.SnoozedBy)); {
+		case by == "":
+			g.Unacked++
+		case a.AckedBy != "" && !slices.Contains(g.AckedBy, by):
+			g.AckedBy = append(g.AckedBy, by)
+		case a.SnoozedBy != "" && !slices.Contains(g.SnoozedBy, by):
+			g.SnoozedBy = append(g.SnoozedBy, by)
+		}
+		for _, link := range a.Links {
+			link = term.Printable(link)
+			if alerts.IsWebLink(link) && !slices.Contains(g.Links, link) && len(g.Links) < maxGroupLinks {
+				g.Links = append(g.Links, link)
+			}
+		}
+	}
+	g.CommonLabels = formatLabels(shared, nil)
+	for _, a := range all[:min(len(all), maxGroupAlerts)] {
+		g.Alerts = append(g.Alerts, alertItem{
+			ID: a.ID(), Text: term.Printable(cmp.Or(a.Summary, a.Text)),
+			Labels: formatLabels(a.Labels, shared), AckedBy: term.Printable(a.AckedBy), SnoozedBy: a.SnoozedBy,
+			Selection: alerts.Selection{IDs: []string{a.ID()}, AsOf: a.Seq}.String(),
+		})
+	}
+	return g
+}
+
+// describeHosts lists the hosts or pods that the alerts are about. If there are many, it names the first and counts the rest.
+func describeHosts(all []alerts.Alert) string {
+	var places []string
+	seen := map[string]bool{"": true}
+	for _, a := range all {
+		if where := a.Where(); !seen[where] {
+			seen[where] = true
+			places = append(places, where)
+		}
+	}
+	if len(places) > maxGroupHosts {
+		return fmt.Sprintf("%s and %d more", places[0], len(places)-1)
+	}
+	return strings.Join(places, ", ")
+}
+
+// earliest returns the earlier of two times, which are unknown if they are nil or zero.
+func earliest(a *time.Time, b time.Time) *time.Time {
+	isEarlier := a == nil || b.Before(*a)
+	if isEarlier && !b.IsZero() {
+		return &b
+	}
+	return a
+}
+
+// latest is like earliest, for the later time.
+func latest(a *time.Time, b time.Time) *time.Time {
+	isLater := a == nil || b.After(*a)
+	if isLater && !b.IsZero() {
+		return &b
+	}
+	return a
+}
+
+// formatLabels formats labels as sorted key=value pairs, omitting the keys in without.
+func formatLabels(all, without map[string]string) string {
+	var out []string
+	for _, k := range slices.Sorted(maps.Keys(all)) {
+		if _, there := without[k]; !there {
+			out = append(out, k+"="+all[k])
+		}
+	}
+	return term.Printable(strings.Join(out, " "))
+}
+
+// alertsInMessage returns the alerts that m reports, grouped by name and severity. The web UI shows them only if m is from a
+// webhook.
+func alertsInMessage(m client.Message) (out []alertGroup) {
+	report := alerts.ReadReport(m, true)
+	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) { // its own text says more than a box
+		return nil
+	}
+	firing, resolved := alerts.Reported(m, report)
+	out = groupByName(firing)
+	for _, g := range groupByName(resolved) {
+		g.Resolved = true
+		out = append(out, g)
+	}
+	return out
+}
+
+// processPending resolves the senders of queued messages, and applies the messages to their room's alert state,
+// until ctx ends.
+func (rm *roomManager) processPending(ctx context.Context) {
+	for {
+		wake := rm.pendingAdded.changed()
+		rm.mu.Lock()
+		rooms := slices.Collect(maps.Values(rm.rooms))
+		rm.mu.Unlock()
+		for _, r := range rooms {
+			rm.mu.Lock()
+			pending := r.pending
+			r.pending = nil
+			rm.mu.Unlock()
+			if len(pending) == 0 {
+				continue
+			}
+			for _, m := range pending {
+				rm.resolveSender(ctx, r, m.Sender)
+			}
+			rm.mu.Lock()
+			for _, m := range pending {
+				r.applyPending(m)
+			}
+			rm.mu.Unlock()
+			rm.server.dataChanged.notify()
+		}
+		select {
+		case <-wake:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// alertReplay marks a room whose older history must still be replayed, because its alert state covers only the recent messages
+// read at startup.
+type alertReplay struct {
+	isLikely bool             // the room may have alerts even if it has no hook
+	applied  []client.Message // messages after room.appliedSeq, which the new state needs too
+}
+
+// replayOlderAlerts replays each room's older history, one room at a time, to find open alerts that predate its recent
+// messages. It runs until ctx is done.
+func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
+	for {
+		wake := rm.roomAdded.changed()
+		rm.mu.Lock()
+		rooms := slices.DeleteFunc(slices.Collect(maps.Values(rm.rooms)), func(r *room) bool { return r.replay == nil })
+		rm.mu.Unlock()
+		var retry <-chan time.Time
+		for _, r := range rooms {
+			if rm.replayRoom(ctx, r) != nil {
+				retry = time.After(replayRetryInterval)
+			}
+		}
+		select {
+		case <-wake:
+		case <-retry:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
+	isLikely := r.replay.isLikely // only this goroutine changes r.replay
+	if !isLikely {
+		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		detail, err := rm.server.API.Room(reqCtx, r.ID())
+		if err != nil {
+			return err
+		}
+		// Only a room that is both large and without any sign of alerts is left unread.
+		isLikely = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
+			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
+	}
+	var state *alerts.State
+	if isLikely {
+		if state, _, err = messaging.ReplayAlerts(ctx, rm.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
+			return err
+		}
+	}
+	defer rm.server.dataChanged.notify()
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if state != nil {
+		for _, m := range r.replay.applied {
+			state.Apply(m, r.members[m.Sender])
+		}
+		for _, seq := range r.deleted {
+			state.Remove(seq)
+		}
+		r.alertState = *state
+	}
+	r.replay = nil
+	return nil
+}
+
+// respond publishes an action, such as an acknowledgement, on alerts in room id. which is an encoded alerts.Selection.
+// Selected alerts to which verb does not apply are skipped.
+func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, which string) error {
+	selection, ok := alerts.ParseSelection(which)
+	if !ok || verb.Past() == "" {
+		return bus.E(bus.Invalid, "invalid alert action or selection")
+	}
+	r, err := s.manager.findRoom(id)
+	if err != nil {
+		return err
+	}
+	s.manager.mu.Lock()
+	r.alertState.Expire(s.now())
+	chosen := slices.DeleteFunc(r.alertState.Select(selection), func(a alerts.Alert) bool { return !verb.AppliesTo(a) })
+	messages := r.alertState.Messages(alerts.Action{Verb: verb}, chosen)
+	s.manager.mu.Unlock()
+	if len(chosen) == 0 {
+		return bus.E(bus.Conflict, "these alerts have changed meanwhile, so nothing was %s", verb.Past())
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	_, err = messaging.PublishAll(ctx, r.Room, messages)
+	return err
+}

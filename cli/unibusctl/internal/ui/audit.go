@@ -1,0 +1,471 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	maxAuditEvents = 400 // events on one page
+	maxAuditPages  = 20  // pages of the audit log that one request reads
+	auditPageSize  = 500 // records
+	maxAuditHours  = 365 * 24
+	firstAuditSpan = 15 * time.Minute // see readNewestAudit
+	auditKeyLength = 12               // characters of an nkey that stand for an unknown handle
+	mergeWindow    = time.Hour        // equal events with less time between them are merged
+)
+
+// auditEvent is one entry on the web UI's audit log page. Words holds the parts of the sentence that describes it, alternating
+// between plain text and names.
+type auditEvent struct {
+	At     time.Time `json:"at"`    // time of the newest repetition
+	First  time.Time `json:"first"` // time of the oldest repetition
+	Count  int       `json:"times"`
+	Kind   string    `json:"is"` // change, connect, no (a refusal), typo, down (a node failed) or node (it is back)
+	Words  []string  `json:"words"`
+	Detail string    `json:"why"`
+	From   []string  `json:"from"` // addresses
+	Hint   string    `json:"next"` // the command that helps
+
+	mergeKey    string     // equal for events that can be merged; empty: never merge
+	user        string     // who was denied; empty for an unknown key
+	unfoundRoom bus.RoomID // the room for which the API has answered "not found"
+}
+
+// auditPhrases has two phrases for each change in the audit log: one for a change that was
+// made, and one for a change that was refused or failed. In them, %a is the actor, %u
+// the user who was changed, and %r the room.
+var auditPhrases = map[string][2]string{
+	admin.UserBootstrap:  {"%u is the first admin", "make %u the first admin"},
+	admin.UserAdd:        {"%a registered %u", "register %u"},
+	admin.UserSet:        {"%a changed %u", "change %u"},
+	admin.UserRevoke:     {"%a revoked %u", "revoke %u"},
+	admin.UserSuspend:    {"%a suspended %u", "suspend %u"},
+	admin.UserResume:     {"%a resumed %u", "resume %u"},
+	admin.UserRotate:     {"%a rotated the key of %u", "rotate the key of %u"},
+	admin.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
+	admin.InviteCreate:   {"%a created an invite", "create an invite"},
+	admin.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
+	admin.InviteRenew:    {"%a gave an invite a new token", "renew an invite"},
+	admin.InviteTakeOver: {"%a took over an invite", "take over an invite"},
+	admin.InviteReclaim:  {"A rebuilt host has reclaimed the handle of %u", "reclaim the handle of %u"},
+	admin.UserExpire:     {"%u expired after a long absence", "expire %u"},
+	admin.RoomCreate:     {"%a created the room %r", "create the room %r"},
+	admin.RoomSet:        {"%a changed the room %r", "change the room %r"},
+	admin.RoomArchive:    {"%a archived the room %r", "archive the room %r"},
+	admin.RoomPurge: {
+		"The archived room %r was purged, as its owners configured",
+		"purge the archived room %r",
+	},
+	admin.RoomHide:       {"%a deleted a message in %r", "delete a message in %r"},
+	admin.MemberSet:      {"%a added %u to %r", "add %u to %r"},
+	admin.MemberRemove:   {"%a removed %u from %r", "remove %u from %r"},
+	admin.MemberAccept:   {"%u has joined %r", "join %r"},
+	admin.MemberExpire:   {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
+	admin.HookCreate:     {"%a created %u", "create a hook in %r"},
+	admin.HookRenew:      {"%a renewed the secret of %u", "renew a hook of %r"},
+	admin.HookRevoke:     {"%a revoked %u", "revoke a hook of %r"},
+	admin.AccountGrant:   {"%a granted %u an application account", "grant %u an application account"},
+	admin.AccountRevoke:  {"%a ended the access of %u to an application account", "end the access of %u to an application account"},
+	admin.AccountExpire:  {"A grant of %u for an application account expired", "end a grant of %u"},
+	admin.TokenCreate:    {"%a created a login token of %u", "create a login token of %u"},
+	admin.TokenRevoke:    {"%a revoked a login token of %u", "revoke a login token of %u"},
+	admin.IssuerSet:      {"%a set an issuer of workload logins", "set an issuer"},
+	admin.IssuerRemove:   {"%a removed an issuer of workload logins", "remove an issuer"},
+	"issuer.keys":        {"An issuer of workload logins has new keys", "fetch the keys of an issuer"},
+	admin.WorkloadSet:    {"%a gave %u a workload login", "give %u a workload login"},
+	admin.WorkloadRevoke: {"%a revoked a workload login of %u", "revoke a workload login of %u"},
+	bus.AuditShareAdd:    {"The cluster has a new share", "add a share"},
+	bus.AuditShareRemove: {"A share has ended", "end a share"},
+	"cluster.apply":      {"An operator changed the cluster", "change the cluster"},
+	"cluster.stage":      {"An operator copied a change to the nodes", "copy a change to the nodes"},
+	"cluster.rollback":   {"An operator restored earlier files of the nodes", "restore earlier files of the nodes"},
+	"cluster.pki":        {"An operator replaced certificates", "replace certificates"},
+	admin.BackupCreate:   {"A backup was created", "make a backup"},
+	"invite.redeem":      {"%u has joined the bus", "join the bus"},
+	"room.blob.put":      {"%a uploaded a file to %r", "upload a file to %r"},
+	"room.blob.delete":   {"%a deleted a file of %r", "delete a file of %r"},
+	"room.rekey":         {"%a rotated the key of %r", "rotate the key of %r"},
+	"room.grant":         {"%a let %u read the history of %r", "let %u read the history of %r"},
+	"queue.set":          {"%a configured a queue of %r", "configure a queue of %r"},
+	"queue.delete":       {"%a deleted a queue of %r", "delete a queue of %r"},
+	"queue.pause":        {"%a paused a queue of %r", "pause a queue of %r"},
+	"queue.resume":       {"%a resumed a queue of %r", "resume a queue of %r"},
+	"queue.purge":        {"%a purged a queue of %r", "purge a queue of %r"},
+	"queue.retry":        {"%a retried dead letters of %r", "retry dead letters of %r"},
+	"queue.discard":      {"%a discarded dead letters of %r", "discard dead letters of %r"},
+	"user.consent":       {"%a chose whose rooms they join", "choose whose rooms they join"},
+}
+
+// auditPage is the data of the audit log page.
+type auditPage struct {
+	Headline  string       `json:"say"`
+	Since     time.Time    `json:"since"`
+	Until     time.Time    `json:"until"`
+	Events    []auditEvent `json:"events"`    // the newest first
+	Deletions []auditEvent `json:"deletions"` // of streams, messages, files and queues
+	Truncated bool         `json:"cut"`       // there are older events
+}
+
+// timeRange is the period that the audit log page shows. A zero end means now.
+type timeRange struct{ begin, end time.Time }
+
+// parseAuditFilter parses the filter of the audit log page, WHEN/USER/ROOM/ACCOUNT. Each part may be empty. WHEN is
+// a number of hours until now, or BEGIN~END in seconds since 1970. Further parts are for the browser.
+func (s *server) parseAuditFilter(at string) (when func() timeRange, about bus.AuditQuery, err error) {
+	parts := append(strings.Split(at, "/"), "", "", "")
+	about.User = parts[1]
+	if parts[2] != "" {
+		about.Room, err = bus.ParseRoomID(parts[2])
+	}
+	if parts[3] != "" && err == nil {
+		about.Account, err = bus.ParseAppAccount(parts[3])
+	}
+	if from, to, both := strings.Cut(parts[0], "~"); both {
+		begin, parseErr := strconv.ParseInt(from, 10, 64)
+		end, endErr := strconv.ParseInt(to, 10, 64)
+		if parseErr != nil || endErr != nil || end <= begin {
+			return nil, about, bus.E(bus.Invalid, "the period must end after it begins")
+		}
+		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, about, err
+	}
+	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
+	if parseErr != nil || hours < 1 || hours > maxAuditHours {
+		return nil, about, bus.E(bus.Invalid, "the period must be 1 to %d hours", maxAuditHours)
+	}
+	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, about, err
+}
+
+// loadAuditPage returns the audit events of a period, filtered by the user, room and account of q. Non-admins see
+// only the changes in rooms that they own.
+func (s *server) loadAuditPage(ctx context.Context, when timeRange, q bus.AuditQuery) (any, error) {
+	begin := when.begin.UTC().Truncate(time.Millisecond)
+	end := when.end
+	now := s.now().UTC().Truncate(time.Millisecond)
+	if !end.IsZero() && end.Before(now) {
+		now = end.UTC()
+	} else {
+		end = time.Time{}
+	}
+	q.Since = begin
+	q.Until = end
+	q.Limit = auditPageSize
+	if !s.manager.mayInspect() {
+		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: now, Events: toAuditEvents(records, names), Truncated: truncated}
+		out.Deletions, err = s.loadDeletions(ctx, q, records, names)
+		return out, err
+	}
+	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	if err != nil {
+		return nil, err
+	}
+	names := map[string]string{}
+	for _, u := range users {
+		if u.Status != bus.Revoked || names[u.NKey] == "" {
+			names[u.NKey] = string(u.Handle)
+			if u.Kind().IsHook() {
+				names[u.NKey] = u.Hook + " (hook)"
+			}
+		}
+	}
+	all, oldest, err := readNewestAudit(ctx, s.API.Audit, q, now)
+	if err != nil {
+		return nil, err
+	}
+	if q.User == "" && q.Room == "" {
+		all = slices.DeleteFunc(all, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
+	}
+	out := auditPage{Since: oldest, Until: now, Events: toAuditEvents(all, names), Truncated: oldest.After(begin)}
+	if len(out.Events) > maxAuditEvents {
+		out.Events = out.Events[:maxAuditEvents]
+		out.Truncated = true
+		out.Since = out.Events[maxAuditEvents-1].At
+	}
+	if err := s.markMistypedRooms(ctx, out.Events); err != nil {
+		return nil, err
+	}
+	out.Headline = auditHeadline(out.Events)
+	out.Deletions, err = s.loadDeletions(ctx, q, all, names)
+	return out, err
+}
+
+// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and the names of their
+// members. truncated is true if there may be more.
+func (s *server) auditOfOwnedRooms(
+	ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, truncated bool, err error,
+) {
+	var rooms []*room
+	s.manager.mu.Lock()
+	if s.manager.me != nil && q.Account == "" { // no entry of a room is about an account
+		for _, g := range s.manager.me.Rooms {
+			isWanted := q.Room == "" || q.Room == g.Room
+			if r := s.manager.rooms[g.Room]; r != nil && isWanted && g.Role == bus.Owner {
+				rooms = append(rooms, r)
+			}
+		}
+	}
+	s.manager.mu.Unlock()
+	names = map[string]string{}
+	q.Newest = true
+	truncated = len(rooms) > maxRoomsQueried
+	for _, r := range rooms[:min(len(rooms), maxRoomsQueried)] {
+		page, _, err := s.API.RoomAudit(ctx, r.ID(), q)
+		if err != nil {
+			return nil, nil, false, err
+		}
+		all = append(all, page...)
+		truncated = truncated || len(page) == q.Limit
+		s.manager.loadMembers(ctx, r)
+		s.manager.mu.Lock()
+		for _, m := range r.members {
+			names[m.NKey] = m.DisplayName()
+		}
+		s.manager.mu.Unlock()
+	}
+	return slices.DeleteFunc(all, func(r bus.AuditRecord) bool {
+		return q.User != "" && !strings.EqualFold(names[r.User], q.User) && !strings.EqualFold(names[r.Actor], q.User)
+	}), names, truncated, nil
+}
+
+// readNewestAudit reads the audit log backwards from q.Until, or from now, until it reaches q.Since or has read maxAuditPages
+// pages. The result is complete from the time oldest on. The API returns a query's oldest records first, so this function
+// queries successively earlier time spans, each twice as long as the last. If q.User is set, records with that user as actor
+// are included.
+func readNewestAudit(
+	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
+	now time.Time) (all []bus.AuditRecord, oldest time.Time, err error,
+) {
+	queries := []bus.AuditQuery{q}
+	if q.User != "" {
+		byActor := q
+		byActor.Actor = q.User
+		byActor.User = ""
+		queries = append(queries, byActor)
+	}
+	type position struct {
+		instance string
+		seq      uint64
+		index    int
+	}
+	known := map[position]bool{}
+	oldest = now
+	end := q.Until
+	pages := 0
+	for span := firstAuditSpan; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
+		until := oldest
+		if until.Equal(now) {
+			until = end // without one there is no upper limit, because the clocks of nodes may be ahead
+		}
+		oldest = oldest.Add(-span)
+		if oldest.Before(q.Since) {
+			oldest = q.Since
+		}
+		for _, q := range queries {
+			q.Since = oldest
+			q.Until = until
+			for ; ; pages++ {
+				page, next, err := read(ctx, q)
+				if err != nil {
+					return nil, oldest, err
+				}
+				for _, r := range page {
+					if at := (position{r.Instance, r.Seq, r.Index}); !known[at] {
+						known[at] = true
+						all = append(all, r)
+					}
+				}
+				if next == "" {
+					break
+				}
+				q.After = next
+			}
+		}
+	}
+	return all, oldest, nil
+}
+
+// toAuditEvents turns audit records into events, the newest first, and merges repetitions.
+// names maps nkeys to handles.
+func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEvent {
+	slices.SortStableFunc(records, func(a, b bus.AuditRecord) int { return a.At.Compare(b.At) })
+	events := []auditEvent{}
+	newest := map[string]int{} // index of the newest event, by mergeKey
+	for _, r := range records {
+		e, ok := newAuditEvent(r, names)
+		if !ok {
+			continue
+		}
+		if i, before := newest[e.mergeKey]; before && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
+			e.First = events[i].First
+			e.Count += events[i].Count
+			e.Detail = cmp.Or(events[i].Detail, e.Detail)
+			e.Hint = cmp.Or(events[i].Hint, e.Hint)
+			e.From = append([]string{}, events[i].From...)
+			for _, from := range sourceAddresses(r) {
+				if !slices.Contains(e.From, from) && len(e.From) < maxEventAddresses {
+					e.From = append(e.From, from)
+				}
+			}
+			events[i].Count = 0 // it is merged into e
+		}
+		newest[e.mergeKey] = len(events)
+		events = append(events, e)
+	}
+	events = slices.DeleteFunc(events, func(e auditEvent) bool { return e.Count == 0 })
+	slices.Reverse(events)
+	return events
+}
+
+// maxEventAddresses is how many addresses an event shows.
+const maxEventAddresses = 5
+
+func sourceAddresses(r bus.AuditRecord) []string {
+	if r.From == "" {
+		return []string{}
+	}
+	return []string{term.Printable(r.From)}
+}
+
+// fillPhrase splits phrase at its placeholders, such as %a, and substitutes names for them. The result alternates between
+// plain text and names.
+func fillPhrase(phrase string, names map[byte]string) (words []string) {
+	for phrase != "" {
+		text, rest, named := strings.Cut(phrase, "%")
+		words = append(words, text)
+		if !named {
+			break
+		}
+		words = append(words, term.Printable(names[rest[0]]))
+		phrase = rest[1:]
+	}
+	return words
+}
+
+func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool) {
+	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), auditKeyLength)]) }
+	who := nameOf(cmp.Or(r.User, r.Actor))
+	e := auditEvent{
+		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
+		user: names[cmp.Or(r.User, r.Actor)],
+	}
+	setPhrase := func(phrase string) {
+		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': who, 'r': string(r.Room)})
+	}
+	more := 0 // number of repetitions that the audit log has merged
+	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &more); err == nil {
+		e.Count = more
+		e.Detail = ""
+	}
+	words, known := auditPhrases[r.Action]
+	if !known {
+		action := strings.ReplaceAll(r.Action, "%", "")
+		words = [2]string{"%a: " + action, "do " + action}
+		if r.Room != "" {
+			words[1] = "see %r"
+		}
+	}
+	switch {
+	case streamRequests[r.Action] != "":
+		e.describeStreamRequest(r, who)
+	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
+		return e, false // the outcome is reported instead; and every new user publishes a key
+	case r.Kind == bus.AuditNode:
+		node, why, _ := strings.Cut(term.Printable(r.Detail), ": ")
+		e.Kind = "node"
+		e.Detail = why
+		e.Words = []string{"", node, " failed"}
+		if r.Action == "node.back" {
+			e.Words = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}
+			e.Detail = ""
+		} else {
+			e.Kind = "down"
+		}
+	case r.Kind == bus.AuditConnect && r.Result == "allow":
+		e.Kind = "connect"
+		e.Detail = ""
+		e.mergeKey = "connect " + r.User
+		setPhrase("%u connected")
+	case r.Kind == bus.AuditConnect && strings.HasSuffix(r.Detail, "calls itself unibus doctor"):
+		e.Kind = "connect"
+		e.mergeKey = "doctor"
+		e.Words = []string{"A health check tried an unknown key, which was refused"}
+		e.Detail = "the client calls itself unibus doctor"
+	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
+		e.Kind = "no"
+		e.mergeKey = "strangers"
+		e.Words = []string{"Somebody with an unknown key was denied access"}
+		e.Detail = ""
+	case r.Kind == bus.AuditConnect:
+		e.Kind = "no"
+		e.mergeKey = "deny " + r.User
+		setPhrase("%u was denied access")
+		e.explainRefusal(who)
+	case r.Kind == bus.AuditDenial && r.Action == "api":
+		e.Kind = "no"
+		e.mergeKey = "api " + r.User
+		setPhrase("%u was refused by the API")
+	case r.Kind == bus.AuditDenial || r.Result == "refused" || r.Result == "failed":
+		e.Kind = "no"
+		e.mergeKey = strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
+		e.user = names[r.Actor]
+		if r.Actor == admin.Direct {
+			e.user = "an operator"
+		}
+		setPhrase("%a could not " + words[1])
+		if r.Code == bus.NotFound && e.user != "" {
+			e.unfoundRoom = r.Room
+		}
+		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
+	default:
+		setPhrase(words[0])
+		switch r.Action {
+		case "room.rekey", admin.HookCreate, admin.HookRenew, admin.HookRevoke:
+			e.Detail = "" // Detail is a hash, or repeats the sentence
+		case admin.MemberSet, admin.UserAdd, admin.UserSet, admin.InviteCreate:
+			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail)
+		}
+		if r.Action == admin.MemberRemove && r.Actor == r.User {
+			setPhrase("%u left %r")
+		}
+		if r.Result == "unproven" {
+			e.Detail = strings.TrimSpace(e.Detail + " not confirmed on all nodes")
+		}
+	}
+	return e, true
+}
+
+// auditHeadline returns the sentence at the top of the audit log page. It covers every event that the page lists as denied.
+func auditHeadline(events []auditEvent) string {
+	denied := map[string]bool{}
+	for _, e := range events {
+		if e.Kind == "no" {
+			denied[e.user] = true
+		}
+	}
+	hasUnknownKeys := denied[""]
+	delete(denied, "")
+	switch users := slices.Collect(maps.Keys(denied)); {
+	case len(users) > 1:
+		return strconv.Itoa(len(users)) + " users were denied access."
+	case len(users) == 1:
+		return users[0] + " was denied access."
+	case hasUnknownKeys:
+		return "Only unknown keys were denied access."
+	}
+	return "No user was denied access."
+}

@@ -1,0 +1,63 @@
+package ui
+
+import (
+	"context"
+	"fmt"
+	"html/template"
+	"os"
+	"os/exec"
+	"runtime"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// redirectPage redirects the browser to the login link.
+var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
+	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
+
+// openBrowser opens the login link in the user's browser. It passes the link in a file that only the user can read, because a
+// program's arguments are visible to everyone. The file is in the home directory and not hidden, because a browser installed
+// as a snap can see neither /tmp nor hidden files. openBrowser deletes the file and returns when the link expires or ctx is
+// done.
+func (s *server) openBrowser(ctx context.Context, link string) {
+	program := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
+	if program == nil {
+		if s.console.Getenv("DISPLAY") == "" && s.console.Getenv("WAYLAND_DISPLAY") == "" {
+			return // there is no display
+		}
+		program = []string{"xdg-open"}
+	}
+	home, err := os.UserHomeDir()
+	var f *os.File
+	if err == nil {
+		f, err = os.CreateTemp(home, "unibus-*.html") // with mode 0600
+	}
+	if err != nil {
+		s.console.Infof("no browser was started: %v", err)
+		return
+	}
+	defer os.Remove(f.Name()) //nolint:errcheck // the link in it has expired
+	if err = redirectPage.Execute(f, link); err == nil {
+		err = f.Close()
+	}
+	ended := make(chan error, 1)
+	if err == nil {
+		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...)
+		// Ctrl-C must not reach the browser, which may show other pages too
+		term.SetProcessGroup(browser)
+		if err = browser.Start(); err == nil {
+			go func() { ended <- browser.Wait() }()
+		}
+	}
+	for expired := time.After(loginLinkTTL); err == nil; {
+		select {
+		case err = <-ended: // the program returns at once, or when the user closes the browser
+		case <-expired:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+	s.console.Infof("no browser was started: %s", term.OneLine(fmt.Sprint(err)))
+}

@@ -1,0 +1,444 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// States of a node.
+const (
+	stateLeader   = "leads" // healthy, and the JetStream meta leader
+	stateHealthy  = "ok"
+	stateDegraded = "sick" // reachable, but has a problem
+	stateDown     = "down"
+)
+
+// clusterView is the data of the cluster page.
+type clusterView struct {
+	State          nodes.ClusterState  `json:"state"`
+	Summary        string              `json:"say"`   // the summary in one sentence
+	ShortSummary   string              `json:"short"` // the summary in two words; empty: no problem
+	Down           bool                `json:"off"`   // no node serves
+	HasNoQuorum    bool                `json:"-"`     // also in the seconds before the last node stops serving
+	Nodes          []nodeStatus        `json:"stations"`
+	Problems       []problem           `json:"wrong"`   // the worst first
+	HealthyNote    string              `json:"calm"`    // shown if there is no problem: the next task
+	Upgrade        string              `json:"upgrade"` // an upgrade that is not finished; empty: there is none
+	UpgradeCommand string              `json:"finish"`  // the next command for it
+	Rates          ratesView           `json:"rates"`
+	Certificates   []certificateExpiry `json:"ends"`
+	Disks          []diskUsage         `json:"disks"`
+	Streams        []streamUsage       `json:"streams"` // the fullest first
+	Backup         *backupInfo         `json:"saved,omitempty"`
+	IsLocal        bool                `json:"local"` // the nodes run on this machine, without systemd
+}
+
+type nodeStatus struct {
+	Name   string     `json:"name"`
+	State  string     `json:"is"`
+	Label  string     `json:"word"`
+	Detail string     `json:"more"`
+	Since  *time.Time `json:"since,omitempty"`
+	Facts  []string   `json:"facts,omitempty"` // its version and its free disk, as far as they are known
+}
+
+// problem is a cluster problem shown in the web UI, with the commands that repair it.
+type problem struct {
+	Nodes    []string `json:"at"` // names of nodes
+	Warn     bool     `json:"warn"`
+	Title    string   `json:"what"`
+	Impact   string   `json:"then"` // the consequence
+	RunOn    string   `json:"on"`   // the node on which to run the commands; empty: any machine
+	Commands []string `json:"next"`
+}
+
+type certificateExpiry struct {
+	Purpose string         `json:"for"`
+	Days    map[string]int `json:"days"` // days left by node; a missing node is not known
+}
+
+type diskUsage struct {
+	Node string `json:"node"`
+	bus.NodeSpace
+}
+
+// streamUsage describes a stream on the cluster page, including what it stores and what happens when it is full.
+type streamUsage struct {
+	Contents string `json:"holds"`
+	Leader   string `json:"led"` // name of the leading node
+	WhenFull string `json:"then"`
+	bus.NodeStream
+}
+
+// pendingUpgrade returns a reminder about an unfinished cluster upgrade and the command that continues it, or empty strings if
+// there is none.
+func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
+	switch {
+	case cluster.Level >= cluster.NewestLevel:
+		return "", ""
+	case len(cluster.Older) > 0:
+		return "An upgrade is under way: " + strings.Join(cluster.Older,
+			", ") + " run an older release.", "unibusctl cluster apply --programs"
+	}
+	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
+}
+
+// buildClusterView shows the verdict on what the nodes report about themselves (health) and about each other (cluster, which may be
+// nil). local means that all nodes run on this machine.
+func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time, local bool) clusterView {
+	view := clusterView{
+		Summary: "Loading…", Nodes: []nodeStatus{}, Problems: []problem{}, Certificates: []certificateExpiry{},
+		Disks: []diskUsage{}, Streams: []streamUsage{}, IsLocal: local,
+	}
+	if len(health) == 0 {
+		return view
+	}
+	verdict := nodes.Assess(nodes.Evidence{Health: health, Report: cluster}, now)
+	all := verdict.Nodes
+	for i, n := range all {
+		if n.Health != nil && n.Health.Node == "" {
+			all[i].Name = nameFromURL(n.Health.URL)
+		}
+	}
+	view.State = verdict.State
+	view.Down = verdict.Serving() == 0
+	view.HasNoQuorum = view.Down || verdict.TooFewRun()
+	view.Summary, view.ShortSummary = summarize(verdict)
+	var warnings []problem
+	for _, n := range all {
+		view.Nodes = append(view.Nodes, showNode(n))
+		for i, p := range n.Problems {
+			switch {
+			case p.Kind == nodes.ProblemCopying:
+				warnings = append(warnings, showCopy(p))
+			case i == 0 && p.Kind != nodes.ProblemWarning:
+				view.Problems = append(view.Problems, showFailure(n, p))
+			default:
+				warnings = append(warnings, showWarning(n.Name, p))
+			}
+		}
+	}
+	down := len(verdict.NodesIn(nodes.Down))
+	if view.HasNoQuorum {
+		view.mergeQuorumLoss(down)
+	} else if verdict.State == nodes.NoLogins {
+		view.addLoginFailure(all)
+	}
+	switch {
+	case local: // on this machine one command starts whatever is down
+		for i := range view.Problems {
+			view.Problems[i].RunOn = ""
+			view.Problems[i].Commands = []string{"unibusctl local up"}
+		}
+	case verdict.State == nodes.NoAnswer:
+		view.setUnreachable(all)
+	}
+	view.addClusterProblems(verdict)
+	view.Problems = append(view.Problems, warnings...)
+	view.setMetrics(all, now)
+	return view
+}
+
+// addLoginFailure puts the loss of all auth services first. By itself, each node reports only a warning
+// about its own auth service.
+func (v *clusterView) addLoginFailure(all []nodes.NodeVerdict) {
+	v.Problems = slices.Insert(v.Problems, 0, problem{
+		Nodes: nodeNames(all), Title: "No auth service works", Impact: "Open connections continue, and new ones time out.",
+		Commands: []string{"systemctl status unibus-authcallout"}, RunOn: strings.Join(nodeNames(all), " and "),
+	})
+}
+
+// setUnreachable says that no node answers without blaming the nodes, because the fault may be in the local network.
+func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
+	v.Summary = "This machine reaches no node."
+	v.ShortSummary = "no connection"
+	for i := range v.Nodes {
+		v.Nodes[i].Label = "not reached"
+	}
+	v.Problems = []problem{{
+		Nodes: nodeNames(all), Title: "No node answers this machine",
+		Impact:   "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
+		Commands: []string{"unibusctl cluster status"},
+	}}
+}
+
+// addClusterProblems adds the problems that are not those of one node.
+func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
+	for _, p := range verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit) {
+		shown := problem{Nodes: p.Nodes, Warn: true, Title: beginSentence(p.What, verdict), Commands: []string{term.Printable(p.Next)}}
+		if len(p.Nodes) == 0 {
+			shown.Nodes = nodeNames(verdict.Nodes)
+		}
+		if p.Kind == nodes.ProblemCut { // no command repairs it
+			shown.Impact = "Messages between their clients can be lost. " + beginSentence(p.Next, verdict) + "."
+			shown.Commands = []string{}
+		}
+		v.Problems = append(v.Problems, shown)
+	}
+}
+
+// beginSentence makes a text printable, and gives it a capital unless it begins with the name of a node.
+func beginSentence(text string, verdict nodes.Verdict) string {
+	text = term.Printable(text)
+	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), first) {
+		return text
+	}
+	return strings.ToUpper(text[:1]) + text[1:]
+}
+
+func nodeNames(all []nodes.NodeVerdict) []string {
+	out := make([]string, len(all))
+	for i, n := range all {
+		out[i] = n.Name
+	}
+	return out
+}
+
+// nameFromURL returns a name for a node that has never reported its own: the first part
+// of its host name, or its port.
+func nameFromURL(url string) string {
+	host, port, _ := strings.Cut(nodes.HostPort(url), ":")
+	if net.ParseIP(host) == nil {
+		first, _, _ := strings.Cut(host, ".")
+		return first
+	}
+	return ":" + port
+}
+
+// mergeQuorumLoss replaces the problems of individual nodes with a single problem that describes the loss of quorum. downCount
+// is the number of nodes that are down.
+func (v *clusterView) mergeQuorumLoss(downCount int) {
+	merged := problem{
+		Nodes: []string{}, Commands: []string{},
+		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
+	}
+	if downCount > 0 {
+		merged.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(v.Nodes))
+	}
+	for _, p := range v.Problems {
+		if p.Warn && downCount > 0 {
+			continue // this node only waits for a quorum
+		}
+		merged.Nodes = append(merged.Nodes, p.Nodes...)
+		merged.RunOn = p.RunOn
+		for _, next := range p.Commands {
+			if !slices.Contains(merged.Commands, next) {
+				merged.Commands = append(merged.Commands, next)
+			}
+		}
+	}
+	if len(merged.Nodes) > 1 {
+		merged.RunOn = strings.Join(merged.Nodes, " and ")
+	}
+	v.Problems = []problem{merged}
+}
+
+// oneNodeDownImpact is the text that explains the consequence of losing one node.
+const oneNodeDownImpact = "Clients fail over to the other nodes. One more failure loses the quorum."
+
+func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
+
+func showNode(n nodes.NodeVerdict) nodeStatus {
+	status := nodeStatus{Name: n.Name, State: stateDegraded, Label: n.State.String(), Facts: listNodeFacts(n)}
+	switch {
+	case n.State == nodes.Down:
+		status.State = stateDown
+	case len(n.Problems) > 0 && n.Problems[0].Kind == nodes.ProblemFault:
+		status.Label = "degraded"
+		status.Detail = n.Problems[0].What
+	case n.State != nodes.Serving:
+	case n.Copying != nil:
+		status.Label = "copying"
+		status.Detail = n.Copying.String()
+	case n.Report == nil:
+		status.State, status.Label = stateHealthy, "healthy"
+	case n.Report.MetaLeader:
+		status.State, status.Label = stateLeader, "leader"
+	default:
+		status.State, status.Label = stateHealthy, "up to date"
+	}
+	return status
+}
+
+func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
+	if n.State == nodes.Down {
+		return nil
+	}
+	if n.Health != nil && n.Health.Version != "" {
+		facts = append(facts, "unibus "+term.Printable(n.Health.Version))
+	}
+	if n.Report != nil && n.Report.Space.Limit > 0 {
+		facts = append(facts, term.FormatSize(int64(n.Report.Space.Free))+" of disk free")
+	}
+	return facts
+}
+
+// showFailure shows the problem for which a node does not serve, or should not.
+func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
+	onNode := func(title, impact, command string) problem {
+		return problem{
+			Nodes: []string{n.Name}, Warn: n.State != nodes.Down, Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
+		}
+	}
+	shown := showWarning(n.Name, p)
+	switch {
+	case p.IsRefusedDisk():
+		shown.Warn = false
+		shown.Impact = oneNodeDownImpact
+	case p.Kind == nodes.ProblemNoServer:
+		return onNode("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
+	case n.State == nodes.Down:
+		return onNode(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
+	case p.Kind == nodes.ProblemSilent:
+		shown.Impact = "Other nodes still hear it."
+	case p.Kind == nodes.ProblemNotReady && p.Next == "":
+		return onNode(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
+	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving:
+		shown.Impact = "It stays in service, because the others could not do without it."
+	case p.Kind == nodes.ProblemFault:
+		shown.Impact = "It has left service, and returns by itself after the repair."
+	}
+	return shown
+}
+
+// showWarning shows a problem in the node's words. The command in p.Next ends with ", on NODE" unless it can run anywhere.
+func showWarning(node string, p nodes.Problem) problem {
+	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
+	return problem{
+		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
+	}
+}
+
+func showCopy(p nodes.Problem) problem {
+	return problem{
+		Nodes: p.Nodes, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
+		Impact: "This ends by itself. Restart no other node until then.",
+	}
+}
+
+// plural returns a count with its noun, such as "1 room" or "2 rooms".
+func plural(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
+}
+
+// summarize returns the verdict in a sentence, and in two words unless all is well.
+func summarize(v nodes.Verdict) (summary, short string) {
+	headline := beginSentence(v.Headline(), v) + "."
+	missing := v.Missing()
+	switch v.State {
+	case nodes.NoAnswer:
+		return headline, "no answer"
+	case nodes.NoQuorum, nodes.NoneReady:
+		return "No quorum. The cluster fails closed.", "no quorum"
+	case nodes.MinorityReady:
+		return strings.Join(nodeNames(missing), " and ") + " are out of service.", fmt.Sprint(len(missing), " down")
+	case nodes.NoLogins:
+		return "Nobody can connect.", "no logins"
+	case nodes.StreamsFail:
+		return headline, "streams fail"
+	case nodes.LinkFails:
+		return headline, "faulty link"
+	case nodes.NodeMissing:
+		return headline + " The cluster is still available.", missing[0].Name + " " + missing[0].State.String()
+	case nodes.HasWarnings:
+		return headline, plural(len(v.Problems), "problem")
+	default:
+		return headline, ""
+	}
+}
+
+// maxStreamsShown is how many streams the page shows, the fullest first.
+const maxStreamsShown = 12
+
+// streamDescriptions maps each stream name, except those of rooms, to a description of its contents and of what happens when
+// it is full. An empty second text means that changes are refused.
+var streamDescriptions = map[string][2]string{
+	"KV_UNIBUS_users":     {"users, rooms and members"},
+	"KV_UNIBUS_room_keys": {"keys of encrypted rooms"}, "KV_UNIBUS_invites": {"invites"}, "KV_UNIBUS_handles": {"names of users"},
+	"KV_UNIBUS_nonces": {"request nonces", "requests are refused"},
+	"OBJ_UNIBUS_blobs": {"files", "uploads are refused"}, "UNIBUS_AUDIT": {"audit log", "oldest entries are dropped"},
+	"UNIBUS_ACCESS": {"access changes", "oldest entries are dropped"},
+}
+
+var certificatePurposes = map[string]string{"server": "users", "api": "API clients", "route": "other nodes"}
+
+// setMetrics sets the certificates, disks and streams. It skips nodes that
+// are down, because nothing is known about them.
+func (v *clusterView) setMetrics(all []nodes.NodeVerdict, now time.Time) {
+	daysLeft := map[string]map[string]int{} // by the role of the certificate, and by node
+	addExpiry := func(role, node string, at time.Time) {
+		if daysLeft[role] == nil {
+			daysLeft[role] = map[string]int{}
+		}
+		daysLeft[role][node] = int(at.Sub(now).Hours() / 24)
+	}
+	for i, n := range all {
+		if v.Nodes[i].State == stateDown {
+			continue
+		}
+		if n.Health != nil && n.Health.Until != nil {
+			addExpiry("api", n.Name, *n.Health.Until)
+		}
+		if n.Report == nil {
+			continue
+		}
+		for _, c := range n.Report.Certificates {
+			addExpiry(c.Role, n.Name, c.NotAfter)
+		}
+		v.Disks = append(v.Disks, diskUsage{n.Name, n.Report.Space})
+		for _, s := range n.Report.Streams {
+			v.Streams = append(v.Streams, describeStream(s, n.Name))
+		}
+	}
+	slices.SortFunc(v.Streams, func(a, b streamUsage) int {
+		return cmp.Or(cmp.Compare(float64(b.Bytes)/float64(b.MaxBytes), float64(a.Bytes)/float64(a.MaxBytes)),
+			cmp.Compare(a.Contents, b.Contents))
+	})
+	v.Streams = v.Streams[:min(len(v.Streams), maxStreamsShown)]
+	for _, role := range []string{"server", "api", "route"} {
+		if days := daysLeft[role]; days != nil {
+			v.Certificates = append(v.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days})
+		}
+	}
+	v.HealthyNote = "Nothing to do."
+	if node, days := firstExpiry(v.Certificates); node != "" {
+		v.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", node, days)
+	}
+}
+
+func describeStream(s bus.NodeStream, leader string) streamUsage {
+	usage := streamUsage{Contents: s.Stream, Leader: leader, WhenFull: "changes are refused", NodeStream: s}
+	if room, isRoom := strings.CutPrefix(s.Stream, bus.RoomStream("")); isRoom {
+		usage.Contents = "room " + room
+		usage.WhenFull = "oldest messages are dropped; job and state rooms refuse new ones"
+	} else if description, isKnown := streamDescriptions[s.Stream]; isKnown {
+		usage.Contents = description[0]
+		usage.WhenFull = cmp.Or(description[1], usage.WhenFull)
+	}
+	return usage
+}
+
+// firstExpiry returns the node whose certificate expires first, or an empty name. Of several it takes the first by name.
+func firstExpiry(certificates []certificateExpiry) (firstNode string, firstDays int) {
+	for _, c := range certificates {
+		for node, days := range c.Days {
+			isEarlier := cmp.Or(cmp.Compare(days, firstDays), cmp.Compare(node, firstNode)) < 0
+			if firstNode == "" || isEarlier {
+				firstNode = node
+				firstDays = days
+			}
+		}
+	}
+	return firstNode, firstDays
+}

@@ -1,0 +1,189 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// inviteRow is an open invite, with a description of its state.
+type inviteRow struct {
+	bus.InviteInfo
+	State  string         `json:"state"`
+	Grants []invitedGrant `json:"grants"`
+}
+
+type invitedGrant struct {
+	Account bus.AppAccount `json:"app_account"`
+	Rights  rightsView     `json:"rights"`
+}
+
+func isInviteOpen(i bus.InviteInfo, now time.Time) bool {
+	return i.Status == bus.InviteOpen && now.Before(i.ExpiresAt)
+}
+
+// describeInvite returns the state of an invite in the words of unibusctl invite list.
+func describeInvite(i bus.InviteInfo, now time.Time) inviteRow {
+	row := inviteRow{InviteInfo: i, State: string(i.Status)}
+	for _, a := range i.Accounts {
+		row.Grants = append(row.Grants, invitedGrant{a.Account, describeRights(a.AccountRights)})
+	}
+	switch {
+	case i.Status != bus.InviteOpen:
+	case !now.Before(i.ExpiresAt):
+		row.State = "expired"
+	case i.Dead != "":
+		row.State = "invalidated: " + term.Printable(i.Dead)
+	case i.Reusable != nil && i.Uses >= i.Reusable.MaxUses:
+		row.State = "used up"
+	}
+	return row
+}
+
+// hostRow is a user whom a reusable invite has enrolled. Other machines, such as those of CI, need not be connected.
+type hostRow struct {
+	Handle   bus.Handle `json:"handle"`
+	Invite   string     `json:"invite"`
+	State    string     `json:"state"` // connected, absent, unknown, suspended or expired
+	Node     string     `json:"node"`
+	LastSeen *time.Time `json:"last_seen"` // known only to the owners of its rooms
+}
+
+// fleetsPage lists the reusable invites and their hosts, the absent ones first.
+type fleetsPage struct {
+	Invites []inviteRow `json:"invites"`
+	Hosts   []hostRow   `json:"hosts"`
+	Missing []string    `json:"missing"` // nodes that have not answered
+}
+
+func (s *server) loadFleetsPage(ctx context.Context) (any, error) {
+	lists, err := s.loadUserLists(ctx)
+	if err != nil {
+		return nil, err
+	}
+	page := fleetsPage{Invites: []inviteRow{}, Missing: append([]string{}, lists.connections.Missing...)}
+	page.Hosts = listHosts(lists.users, lists.connections, s.loadLastSeen(ctx, lists.invites))
+	for _, i := range lists.invites {
+		if i.Reusable == nil {
+			continue
+		}
+		hasHosts := slices.ContainsFunc(page.Hosts, func(h hostRow) bool { return h.Invite == i.ID })
+		if hasHosts || isInviteOpen(i, s.now()) {
+			page.Invites = append(page.Invites, describeInvite(i, s.now()))
+		}
+	}
+	return page, nil
+}
+
+// maxPresenceRooms limits the rooms whose presence is read to find out when hosts were last seen.
+const maxPresenceRooms = 5
+
+// loadLastSeen returns when users were last seen, by nkey, as far as the user owns the rooms of the reusable invites.
+func (s *server) loadLastSeen(ctx context.Context, invites []bus.InviteInfo) map[string]*time.Time {
+	var rooms []bus.RoomID
+	for _, i := range invites {
+		for _, r := range i.Rooms {
+			if i.Reusable != nil && s.manager.isOwner(r.Room) && !slices.Contains(rooms, r.Room) {
+				rooms = append(rooms, r.Room)
+			}
+		}
+	}
+	seen := map[string]*time.Time{}
+	for _, id := range rooms[:min(len(rooms), maxPresenceRooms)] {
+		report, _ := s.API.Presence(ctx, id) // without it the time is not shown
+		for _, m := range report.Members {
+			seen[m.NKey] = m.LastSeen
+		}
+	}
+	return seen
+}
+
+func listHosts(users []bus.UserInfo, list bus.ConnectionList, lastSeen map[string]*time.Time) []hostRow {
+	nodeOf := map[bus.UserKey]string{}
+	for _, c := range list.Connections {
+		nodeOf[c.SignPub] = c.Server
+	}
+	hosts := []hostRow{}
+	for _, u := range users {
+		if !u.Kind().IsHost() || u.Status == bus.Revoked {
+			continue
+		}
+		h := hostRow{Handle: u.Handle, Invite: u.Invite, State: "absent", Node: nodeOf[u.SignPub], LastSeen: lastSeen[u.NKey]}
+		switch {
+		case u.Status != bus.Active:
+			h.State = string(u.Status)
+		case u.Expired:
+			h.State = "expired"
+		case h.Node != "":
+			h.State = "connected"
+			h.LastSeen = nil
+		case len(list.Missing) > 0:
+			h.State = "unknown"
+		}
+		hosts = append(hosts, h)
+	}
+	rank := map[string]int{"absent": -2, "unknown": -1, "connected": 1}
+	slices.SortFunc(hosts, func(a, b hostRow) int {
+		return cmp.Or(cmp.Compare(rank[a.State], rank[b.State]), cmp.Compare(a.Handle, b.Handle))
+	})
+	return hosts
+}
+
+// createFleetInvite creates a reusable invite, and returns the command that each host runs.
+func createFleetInvite(ctx context.Context, s *server, in actionRequest) (any, error) {
+	defer s.accessChanged.notify()
+	made, err := s.API.CreateInvite(ctx, bus.NewInvite{
+		Role: bus.Member, Rooms: in.Rooms, TTL: time.Duration(in.Hours) * time.Hour, Reusable: &in.Reusable,
+	})
+	if err != nil {
+		return nil, err
+	}
+	line, err := s.JoinCommand(ctx, made.Token)
+	line += " --retry 10m" // as unibusctl invite create prints it: hosts boot while nodes are down
+	return map[string]any{"line": line, "until": made.ExpiresAt}, err
+}
+
+// loadConnections returns all connections, with the names that their clients have chosen made printable.
+func (s *server) loadConnections(ctx context.Context) (bus.ConnectionList, error) {
+	list, err := s.API.Connections(ctx, bus.ConnectionQuery{})
+	list.Missing = append([]string{}, list.Missing...)
+	list.Connections = append([]bus.ConnectionInfo{}, list.Connections...)
+	for i := range list.Connections {
+		c := &list.Connections[i]
+		c.Name = term.Printable(c.Name)
+		c.Lang = term.Printable(c.Lang)
+		c.Version = term.Printable(c.Version)
+	}
+	slices.SortStableFunc(list.Connections, func(a, b bus.ConnectionInfo) int { return cmp.Compare(a.Handle, b.Handle) })
+	return list, err
+}
+
+// closeConnection closes exactly one connection: without its node and number, the API would close all of the user's.
+func closeConnection(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
+	if in.Node == "" || in.CID == 0 {
+		return bus.Change{}, bus.E(bus.Invalid, "the node and the ID of the connection are required")
+	}
+	return s.API.Kick(ctx, in.User, in.Node, in.CID)
+}
+
+// loadDirectory returns all rooms, or the members of one. It reads no message.
+func (s *server) loadDirectory(ctx context.Context, room string) (any, error) {
+	if room != "" {
+		detail, err := s.API.Room(ctx, bus.RoomID(room))
+		detail.Description = term.Printable(detail.Description)
+		detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool { return m.UserStatus == bus.Revoked })
+		slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int {
+			return cmp.Or(compareMachines(a.Machine, b.Machine), cmp.Compare(a.Handle, b.Handle))
+		})
+		return map[string]any{"room": detail}, err
+	}
+	rooms, err := s.API.AllRooms(ctx, bus.RoomQuery{All: true})
+	for i := range rooms {
+		rooms[i].Description = term.Printable(rooms[i].Description)
+	}
+	return map[string]any{"rooms": append([]bus.RoomInfo{}, rooms...)}, err
+}

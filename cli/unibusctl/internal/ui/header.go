@@ -1,0 +1,170 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// headerData is the data shown on every page of the web UI: the user, the connection status and the list of rooms.
+type headerData struct {
+	Me         string               `json:"me"`
+	NKey       string               `json:"nkey"`
+	Admin      bool                 `json:"admin"`
+	Inspects   bool                 `json:"inspects"` // the user may read what an admin reads
+	Accounts   bool                 `json:"accounts"` // the user may see application accounts
+	ConnStatus string               `json:"link"`     // status of the connection to the bus
+	APIError   string               `json:"why"`      // why the API does not answer
+	Shortcuts  string               `json:"keys"`
+	Rooms      []roomSummary        `json:"rooms"`
+	Invited    []bus.RoomInvitation `json:"invited"`
+
+	ClusterProblem string   `json:"short"` // the problem of the cluster in two words
+	IsStale        bool     `json:"stale"` // new messages cannot arrive
+	ClusterDown    bool     `json:"off"`
+	NodeStates     []string `json:"dots"` // state of each node
+	NodeNames      []string `json:"names"`
+}
+
+type roomSummary struct {
+	bus.RoomGrant
+	IsState      bool          `json:"state,omitempty"`
+	Unread       int           `json:"unread"`
+	Notify       bool          `json:"calls,omitempty"`  // notifications are enabled
+	Notification *notification `json:"called,omitempty"` // the latest notification
+}
+
+func (rm *roomManager) isAdmin() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && rm.me.Role == bus.Admin
+}
+
+// mayInspect reports whether the user may read what an admin reads.
+func (rm *roomManager) mayInspect() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && rm.me.Role.MayInspect()
+}
+
+// hasAccounts reports whether there may be application accounts that the user can see.
+func (rm *roomManager) hasAccounts() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return rm.me != nil && (rm.me.Role.MayInspect() || len(rm.me.Grants) > 0)
+}
+
+// loadHeader returns the header data from cached state, without any request.
+func (s *server) loadHeader(context.Context) (any, error) {
+	header := headerData{
+		NKey: s.API.Key().NKey(), Shortcuts: s.prefs.shortcuts(), Rooms: []roomSummary{}, Invited: []bus.RoomInvitation{},
+		NodeStates: []string{}, NodeNames: []string{},
+	}
+	view := s.monitor.currentView()
+	header.ClusterProblem = view.ShortSummary
+	header.ClusterDown = view.Down
+	for _, n := range view.Nodes {
+		header.NodeStates = append(header.NodeStates, n.State)
+		header.NodeNames = append(header.NodeNames, n.Name)
+	}
+	manager := s.manager
+	manager.mu.Lock()
+	defer manager.mu.Unlock()
+	header.ConnStatus = string(manager.status)
+	header.IsStale = view.HasNoQuorum || (manager.conn != nil && manager.status != client.Connected)
+	if manager.meErr != nil {
+		header.APIError = term.Printable(manager.meErr.Error())
+	}
+	if manager.me == nil {
+		return header, nil
+	}
+	header.Me = string(manager.me.Handle)
+	header.Admin = manager.me.Role == bus.Admin
+	header.Invited = append(header.Invited, manager.me.Invitations...)
+	header.Inspects = manager.me.Role.MayInspect()
+	header.Accounts = header.Inspects || len(manager.me.Grants) > 0
+	for _, g := range manager.me.Rooms {
+		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
+		if subscribed := manager.rooms[g.Room]; subscribed != nil {
+			r.Unread = subscribed.unread()
+			r.Notification = subscribed.notification
+			r.IsState = subscribed.IsState()
+		}
+		header.Rooms = append(header.Rooms, r)
+	}
+	slices.SortFunc(header.Rooms, func(a, b roomSummary) int { return cmp.Compare(a.Room, b.Room) })
+	return header, nil
+}
+
+// roomPage is what the page of a room shows beside the messages.
+type roomPage struct {
+	bus.RoomDetail
+	Files       []bus.BlobInfo `json:"files"`
+	Hooks       []bus.HookInfo `json:"hooks"`
+	Fingerprint string         `json:"number"` // fingerprint of an encrypted room, to compare with other members
+	HasKey      bool           `json:"keyed"`  // the user has the key of the room, if it needs one
+	KeyError    string         `json:"say"`    // why its key is not available
+
+	Appointed     []ownerAppointment `json:"appointed"` // owners whom admins have appointed since the fingerprint was verified
+	VerifyCommand string             `json:"verify"`    // the command that accepts them
+}
+
+// ownerAppointment records that an admin appointed a user as owner of a room.
+type ownerAppointment struct {
+	At    time.Time `json:"at"`
+	Owner string    `json:"owner"`
+	Admin string    `json:"admin"`
+}
+
+// loadRoomPage returns the members, files and hooks of a room.
+func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
+	detail, err := s.API.Room(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if r, err := s.manager.findRoom(id); err == nil {
+		s.manager.cacheMembers(r, detail.Members)
+	}
+	detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool {
+		return m.UserStatus == bus.Revoked || m.Kind().IsHook() // revoked users are still in the list; hooks are shown separately
+	})
+	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
+	out := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+	if slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == s.API.Key() && m.Topics != nil }) {
+		out.Hooks = []bus.HookInfo{} // files and hooks belong to the whole room
+		return out, nil
+	}
+	files, err := s.API.Blobs(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	out.Files = append(out.Files, files.Blobs...)
+	if out.Hooks, err = s.API.Hooks(ctx, bus.HookQuery{Room: id}); err != nil {
+		return nil, err
+	}
+	if detail.Encrypted && s.Bus.Keys != nil {
+		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
+		out.Fingerprint = keyStatus.Number
+		out.HasKey = keyStatus.HasKey
+		nameOf := func(k bus.UserKey) string {
+			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
+			if i < 0 { // an admin need not be a member
+				return k.NKey()
+			}
+			return detail.Members[i].DisplayName()
+		}
+		for _, a := range keyStatus.Appointed {
+			out.Appointed = append(out.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
+		}
+		out.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
+		if err != nil {
+			out.KeyError = term.Printable(err.Error())
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,190 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// clusterReportTTL is how long the web UI keeps showing the nodes' last report about each other when no newer one arrives.
+// Each node's own health is never more than about a second old.
+const clusterReportTTL = 20 * time.Second
+
+// monitorTimeout limits a request of the monitor, so that a dead node does not hold up the news of its death.
+const monitorTimeout = 2 * time.Second
+
+// clusterMonitor asks the nodes for their health once a second while a page is open. It is safe
+// for concurrent use.
+type clusterMonitor struct {
+	server *server
+	local  bool // all nodes are on this machine, started by unibusctl local up
+
+	mu             sync.Mutex
+	openTabs       int // number of open pages
+	opened         notifier
+	health         []nodes.Health
+	cluster        *bus.Cluster            // the nodes' reports about each other; nil: none, or the user is no admin
+	clusterAt      time.Time               // when cluster was received
+	lastChange     map[string]healthChange // by name of the node
+	view           clusterView
+	lastNodeByUser map[bus.UserKey]string // the node to which each user was last connected while it was up
+}
+
+// healthChange is the last time a node failed or came back.
+type healthChange struct {
+	healthy bool
+	at      time.Time // zero: the state has not changed since the first poll
+}
+
+func newClusterMonitor(s *server) *clusterMonitor {
+	m := &clusterMonitor{
+		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false),
+	}
+	for _, u := range s.Reach.API {
+		host, _, _ := strings.Cut(nodes.HostPort(u), ":")
+		m.local = m.local && nodes.IsLoopback(host)
+	}
+	return m
+}
+
+// setOpenTabs records the number of open browser tabs. The monitor polls only while there is at least one.
+func (m *clusterMonitor) setOpenTabs(pages int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.openTabs == 0 && pages > 0 {
+		m.opened.notify()
+	}
+	m.openTabs = pages
+}
+
+func (m *clusterMonitor) run(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		wake := m.opened.changed()
+		m.mu.Lock()
+		hasViewers := m.openTabs > 0
+		m.mu.Unlock()
+		if hasViewers {
+			m.pollHealth(ctx)
+		}
+		select {
+		case <-wake:
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// pollHealth asks all nodes for their health, and, if the user is an admin, one node for
+// its view of the cluster.
+func (m *clusterMonitor) pollHealth(ctx context.Context) {
+	var cluster *bus.Cluster
+	var both sync.WaitGroup
+	if m.server.manager.mayInspect() {
+		both.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
+			defer cancel()
+			if c, err := m.server.API.Cluster(ctx); err == nil {
+				if m.server.RewriteHints != nil {
+					m.server.RewriteHints(&c)
+				}
+				cluster = &c
+			}
+		})
+	}
+	health, err := m.server.Reach.Health(ctx)
+	both.Wait()
+	if err != nil || ctx.Err() != nil {
+		return // cannot happen: the command has read the same settings
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch now := m.server.now(); {
+	case cluster != nil:
+		m.clusterAt = now
+	case now.Sub(m.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
+		cluster = m.cluster
+	}
+	m.health = health
+	m.cluster = cluster
+	for i, h := range health {
+		health[i].Node = m.server.prefs.nodeName(h.URL, h.Node)
+	}
+	now := m.server.now()
+	view := buildClusterView(health, cluster, now, m.local)
+	m.trackChanges(view.Nodes, now)
+	view.Rates = m.view.Rates
+	if cluster != nil {
+		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
+		view.Backup = showBackups(cluster.Backups, now)
+		if now.Sub(m.clusterAt) < rateInterval {
+			view.Rates = view.Rates.withReport(cluster, now)
+		}
+	}
+	m.view = view
+	m.server.dataChanged.notify()
+}
+
+// trackChanges records since when each unhealthy node has been unhealthy, if the monitor has seen it
+// fail. The caller must hold mu.
+func (m *clusterMonitor) trackChanges(statuses []nodeStatus, now time.Time) {
+	for i, status := range statuses {
+		last, isKnown := m.lastChange[status.Name]
+		if isKnown && last.healthy != status.isHealthy() {
+			last.at = now
+		}
+		last.healthy = status.isHealthy()
+		m.lastChange[status.Name] = last
+		if !last.healthy && !last.at.IsZero() {
+			statuses[i].Since = &last.at
+		}
+	}
+}
+
+// currentView returns the result of the latest poll.
+func (m *clusterMonitor) currentView() clusterView {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.view
+}
+
+// connectedUser is a user who is connected to a node.
+type connectedUser struct {
+	isMachine bool
+	Name      string `json:"name"`
+	Moved     bool   `json:"moved,omitempty"` // they were connected to a node that is down now
+}
+
+// usersByNode returns who is connected to each node, each user once per node.
+func (m *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	isDown := map[string]bool{}
+	for _, s := range m.view.Nodes {
+		isDown[s.Name] = s.State == stateDown
+	}
+	out := map[string][]connectedUser{}
+	for _, c := range all {
+		user := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:shortKeyLength]), Moved: isDown[m.lastNodeByUser[c.SignPub]], isMachine: c.Machine}
+		if !user.Moved {
+			m.lastNodeByUser[c.SignPub] = c.Server
+		}
+		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == user.Name }) {
+			out[c.Server] = append(out[c.Server], user)
+		}
+	}
+	for _, here := range out {
+		slices.SortFunc(here, func(a, b connectedUser) int {
+			return cmp.Or(compareMachines(a.isMachine, b.isMachine), cmp.Compare(a.Name, b.Name))
+		})
+	}
+	return out
+}

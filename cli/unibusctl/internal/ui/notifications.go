@@ -1,0 +1,72 @@
+package ui
+
+import (
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxNotificationLength limits the text of a notification, in characters.
+const maxNotificationLength = 100
+
+// notification is a desktop notification for a new alert or a mention. Operating systems store notifications and
+// sync them to other devices, so for an encrypted room it has no sender or text.
+type notification struct {
+	Position uint64 `json:"place"`
+	Sender   string `json:"by,omitempty"`
+	Text     string `json:"says,omitempty"`
+	IsAlert  bool   `json:"alarm,omitempty"`
+}
+
+func newNotification(r *room, m client.Message, position uint64, isAlert bool) *notification {
+	n := &notification{Position: position, IsAlert: isAlert}
+	if r.Encrypted() {
+		return n
+	}
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)])))
+	if len(line) > maxNotificationLength {
+		line = append(line[:maxNotificationLength-1], '…')
+	}
+	n.Sender = r.members[m.Sender].DisplayName()
+	n.Text = string(line)
+	return n
+}
+
+// mentions reports whether text contains handle as a word, ignoring case.
+func mentions(text, handle string) bool {
+	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.", r)
+	})
+	return handle != "" && slices.ContainsFunc(words,
+		func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(handle) })
+}
+
+// pendingMessage is a message that may cause a notification or change an alert. It is queued until its sender is
+// resolved.
+type pendingMessage struct {
+	client.Message
+	position     uint64
+	mentionsUser bool // the text mentions the user
+}
+
+// applyPending applies a message to the room's alert state, and records a notification if it needs one.
+func (r *room) applyPending(m pendingMessage) {
+	isAlert := false
+	if m.Seq > r.appliedSeq && !r.IsState() {
+		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
+			return e.Kind == alerts.Fired && e.Alert.Rings(alerts.DefaultThreshold)
+		})
+		if r.replay != nil {
+			r.replay.applied = append(r.replay.applied, m.Message)
+		}
+	}
+	if isAlert || m.mentionsUser {
+		r.notification = newNotification(r, m.Message, m.position, isAlert)
+	}
+}

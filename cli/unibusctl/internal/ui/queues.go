@@ -1,0 +1,216 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	unservedAfter  = 10 * time.Second // a lone worker has no pending request between two jobs
+	behindAfter    = 15 * time.Minute
+	stalledAfter   = 5 * time.Minute
+	lostJobsPeriod = 7 * 24 * time.Hour // as long as the commands warn of lost jobs
+
+	deadLettersPerPage = 25
+	maxListedPoints    = 30 // of the small graph in the list
+)
+
+// finding says what is wrong with a queue, a consumer or an account. The zero value says that nothing is.
+type finding struct {
+	Label  string `json:"label"` // one or two words
+	Text   string `json:"text"`  // continues a sentence that begins with the name
+	IsBad  bool   `json:"bad"`   // work has failed or cannot be done; otherwise it is a warning
+	weight int
+}
+
+// judgeQueue returns the worst problem of a queue.
+func judgeQueue(q bus.QueueStatus, now time.Time) finding {
+	var age time.Duration
+	if q.OldestAt != nil {
+		age = now.Sub(*q.OldestAt)
+	}
+	waiting := plural(int(q.Waiting), "waiting job")
+	hasWorker := q.IdleWorkers+q.Running > 0
+	switch {
+	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
+		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true, 5}
+	case q.DeadLetters > 0:
+		return finding{"failed jobs", "has " + plural(q.DeadLetters, "dead letter"), true, 4}
+	case q.Paused:
+		return finding{"paused", "is paused, with " + waiting, false, 1}
+	case age >= unservedAfter && !hasWorker:
+		return finding{"no worker", "has " + waiting + ", and no worker", false, 3}
+	case age >= behindAfter:
+		return finding{"behind", "is behind, with " + waiting, false, 2}
+	}
+	return finding{}
+}
+
+// judgeConsumer finds a durable consumer whose program no longer reads.
+func judgeConsumer(c bus.ConsumerInfo, now time.Time) finding {
+	isRead := c.LastAt != nil && now.Sub(*c.LastAt) < stalledAfter
+	if c.Kind != bus.ConsumerDurable || c.Lag == 0 || isRead {
+		return finding{}
+	}
+	return finding{"not read", "is " + plural(int(c.Lag), "message") + " behind, and nobody reads it", false, 1}
+}
+
+type queueRow struct {
+	bus.QueueStatus
+	Finding finding       `json:"finding"`
+	History []queueSample `json:"history"`
+}
+
+type consumerRow struct {
+	bus.ConsumerInfo
+	Room    bus.RoomID `json:"room"`
+	Finding finding    `json:"finding"`
+}
+
+// queuesPage lists all queues and consumers that the user may see, the worst first.
+type queuesPage struct {
+	Queues    []queueRow    `json:"queues"`
+	Consumers []consumerRow `json:"consumers"`
+	Unread    int           `json:"unread"` // rooms whose turn has not come yet
+	Failed    []string      `json:"failed"` // why rooms cannot be read
+}
+
+func (s *server) loadQueuesPage(ctx context.Context) (queuesPage, error) {
+	grants, err := s.manager.queueRooms()
+	if err != nil {
+		return queuesPage{}, err
+	}
+	rooms := s.queues.poll(ctx, grants)
+	page := buildQueuesPage(rooms, s.now())
+	page.Unread = len(grants) - len(rooms)
+	return page, nil
+}
+
+func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage {
+	page := queuesPage{Queues: []queueRow{}, Consumers: []consumerRow{}, Failed: []string{}}
+	for id, r := range rooms {
+		if r.err != nil {
+			page.Failed = append(page.Failed, term.Printable(fmt.Sprintf("%s: %v", id, r.err)))
+			continue
+		}
+		for _, q := range r.queues {
+			history := r.history[q.Name]
+			page.Queues = append(page.Queues, queueRow{q, judgeQueue(q, now), history[max(0, len(history)-maxListedPoints):]})
+		}
+		for _, c := range r.consumers {
+			page.Consumers = append(page.Consumers, consumerRow{c, id, judgeConsumer(c, now)})
+		}
+	}
+	slices.Sort(page.Failed)
+	slices.SortFunc(page.Queues, func(a, b queueRow) int {
+		return cmp.Or(cmp.Compare(b.Finding.weight, a.Finding.weight), cmp.Compare(b.DeadLetters, a.DeadLetters),
+			cmp.Compare(b.Waiting, a.Waiting), cmp.Compare(a.Room, b.Room), cmp.Compare(a.Name, b.Name))
+	})
+	slices.SortFunc(page.Consumers, func(a, b consumerRow) int {
+		return cmp.Or(cmp.Compare(b.Finding.weight, a.Finding.weight), cmp.Compare(b.Lag, a.Lag),
+			cmp.Compare(a.Room, b.Room), cmp.Compare(a.Name, b.Name), cmp.Compare(a.NKey, b.NKey))
+	})
+	return page
+}
+
+// queuePage is one queue, with a page of its dead letters.
+type queuePage struct {
+	queueRow
+	IsOwner bool             `json:"owner"`
+	Letters []bus.DeadLetter `json:"letters"`
+	Next    uint64           `json:"next"` // the cursor of the next page; 0 on the last one
+}
+
+// loadQueuePage reads the queue at ROOM/NAME, and its dead letters after an optional /CURSOR.
+func (s *server) loadQueuePage(ctx context.Context, at string) (any, error) {
+	room, rest, _ := strings.Cut(at, "/")
+	name, cursor, _ := strings.Cut(rest, "/")
+	after, _ := strconv.ParseUint(cursor, 10, 64) // anything else is the first page
+	id := bus.RoomID(room)
+	status, err := s.API.QueueStatus(ctx, id, name)
+	if err != nil {
+		return nil, err
+	}
+	page := queuePage{
+		queueRow: queueRow{status, judgeQueue(status, s.now()), s.queues.observe(status)},
+		IsOwner:  s.manager.isOwner(id), Letters: []bus.DeadLetter{},
+	}
+	if status.DeadLetters == 0 {
+		return page, nil
+	}
+	list, err := s.API.DeadLetters(ctx, id, name, after, deadLettersPerPage)
+	page.Next = list.Next
+	for _, l := range list.DeadLetters {
+		l.Reason = term.Printable(strings.TrimPrefix(l.Reason, "terminated: "))
+		l.Topic = term.Printable(l.Topic)
+		page.Letters = append(page.Letters, l)
+	}
+	return page, err
+}
+
+// readPayloads returns the payloads of a queue's dead letters that the room still has. in.Jobs are their sequence numbers, in
+// order. It does not wait for the subscription to the room, which first counts thousands of unread jobs.
+func readPayloads(ctx context.Context, s *server, in actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	found := []inspectedMessage{}
+	for wanted := in.Jobs[:min(len(in.Jobs), deadLettersPerPage)]; len(wanted) > 0; {
+		query := client.MessageQuery{After: max(wanted[0], 1) - 1, Limit: len(wanted), Topic: bus.DeadLetterTopics(in.Queue)}
+		page, _, err := s.API.Messages(ctx, in.Room, query)
+		if err != nil || len(page) == 0 {
+			return found, err
+		}
+		for _, m := range page {
+			if slices.Contains(wanted, m.Seq) {
+				found = append(found, inspect(s.manager.convertMessage(messageOf(m))))
+			}
+		}
+		wanted = slices.DeleteFunc(wanted[1:], func(seq uint64) bool { return seq <= page[len(page)-1].Seq })
+	}
+	return found, nil
+}
+
+// messageOf converts a message that is not encrypted.
+func messageOf(stored bus.StoredMessage) client.Message {
+	m := client.Message{Seq: stored.Seq, Time: stored.Time, Sender: stored.Sender, Topic: stored.Topic, Data: stored.Data, Header: nats.Header{}}
+	for _, h := range stored.Headers {
+		m.Header.Add(h.Name, h.Value)
+	}
+	return m
+}
+
+// repairTimeout limits a change of a queue. Retrying all dead letters takes many requests.
+const repairTimeout = 10 * time.Minute
+
+// repairQueue does what in.Change names. It goes on if the browser closes the request.
+func repairQueue(ctx context.Context, s *server, in actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), repairTimeout)
+	defer cancel()
+	defer context.AfterFunc(s.runCtx, cancel)() // it also ends with the command
+	defer s.queues.changed.notify()
+	which := bus.DeadLetterSelection{Jobs: in.Jobs, All: in.All, Confirm: in.Confirm}
+	switch in.Change {
+	case "retry":
+		return s.API.RetryDeadLetters(ctx, in.Room, in.Queue, which)
+	case "discard":
+		return s.API.DiscardDeadLetters(ctx, in.Room, in.Queue, which)
+	case "pause":
+		return s.API.PauseQueue(ctx, in.Room, in.Queue)
+	case "resume":
+		return s.API.ResumeQueue(ctx, in.Room, in.Queue)
+	case "purge":
+		return s.API.PurgeQueue(ctx, in.Room, in.Queue)
+	}
+	return nil, bus.E(bus.Invalid, "unknown queue action %q", in.Change)
+}

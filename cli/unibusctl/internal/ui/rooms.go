@@ -1,0 +1,644 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	maxCachedMessages    = 500 // messages kept per room, at most
+	maxCachedBytes       = 256 << 10
+	maxTextBytes         = 16 << 10 // bytes of one message that the page shows; the command line shows all
+	pageSize             = 60       // messages of a durable room in one request
+	maxTrackedUnread     = 50_000   // unread messages whose position is tracked
+	maxParallelRooms     = 6        // rooms that are subscribed at the same time
+	roomSyncInterval     = 30 * time.Second
+	roomRetryInterval    = 5 * time.Second // after a room could not be subscribed
+	joinTimeout          = 5 * time.Second // for the subscription to a room that the user has just joined
+	joinPollInterval     = 500 * time.Millisecond
+	memberLookupInterval = 5 * time.Second  // for each unknown sender
+	shortKeyLength       = 8                // characters of an nkey that stand for an unknown handle
+	requestTimeout       = 12 * time.Second // enough for two nodes that time out and a third that answers
+)
+
+// Topics of the messages that the web UI publishes. The text of a topicFile message is the name of a file in the room.
+const (
+	topicText = "text"
+	topicFile = "file"
+)
+
+// message is a room message in the JSON form that is sent to the browser.
+type message struct {
+	Index      uint64    `json:"n"`   // counts the messages received in the room; 0: this one is from the history
+	Seq        uint64    `json:"seq"` // 0: the room is not durable
+	At         time.Time `json:"at"`
+	SenderKey  string    `json:"by"`   // nkey of the sender
+	SenderName string    `json:"name"` // handle of the sender, or the start of their nkey
+	FromNodes  bool      `json:"system,omitempty"`
+	Mine       bool      `json:"mine"`
+	Topic      string    `json:"topic"`
+	Text       string    `json:"text"`
+	Size       int       `json:"size"`           // bytes of the whole message
+	Complete   bool      `json:"whole"`          // Text is the whole message
+	Late       bool      `json:"late,omitempty"` // it was stored while this process had no connection
+
+	Alerts []alertGroup `json:"alerts,omitempty"` // alerts that the message reports
+	Order  string       `json:"order,omitempty"`  // see bus.OrderHeader
+
+	sender  bus.UserKey
+	headers [][2]string
+}
+
+// position returns the read position of a message: its sequence in a durable room, and
+// otherwise its Index.
+func (m message) position() uint64 { return cmp.Or(m.Seq, m.Index) }
+
+// roomManager subscribes to all of the user's rooms, and caches their recent messages. It is safe for concurrent
+// use.
+type roomManager struct {
+	server       *server
+	syncNeeded   notifier // wakes run, which then calls syncRooms
+	pendingAdded notifier // wakes processPending
+	roomAdded    notifier // wakes replayOlderAlerts
+
+	mu              sync.Mutex
+	conn            *client.Conn // nil until the first connection
+	status          client.Status
+	statusChangedAt time.Time       // when the status has changed
+	me              *bus.UserDetail // nil until the API has answered
+	meErr           error           // error of the last request for me
+	rooms           map[bus.RoomID]*room
+	missed          map[bus.RoomID]string // why messages were missed most recently
+	openErrs        map[bus.RoomID]error  // why a room is not in rooms
+}
+
+// room is the state of one subscribed room.
+type room struct {
+	*client.Room
+	sub *client.RoomSubscription
+
+	received        uint64        // number of messages received
+	recent          []message     // the newest messages
+	lastPage        []message     // the stored messages that were read last, for the time without a quorum
+	recentBytes     int           // bytes of text in recent
+	unreadPositions []uint64      // positions of the unread messages
+	untrackedUnread int           // number of older unread messages, whose positions are not tracked
+	readCursor      uint64        // read position
+	deleted         []uint64      // sequence numbers of the messages deleted since the subscription
+	notification    *notification // the latest notification; nil: none since the subscription
+
+	newestAt time.Time // when the newest message that a page may have shown was stored
+
+	members    map[bus.UserKey]bus.MemberInfo // present and former members
+	lookedUpAt map[bus.UserKey]time.Time      // last member lookup for each unknown sender
+	lookupMu   sync.Mutex                     // guards lookedUpAt, and serialises lookups
+
+	alertState alerts.State
+	appliedSeq uint64           // alertState includes all messages up to this sequence number
+	pending    []pendingMessage // messages not yet applied to alertState
+	replay     *alertReplay     // nil once alertState includes the alerts from before the backlog
+}
+
+// unread returns the number of messages that the user has not seen.
+func (r *room) unread() int { return r.untrackedUnread + len(r.unreadPositions) }
+
+// senderNameLocked returns the name of m's sender, or the start of their nkey. The caller must hold roomManager.mu.
+func (r *room) senderNameLocked(m message) string {
+	return cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:shortKeyLength])
+}
+
+// isCacheOverfull reports whether the oldest cached message must go. The newest one stays, however large it is.
+func (r *room) isCacheOverfull() bool {
+	isTooLarge := r.recentBytes > maxCachedBytes && len(r.recent) > 1
+	return isTooLarge || len(r.recent) > maxCachedMessages
+}
+
+func newRoomManager(s *server) *roomManager {
+	return &roomManager{
+		server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{},
+		openErrs: map[bus.RoomID]error{},
+	}
+}
+
+// run connects to the bus and stays subscribed to the user's rooms until ctx ends.
+// It returns an error if the identity is permanently rejected.
+func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
+	ctx, end := context.WithCancelCause(ctx)
+	cfg.OnStatus = func(s client.Status) {
+		rm.mu.Lock()
+		rm.status = s
+		rm.statusChangedAt = rm.server.now()
+		rm.mu.Unlock()
+		rm.server.dataChanged.notify()
+		rm.syncNeeded.notify()
+		if s == client.Revoked {
+			end(messaging.RevokedError())
+		}
+	}
+	cfg.OnRooms = func([]bus.RoomGrant) { rm.server.accessChanged.notify(); rm.syncNeeded.notify() }
+	cfg.OnInvited = func(bus.RoomInvitation) { rm.syncNeeded.notify() }
+	cfg.OnMissed = func(id bus.RoomID, why error) {
+		rm.recordMissed(id, why)
+		if bus.CodeOf(why) == bus.Conflict {
+			rm.resubscribe(id)
+		}
+	}
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer end(nil)
+	workers.Go(func() { rm.processPending(ctx) })
+	workers.Go(func() { rm.replayOlderAlerts(ctx) })
+	workers.Go(func() {
+		conn, err := client.Dial(ctx, cfg)
+		if err != nil {
+			end(err)
+			return
+		}
+		rm.mu.Lock()
+		rm.conn = conn
+		rm.mu.Unlock()
+		rm.syncNeeded.notify()
+		<-ctx.Done()
+		conn.Close()
+	})
+	tick := time.NewTicker(roomSyncInterval)
+	defer tick.Stop()
+	for {
+		wake := rm.syncNeeded.changed()
+		if rm.syncRooms(ctx) {
+			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
+		}
+		var retry <-chan time.Time
+		if rm.hasRoomsToRetry() {
+			retry = time.After(roomRetryInterval)
+		}
+		select {
+		case <-wake:
+		case <-retry:
+		case <-tick.C:
+		case <-ctx.Done():
+			if why := new(bus.Error); errors.As(context.Cause(ctx), &why) {
+				return why
+			}
+			return nil
+		}
+	}
+}
+
+// hasRoomsToRetry reports whether a subscription has failed for a reason that may soon be gone.
+func (rm *roomManager) hasRoomsToRetry() bool {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	for _, err := range rm.openErrs {
+		if bus.CodeOf(err) == bus.Unavailable || errors.Is(err, context.DeadlineExceeded) {
+			return true
+		}
+	}
+	return false
+}
+
+// syncRooms fetches the user and their rooms from the API, and subscribes to any new rooms. It returns true if both the API
+// and the NATS servers reject the user. For a user who was not connected when their key was revoked, that is the only sign of
+// the revocation.
+func (rm *roomManager) syncRooms(ctx context.Context) (rejected bool) {
+	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	me, err := rm.server.API.Me(reqCtx)
+	cancel()
+	rm.mu.Lock()
+	rm.meErr = err
+	if err == nil {
+		rm.me = &me
+	}
+	conn := rm.conn
+	refused := rm.status == client.Refused
+	rm.mu.Unlock()
+	rm.server.dataChanged.notify()
+	if err != nil || conn == nil {
+		return refused && bus.CodeOf(err) == bus.Unauthenticated
+	}
+	rm.unsubscribeLeftRooms(me.Rooms)
+	defer rm.roomAdded.notify() // at the end, so that old alerts do not delay the rooms themselves
+	var all sync.WaitGroup
+	defer all.Wait()
+	semaphore := make(chan struct{}, maxParallelRooms)
+	for _, g := range me.Rooms {
+		select {
+		case semaphore <- struct{}{}:
+			all.Go(func() {
+				rm.subscribe(ctx, conn, g.Room)
+				<-semaphore
+			})
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return false
+}
+
+// unsubscribeLeftRooms unsubscribes from the rooms that are not in grants.
+func (rm *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
+	hasLeft := func(id bus.RoomID) bool {
+		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
+	}
+	var gone []*client.RoomSubscription
+	rm.mu.Lock()
+	for id, r := range rm.rooms {
+		if hasLeft(id) {
+			gone = append(gone, r.sub)
+			delete(rm.rooms, id)
+		}
+	}
+	maps.DeleteFunc(rm.missed, func(id bus.RoomID, _ string) bool { return hasLeft(id) })
+	maps.DeleteFunc(rm.openErrs, func(id bus.RoomID, _ error) bool { return hasLeft(id) })
+	rm.mu.Unlock()
+	for _, sub := range gone {
+		sub.Unsubscribe()
+	}
+}
+
+// subscribe subscribes to a room, unless it is subscribed already, and counts the unread
+// messages. If it fails, the next syncRooms tries again.
+func (rm *roomManager) subscribe(ctx context.Context, conn *client.Conn, id bus.RoomID) {
+	rm.mu.Lock()
+	_, subscribed := rm.rooms[id]
+	rm.mu.Unlock()
+	if subscribed {
+		return
+	}
+	r, err := rm.openRoom(ctx, conn, id)
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if err != nil {
+		rm.openErrs[id] = err
+		return
+	}
+	delete(rm.openErrs, id)
+	rm.rooms[id] = r // not earlier: a page could read the history before the subscription begins
+	rm.pendingAdded.notify()
+	rm.server.dataChanged.notify()
+}
+
+func (rm *roomManager) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*room, error) {
+	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	opened, err := conn.Room(reqCtx, id)
+	if err != nil {
+		return nil, err
+	}
+	r := &room{
+		Room: opened, members: map[bus.UserKey]bus.MemberInfo{bus.SystemKey(): {Handle: bus.SystemHandle}},
+		lookedUpAt: map[bus.UserKey]time.Time{},
+	}
+	r.sub, err = opened.Subscribe(reqCtx, client.SubscribeOptions{OnHidden: func(seq uint64) { rm.handleDeleted(r, seq) }},
+		func(m client.Message) { rm.handleMessage(r, m) })
+	if err != nil {
+		return nil, err
+	}
+	if opened.Durable() { // after subscribing, so that no message falls between backlog and subscription
+		if err := rm.loadBacklog(ctx, r); err != nil {
+			r.sub.Unsubscribe()
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+// handleMessage adds a received message to the room's cache, and notifies the open tabs.
+func (rm *roomManager) handleMessage(r *room, m client.Message) {
+	rm.mu.Lock()
+	defer rm.server.dataChanged.notify()
+	defer rm.mu.Unlock()
+	r.received++
+	r.observeTimeLocked(m.Time)
+	shown := rm.convertMessage(m)
+	shown.Index = r.received
+	shown.Late = m.Seq > 0 && (rm.status == client.Disconnected || m.Time.Before(rm.statusChangedAt))
+	r.recent = append(r.recent, shown)
+	r.recentBytes += len(shown.Text)
+	for r.isCacheOverfull() {
+		r.recentBytes -= len(r.recent[0].Text)
+		r.recent[0] = message{} // frees the text: the array outlives the slice
+		r.recent = r.recent[1:]
+	}
+	if !shown.Mine {
+		r.unreadPositions = append(r.unreadPositions, shown.position())
+		if len(r.unreadPositions) > maxTrackedUnread {
+			r.untrackedUnread++
+			r.unreadPositions = r.unreadPositions[1:]
+		}
+	}
+	mentioned := !shown.Mine && rm.me != nil && mentions(shown.Text, string(rm.me.Handle))
+	mayChangeAlerts := r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender])
+	if mentioned || mayChangeAlerts {
+		r.pending = append(r.pending, pendingMessage{m, shown.position(), mentioned})
+		rm.pendingAdded.notify()
+	}
+}
+
+// handleDeleted drops the text of a deleted message, and notifies the open tabs.
+func (rm *roomManager) handleDeleted(r *room, seq uint64) {
+	rm.mu.Lock()
+	defer rm.server.dataChanged.notify()
+	defer rm.mu.Unlock()
+	r.deleted = append(r.deleted, seq)
+	r.alertState.Remove(seq)
+	r.lastPage = slices.DeleteFunc(r.lastPage, func(m message) bool { return m.Seq == seq })
+	if r.notification != nil && r.notification.Position == seq {
+		r.notification = nil
+	}
+	r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n == seq })
+	for i, m := range r.recent {
+		if m.Seq == seq {
+			r.recentBytes -= len(m.Text)
+			r.recent[i].Text = ""
+			r.recent[i].Alerts = nil
+			r.recent[i].headers = nil
+		}
+	}
+}
+
+// deletedSince returns the sequence numbers of the room's messages whose deletion this process has seen, skipping the first n
+// deletions.
+func (rm *roomManager) deletedSince(r *room, n int) []uint64 {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	return slices.Clone(r.deleted[min(n, len(r.deleted)):])
+}
+
+// convertMessage converts m to the form that is sent to the browser. It leaves the sender's name unset.
+func (rm *roomManager) convertMessage(m client.Message) message {
+	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	converted := message{
+		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == rm.server.API.Key(),
+		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
+		FromNodes: m.Sender == bus.SystemKey(), Order: m.Header.Get(bus.OrderHeader), headers: listHeaders(m.Header),
+	}
+	if converted.At.IsZero() {
+		converted.At = rm.server.now()
+	}
+	text := body[:min(len(body), maxTextBytes)]
+	if !converted.Complete { // the cut may be within a character
+		text = []byte(strings.ToValidUTF8(string(text), ""))
+	}
+	if utf8.Valid(text) {
+		converted.Text = term.Printable(string(text))
+	} else {
+		converted.Complete = false
+	}
+	return converted
+}
+
+// findRoom returns a subscribed room. It returns a bus.NotFound error if the user is not a member, and a bus.Unavailable error
+// if the room is not subscribed yet.
+func (rm *roomManager) findRoom(id bus.RoomID) (*room, error) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	if r := rm.rooms[id]; r != nil {
+		return r, nil
+	}
+	if rm.me != nil && !slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
+		return nil, bus.E(bus.NotFound, "you are not a member of room %s", id)
+	}
+	if why := new(bus.Error); errors.As(rm.openErrs[id], &why) {
+		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
+		e.Hint = why.Hint
+		return nil, e
+	}
+	return nil, bus.E(bus.Unavailable, "room %s is not available yet", id)
+}
+
+// awaitRoom is like findRoom, but waits until a new room is subscribed, or ctx ends.
+func (rm *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, error) {
+	for {
+		wake := rm.server.dataChanged.changed()
+		r, err := rm.findRoom(id)
+		if bus.CodeOf(err) != bus.Unavailable {
+			return r, err
+		}
+		select {
+		case <-wake:
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// awaitJoinedRoom waits up to joinTimeout until a room that the user has just joined is
+// subscribed, so that the page can show it at once.
+func (rm *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	again := time.NewTicker(joinPollInterval)
+	defer again.Stop()
+	rm.syncNeeded.notify()
+	for {
+		wake := rm.server.dataChanged.changed()
+		if _, err := rm.findRoom(id); err == nil {
+			return
+		}
+		select {
+		case <-wake:
+		case <-again.C:
+			rm.syncNeeded.notify()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// messagesSince returns the room's messages after the first n that this process received. gap is true if some of them are no
+// longer cached. missed is the latest reason why messages were missed, if any.
+func (rm *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	first := r.received - uint64(len(r.recent)) + 1
+	gap = n+1 < first
+	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, rm.missed[r.ID()]
+}
+
+// cachedHistory returns the newest messages of a durable room that this process has, without a request.
+func (rm *roomManager) cachedHistory(r *room) []message {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	all := slices.DeleteFunc(slices.Concat(r.lastPage, r.recent), func(m message) bool { return slices.Contains(r.deleted, m.Seq) })
+	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
+	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
+	for i, m := range all {
+		all[i].SenderName = r.senderNameLocked(m)
+	}
+	return all
+}
+
+// loadHistory reads one page of a durable room's messages that precede sequence number before, or the newest page if before is
+// 0. more is true if there may be older messages. Each sender's messages are in the order in which they were sent.
+func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
+	var found []client.Message
+	if before == 0 {
+		found, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
+		more = len(found) > 0 && found[0].Seq > 1
+		if err == nil && len(found) == 0 { // perhaps the newest ones are all deleted
+			var at time.Time
+			// not deleted but undecryptable, like all older ones
+			if before, at, err = r.Cursor(ctx, client.FromNow()); !at.IsZero() {
+				before = 0
+			}
+		}
+	}
+	if err == nil && before != 0 {
+		found, more, err = readBefore(ctx, r.Room, before)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	page = []message{}
+	for _, m := range client.Ordered(found) {
+		page = append(page, rm.convertMessage(m))
+	}
+	rm.setSenderNames(ctx, r, page)
+	return page, more, nil
+}
+
+// loadAround reads one page of a durable room's messages, starting after sequence number position minus before. hasNewer is
+// true if there may be newer messages.
+func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
+	after := position - min(position, before)
+	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
+	if err != nil {
+		return nil, false, err
+	}
+	page = []message{}
+	for _, m := range client.Ordered(found) {
+		page = append(page, rm.convertMessage(m))
+	}
+	rm.setSenderNames(ctx, r, page)
+	if n := len(found); n > 0 && n < pageSize { // a page also ends at a size, and lacks what cannot be decrypted
+		found, err = r.History(ctx, client.MessageQuery{After: found[n-1].Seq, Limit: 1})
+	}
+	return page, len(found) > 0, err
+}
+
+// readBefore reads the stored messages that immediately precede sequence number before. Deleted and expired messages leave
+// gaps, so it searches further back until it finds some.
+func readBefore(ctx context.Context, r *client.Room, before uint64) (found []client.Message, more bool, err error) {
+	for back := uint64(pageSize); ; back *= 4 {
+		after := max(before, back+1) - back - 1
+		more = after > 0
+		for at := after; ; {
+			page, err := r.History(ctx, client.MessageQuery{After: at, Limit: pageSize})
+			if err != nil {
+				return nil, false, err
+			}
+			older := slices.IndexFunc(page, func(m client.Message) bool { return m.Seq >= before })
+			if older >= 0 {
+				page = page[:older]
+			}
+			found = append(found, page...)
+			if len(found) > pageSize {
+				found = found[len(found)-pageSize:]
+				more = true
+			}
+			if older >= 0 || len(page) == 0 {
+				break
+			}
+			at = page[len(page)-1].Seq
+		}
+		if len(found) > 0 || after == 0 {
+			return found, more, nil
+		}
+	}
+}
+
+// setSenderNames fills in SenderName in each message, including for senders who have left the room.
+func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []message) {
+	for _, m := range messages {
+		rm.resolveSender(ctx, r, m.sender)
+	}
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	for i, m := range messages {
+		r.observeTimeLocked(m.At)
+		messages[i].SenderName = r.senderNameLocked(m)
+	}
+}
+
+// resolveSender reloads the room's members if sender is unknown, at most once per memberLookupInterval for each sender. If the
+// limit were per room, the second of two new members would stay unnamed, and their alert acknowledgements would be ignored.
+func (rm *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
+	rm.mu.Lock()
+	_, known := r.members[sender]
+	rm.mu.Unlock()
+	if known {
+		return
+	}
+	r.lookupMu.Lock()
+	defer r.lookupMu.Unlock()
+	if rm.server.now().Sub(r.lookedUpAt[sender]) > memberLookupInterval {
+		rm.loadMembers(ctx, r)
+		r.lookedUpAt[sender] = rm.server.now()
+	}
+}
+
+// loadMembers fetches and caches the room's members.
+func (rm *roomManager) loadMembers(ctx context.Context, r *room) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if members, err := rm.server.API.Members(ctx, r.ID(), true); err == nil {
+		rm.cacheMembers(r, members)
+	}
+}
+
+// cacheMembers adds members to the room's cache, which maps sender keys to members.
+func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	for _, m := range members {
+		r.members[m.SignPub] = m
+	}
+}
+
+// markRead records that the user has read a room up to a position.
+func (rm *roomManager) markRead(r *room, position uint64) {
+	rm.mu.Lock()
+	if position > r.readCursor {
+		r.untrackedUnread -= int(position - r.readCursor)
+		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
+		if r.untrackedUnread < 0 || reachesTracked {
+			r.untrackedUnread = 0
+		}
+		r.readCursor = position
+		r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n <= position })
+	}
+	at := r.newestAt
+	rm.mu.Unlock()
+	if r.Durable() {
+		rm.server.prefs.advance(r.ID(), position, at)
+	}
+	rm.server.dataChanged.notify()
+}
+
+// readState returns the number of messages received, the read cursor, and the position of the first unread
+// message, or 0 if there is none.
+func (rm *roomManager) readState(r *room) (received, read, firstUnread uint64) {
+	rm.mu.Lock()
+	defer rm.mu.Unlock()
+	switch {
+	case r.untrackedUnread > 0:
+		firstUnread = r.readCursor + 1
+	case len(r.unreadPositions) > 0:
+		firstUnread = slices.Min(r.unreadPositions) // positions are in sender order, not sorted
+	}
+	return r.received, r.readCursor, firstUnread
+}

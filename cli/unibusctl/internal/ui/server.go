@@ -1,0 +1,319 @@
+package ui
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"embed"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+//go:embed web
+var webFiles embed.FS
+
+// contentSecurityPolicy is the Content-Security-Policy of the page. It allows the page's own scripts
+// and connections, and the one style sheet with this digest. It forbids inline
+// scripts, forms, frames around the page, and markup that is made from strings.
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'sha256-%s'; img-src data:; connect-src 'self'; " +
+	"form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+
+// buildIndexPage returns the web UI's static HTML page and the Content-Security-Policy for all responses. The style sheet is
+// inlined, so that a browser can paint after one response.
+func buildIndexPage() (page []byte, policy string) {
+	page, _ = webFiles.ReadFile("web/index.html") // the files are embedded in the program
+	style, _ := webFiles.ReadFile("web/ui.css")
+	digest := sha256.Sum256(style)
+	page = bytes.Replace(page, []byte(`<link rel="stylesheet" href="ui.css">`),
+		slices.Concat([]byte("<style>"), style, []byte("</style>")), 1)
+	return page, fmt.Sprintf(contentSecurityPolicy, base64.StdEncoding.EncodeToString(digest[:]))
+}
+
+// unauthenticatedReadTimeout limits the time to send a request without a session. Any process of this
+// machine could otherwise hold connections for ever.
+const unauthenticatedReadTimeout = 3 * time.Second
+
+// maxBodyBytes limits the body of every request except a file upload. It allows for the JSON encoding of a 1 MB message.
+const maxBodyBytes = 4 << 20
+
+// Limits of requests that anybody on this machine can send.
+const (
+	maxLoginBodyBytes     = 1 << 10
+	maxRequestHeaderBytes = 16 << 10
+)
+
+// Options configures the web UI's server.
+type Options struct {
+	Listen         string                                        // loopback address, host:port; port 0 means any free port
+	Open           bool                                          // open the page in a browser
+	API            *client.Client                                // acts as the user
+	Bus            client.DialConfig                             // also as the user; Run adds its callbacks
+	Reach          nodes.Reach                                   // for the health of the nodes
+	PrefsFile      string                                        // file with the read positions
+	HookExample    func(made bus.HookCreated) (url, curl string) // returns the URL of a hook, and a curl command that uses it
+	RewriteHints   func(*bus.Cluster)                            // adapts the suggested commands to a local cluster; may be nil
+	RotateCommands func(of bus.Handle) []string                  // returns the commands that replace the user's key
+	Rand           io.Reader
+	// JoinCommand returns the command that redeems an invite.
+	JoinCommand func(ctx context.Context, token string) (string, error)
+}
+
+// server is the HTTP backend of the web UI.
+type server struct {
+	Options
+	*authenticator
+	console       *term.Console
+	dataChanged   *notifier // notified when messages or the cluster's state change
+	accessChanged *notifier // notified when a user's access changes
+	manager       *roomManager
+	monitor       *clusterMonitor
+	queues        *queueMonitor
+	prefs         *prefsStore
+	accountConns  accountConns
+	runCtx        context.Context // the context of Run: it ends the open streams
+
+	mu      sync.Mutex
+	streams []*eventStream // open streams, the oldest first
+}
+
+// Run serves the web UI until ctx is done or the user's identity is permanently rejected. The first line that it prints on
+// stdout is the UI's URL.
+func Run(ctx context.Context, c *term.Console, o Options) error {
+	at, err := netip.ParseAddrPort(o.Listen)
+	if err != nil || !at.Addr().IsLoopback() {
+		return term.Usagef("--listen %s is not a loopback address with a port, such as 127.0.0.1:8499", term.Quote(o.Listen))
+	}
+	prefs, err := openPrefs(o.PrefsFile)
+	if err != nil {
+		return err
+	}
+	listeners, err := listenLoopback(ctx, at)
+	if err != nil {
+		return bus.E(bus.Conflict, "cannot listen on %s: %w", at, err).WithHint("unibusctl ui")
+	}
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	s := &server{
+		Options: o, authenticator: newAuthenticator(addressOf(listeners[0]), c.Now, o.Rand), console: c,
+		dataChanged: new(notifier), accessChanged: new(notifier), prefs: prefs, runCtx: ctx,
+	}
+	s.manager = newRoomManager(s)
+	s.monitor = newClusterMonitor(s)
+	s.queues = &queueMonitor{server: s, rooms: map[bus.RoomID]roomQueues{}}
+	link := s.newLoginLink(s.address)
+	if err := c.Printf("%s", link); err != nil {
+		return errors.Join(err, closeListeners(listeners))
+	}
+	defer s.accountConns.close()
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer end(nil)
+	if o.Open {
+		workers.Go(func() { s.openBrowser(ctx, link) })
+	}
+	workers.Go(func() { end(s.manager.run(ctx, o.Bus)) })
+	workers.Go(func() { s.monitor.run(ctx) })
+	workers.Go(func() { s.savePrefsLoop(ctx) })
+	go s.printLinksOnEnter(ctx)
+
+	httpServer := &http.Server{
+		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: maxRequestHeaderBytes,
+		BaseContext: func(net.Listener) context.Context { return ctx },
+	}
+	workers.Go(func() {
+		<-ctx.Done()
+		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
+			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
+		}
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
+		defer cancel()
+		_ = httpServer.Shutdown(shutdownCtx)
+		_ = httpServer.Close()
+	})
+	for _, other := range listeners[1:] {
+		workers.Go(func() { _ = httpServer.Serve(other) })
+	}
+	if err := httpServer.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
+		return fmt.Errorf("serve the page: %w", err)
+	}
+	if why := context.Cause(ctx); !errors.Is(why, context.Canceled) {
+		return why
+	}
+	return ctx.Err()
+}
+
+// printLinksOnEnter prints a new link each time the user presses Enter: for another tab, or
+// because the first link has expired.
+func (s *server) printLinksOnEnter(ctx context.Context) {
+	lines := s.console.WatchEnterKey(ctx)
+	if lines == nil {
+		return
+	}
+	s.console.Infof("the link works once, within a minute; Enter prints another one, Ctrl-C ends the page")
+	for range lines {
+		if s.console.Printf("%s", s.newLoginLink(s.address)) != nil {
+			return
+		}
+		s.console.Infof("if your browser does not find that address: %s", s.newLoginLink(s.ipAddress))
+	}
+}
+
+// savePrefsLoop saves the read positions every two seconds, and when ctx ends. It reports
+// only the first error.
+func (s *server) savePrefsLoop(ctx context.Context) {
+	tick := time.NewTicker(2 * time.Second)
+	defer tick.Stop()
+	for warned := false; ; {
+		if err := s.prefs.save(); err != nil && !warned {
+			warned = true
+			s.console.Warn(err)
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			_ = s.prefs.save()
+			return
+		}
+	}
+}
+
+// handler returns the web UI's HTTP handler. It serves static files to anyone on this machine, and everything else only to
+// requests with a valid session.
+func (s *server) handler() http.Handler {
+	files, _ := fs.Sub(webFiles, "web") // the folder is embedded in the program
+	inside := http.NewServeMux()
+	inside.HandleFunc("GET /events", s.handleEvents)
+	inside.HandleFunc("POST /do/{what}", s.handleAction)
+	inside.HandleFunc("GET /rooms/{room}/files/{name}", fileHandler(s.handleDownload))
+	inside.HandleFunc("PUT /rooms/{room}/files/{name}", fileHandler(s.handleUpload))
+
+	page, policy := buildIndexPage()
+	all := http.NewServeMux()
+	all.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		_, _ = w.Write(page)
+	})
+	all.Handle("/", scriptHandler(files))
+	all.HandleFunc("POST /enter", s.handleLogin)
+	for _, path := range []string{"/events", "/do/", "/rooms/"} {
+		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
+			if !s.hasValidSession(r) {
+				writeJSON(w, nil, bus.E(bus.Unauthenticated, "the session of this page has ended").WithHint("unibusctl ui"))
+				return
+			}
+			w.Header().Set("Proof", s.serverProof)
+			plain, err := decryptRequest(r, s.requestKey)
+			if err != nil {
+				writeJSON(w, nil, err)
+				return
+			}
+			inside.ServeHTTP(w, plain)
+		})
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !s.hasValidSession(r) { // a read deadline would break the event stream of a session
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
+		}
+		h := w.Header()
+		h.Set("Content-Security-Policy", policy)
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Referrer-Policy", "no-referrer")
+		h.Set("Cross-Origin-Opener-Policy", "same-origin")
+		h.Set("Cross-Origin-Resource-Policy", "same-origin")
+		h.Set("Cache-Control", "no-store") // another user's process may get this port next
+		if !s.hasValidOrigin(r) {
+			w.WriteHeader(http.StatusForbidden)
+			_, _ = fmt.Fprintf(w, "This page is only at http://%s/\n", s.address) // for a person who typed localhost
+			return
+		}
+		all.ServeHTTP(w, r)
+	})
+}
+
+// handleLogin answers POST /enter: it exchanges the secret of a link for a session.
+func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
+	var in struct {
+		Secret string `json:"secret"`
+	}
+	if err := readJSON(r, maxLoginBodyBytes, &in); err != nil {
+		writeJSON(w, nil, err)
+		return
+	}
+	session, err := s.redeemLink(in.Secret)
+	if err != nil {
+		s.console.Infof("WARNING: somebody has tried to open the page: %v", err)
+	} else {
+		s.console.Infof("the page is open in a browser. If that was not you, press Ctrl-C")
+	}
+	writeJSON(w, map[string]any{"session": session, "proof": s.serverProof, "requestKey": s.requestKey}, err)
+}
+
+// readJSON decodes the JSON body of a request. It refuses unknown fields, and bodies of
+// more than limit bytes.
+func readJSON(r *http.Request, limit int64, into any) error {
+	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, limit))
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		return bus.E(bus.Invalid, "invalid request: %w", err)
+	}
+	return nil
+}
+
+// errorResponse is an error in the form that the page shows.
+type errorResponse struct {
+	Code    bus.Code `json:"code"`
+	Message string   `json:"say"`
+	Hint    string   `json:"next,omitempty"` // the command that helps
+
+	OtherName string `json:"other_name,omitempty"` // a file name that is accepted in place of a refused one
+}
+
+// fileNameError is the refusal of a file's name.
+type fileNameError struct {
+	error
+	name string
+}
+
+func (e fileNameError) Unwrap() error { return e.error }
+
+func newErrorResponse(err error) *errorResponse {
+	response := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
+	if e := new(bus.Error); errors.As(err, &e) {
+		response.Hint = term.Printable(e.Hint)
+	}
+	if refusal, isOfName := errors.AsType[fileNameError](err); isOfName {
+		response.OtherName = bus.SuggestBlobName(refusal.name)
+	}
+	return response
+}
+
+// writeJSON writes v as the JSON response or, if err is not nil, an errorResponse with the matching HTTP status.
+func writeJSON(w http.ResponseWriter, v any, err error) {
+	status := http.StatusOK
+	if err != nil {
+		v = newErrorResponse(err)
+		status = cmp.Or(map[bus.Code]int{
+			bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
+			bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
+		}[bus.CodeOf(err)], http.StatusInternalServerError)
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(v) // the page may have closed the connection
+}

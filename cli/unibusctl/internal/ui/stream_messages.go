@@ -1,0 +1,265 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	storedPageSize    = 20       // messages, subjects or keys
+	maxDumpBytes      = 512      // of a binary payload
+	maxBytesPerPage   = 32 << 20 // after so many, a page ends early
+	maxListedSubjects = 100_000  // the server's limit for one response
+	streamReadTimeout = 20 * time.Second
+)
+
+// storedMessage is a message of an application account's stream, cut to what the page shows.
+type storedMessage struct {
+	Seq      uint64      `json:"seq"`
+	At       time.Time   `json:"at"`
+	Subject  string      `json:"subject"`
+	Text     string      `json:"text"`
+	Dump     string      `json:"dump,omitempty"` // the beginning of a binary payload, in hexadecimal
+	Size     int         `json:"size"`
+	Complete bool        `json:"whole"`
+	Headers  [][2]string `json:"headers"`
+	Removal  string      `json:"removal,omitempty"` // in a bucket: deleted, purged or expired
+}
+
+func newStoredMessage(seq uint64, at time.Time, subject string, header nats.Header, data []byte) *storedMessage {
+	m := &storedMessage{Seq: seq, At: at, Subject: subject, Size: len(data), Headers: append([][2]string{}, listHeaders(header)...)}
+	if text, isText := cutText(data); isText {
+		m.Text = term.Printable(text)
+		m.Complete = len(text) == len(data)
+	} else {
+		m.Dump = hex.Dump(data[:min(len(data), maxDumpBytes)])
+		m.Complete = len(data) <= maxDumpBytes
+	}
+	m.Removal = cmp.Or(
+		map[string]string{"DEL": "deleted", "PURGE": "purged"}[header.Get("KV-Operation")],
+		map[string]string{"MaxAge": "expired", "Purge": "purged", "Remove": "deleted"}[header.Get("Nats-Marker-Reason")])
+	return m
+}
+
+// cutText returns the whole characters within the first maxTextBytes of data, and whether they are text.
+func cutText(data []byte) (text string, isText bool) {
+	end := min(len(data), maxTextBytes)
+	for end < len(data) && end > maxTextBytes-utf8.UTFMax && !utf8.RuneStart(data[end]) {
+		end--
+	}
+	text = string(data[:end])
+	const escape = 0x1b // coloured logs are text
+	isBinary := func(r rune) bool { return r < '\t' || (r > '\r' && r < ' ' && r != escape) }
+	return text, utf8.ValidString(text) && !strings.ContainsFunc(text, isBinary)
+}
+
+// messagePage is a page of a stream's messages.
+type messagePage struct {
+	Messages []*storedMessage `json:"messages"` // the newest first
+	Before   uint64           `json:"before"`   // the cursor of the older ones; 0: there are none
+	OnlyLast bool             `json:"only_last,omitempty"`
+}
+
+// readMessages returns the newest messages that match filter, and whose sequence numbers are below before unless that is 0.
+func (r *streamReader) readMessages(ctx context.Context, filter string, before uint64) (messagePage, error) {
+	page := messagePage{Messages: []*storedMessage{}}
+	if !r.mayBrowse() {
+		page.OnlyLast = true
+		last, err := r.get(ctx, messageQuery{LastOn: filter})
+		if last != nil {
+			page.Messages = append(page.Messages, last)
+		}
+		return page, err
+	}
+	oldest, err := r.get(ctx, messageQuery{From: 1, NextOn: filter})
+	if err != nil || oldest == nil {
+		return page, err
+	}
+	end, err := r.findEnd(ctx, filter, oldest.Seq)
+	if err != nil {
+		return page, err
+	}
+	if before != 0 {
+		end = min(end, before)
+	}
+	return r.readBackwards(ctx, filter, oldest.Seq, end)
+}
+
+// findEnd returns a sequence number after which no message matches filter. The message at known is known to match.
+func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64) (uint64, error) {
+	last, err := r.get(ctx, messageQuery{LastOn: filter})
+	if err != nil {
+		return 0, err
+	}
+	if last != nil {
+		return last.Seq + 1, nil
+	}
+	// For the filter >, the server looks only at the stream's last sequence number, whose message may be gone.
+	for step := uint64(storedPageSize); ; step *= 4 {
+		next, err := r.get(ctx, messageQuery{From: known + step, NextOn: filter})
+		if err != nil || next == nil {
+			return known + step, err
+		}
+		known = max(known, next.Seq)
+	}
+}
+
+// readBackwards fills a page with the newest matches from first up to, but without, end. The server searches
+// only forwards. So this reads spans of sequences from the end backwards. It widens the spans where matches
+// are rare, and narrows them where a span has too many.
+func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
+	page := messagePage{Messages: []*storedMessage{}}
+	span := uint64(4) // small, because nothing is known yet about the size of the messages
+	crowded := end    // the newest match found in a span with too many; spans halve the distance to it
+	for end > first && len(page.Messages) < storedPageSize {
+		if crowded < end {
+			span = min(span, (end-crowded+1)/2)
+		}
+		begin := end - min(span, end-first)
+		found, isWhole, err := r.readSpan(ctx, filter, begin, end)
+		switch {
+		case err != nil:
+			return page, err
+		case !isWhole:
+			crowded = found[len(found)-1].Seq
+		case len(found) == 0:
+			end = begin
+			span = min(span, end/4+1) * 4
+		default:
+			end = begin
+			slices.Reverse(found)
+			page.Messages = append(page.Messages, found...)
+			missing := uint64(max(1, storedPageSize-len(page.Messages)))
+			span = max(1, min(2*span, span/uint64(len(found))*missing))
+		}
+		if r.received > maxBytesPerPage {
+			break
+		}
+	}
+	if len(page.Messages) > storedPageSize {
+		page.Messages = page.Messages[:storedPageSize]
+		end = page.Messages[storedPageSize-1].Seq
+	}
+	if end > first {
+		page.Before = end
+	}
+	return page, nil
+}
+
+// readSpan returns the matches from begin up to, but without, end, the oldest first. It stops after more than a page of them.
+func (r *streamReader) readSpan(ctx context.Context, filter string, begin, end uint64) (found []*storedMessage, isWhole bool, err error) {
+	for begin < end {
+		if len(found) > storedPageSize {
+			return found, false, nil
+		}
+		m, err := r.get(ctx, messageQuery{From: begin, NextOn: filter})
+		if err != nil {
+			return nil, false, err
+		}
+		if m == nil || m.Seq >= end {
+			break
+		}
+		found = append(found, m)
+		begin = max(begin, m.Seq) + 1
+	}
+	return found, true, nil
+}
+
+// subjectPage is a page of a stream's subjects, or of a bucket's keys.
+type subjectPage struct {
+	Subjects []subjectRow `json:"subjects"` // by name
+	Offset   int          `json:"offset"`
+	Total    int          `json:"total"`    // of those that match
+	TooMany  int          `json:"too_many"` // the stream's number of subjects, if there are too many to list
+}
+
+type subjectRow struct {
+	Subject  string         `json:"subject"`
+	Messages uint64         `json:"messages"`
+	Last     *storedMessage `json:"last"`             // nil: see Unread
+	Unread   string         `json:"unread,omitempty"` // why the last message is not shown
+}
+
+// readSubjects returns a page of the subjects that match filter, each with its last message.
+func (r *streamReader) readSubjects(ctx context.Context, filter string, offset int) (subjectPage, error) {
+	page := subjectPage{Subjects: []subjectRow{}}
+	state, err := r.readState(ctx, "")
+	if err != nil {
+		return page, err
+	}
+	if state.NumSubjects > maxListedSubjects && filter == ">" { // the server would sort them all, for each page
+		page.TooMany = state.NumSubjects
+		return page, nil
+	}
+	count := state.NumSubjects
+	if state, err = r.readState(ctx, filter); err != nil {
+		return page, err
+	}
+	subjects := slices.Sorted(maps.Keys(state.Subjects))
+	page.Total = len(subjects)
+	if page.Total == maxListedSubjects && count > maxListedSubjects {
+		page.TooMany = count
+	}
+	page.Offset = clampOffset(offset, page.Total, storedPageSize)
+	for _, subject := range subjects[page.Offset:min(page.Total, page.Offset+storedPageSize)] {
+		row := subjectRow{Subject: subject, Messages: state.Subjects[subject]}
+		if row.Last, row.Unread, err = r.readLast(ctx, subject); err != nil {
+			return page, err
+		}
+		page.Subjects = append(page.Subjects, row)
+	}
+	return page, nil
+}
+
+// readLast returns the last message on a subject that the server has listed, or why it is not shown.
+func (r *streamReader) readLast(ctx context.Context, subject string) (last *storedMessage, unread string, err error) {
+	if r.received > maxBytesPerPage || !isSubjectFilter(subject) {
+		return nil, "not loaded", nil
+	}
+	last, err = r.get(ctx, messageQuery{LastOn: subject})
+	switch {
+	case err != nil && bus.CodeOf(err) == bus.Forbidden:
+		return nil, "not in your grant", nil
+	case err != nil:
+		return nil, "", err
+	case last == nil || last.Subject != subject: // a stored subject may look like a wildcard
+		return nil, "not loaded", nil
+	}
+	return last, "", nil
+}
+
+// readStream wraps an action that reads a stream. An empty filter matches every subject.
+func readStream[T any](read func(context.Context, *streamReader, actionRequest) (T, error)) actionFunc {
+	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
+		in.Filter = cmp.Or(in.Filter, ">")
+		if !isSubjectFilter(in.Filter) {
+			return nil, bus.E(bus.Invalid, "invalid filter: use no spaces and no empty tokens, * for one token and a final > for the rest")
+		}
+		ctx, cancel := context.WithTimeout(ctx, streamReadTimeout)
+		defer cancel()
+		reader, err := s.openStream(ctx, in.Account, in.Stream)
+		if err != nil {
+			return nil, err
+		}
+		return read(ctx, reader, in)
+	}
+}
+
+func readStreamMessages(ctx context.Context, r *streamReader, in actionRequest) (messagePage, error) {
+	return r.readMessages(ctx, in.Filter, in.Before)
+}
+
+func readStreamSubjects(ctx context.Context, r *streamReader, in actionRequest) (subjectPage, error) {
+	return r.readSubjects(ctx, in.Filter, in.Offset)
+}
