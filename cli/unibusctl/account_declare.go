@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -26,7 +26,7 @@ func localAccountCommand(a *app) *cli.Command {
 
 // limitFlags returns a flag for each limit of an account. It has the name of its key in the inventory.
 func limitFlags(showsDefaults bool) []cli.Flag {
-	defaults := nodes.NewAccountLimits()
+	defaults := inventory.NewAccountLimits()
 	limit := func(name, usage string, value any) cli.Flag {
 		if showsDefaults {
 			usage += fmt.Sprintf("; default: %v", value)
@@ -34,8 +34,8 @@ func limitFlags(showsDefaults bool) []cli.Flag {
 		return &cli.StringFlag{Name: name, Usage: usage}
 	}
 	return []cli.Flag{
-		limit("disk", "`SIZE` of its file streams, with all replicas", nodes.FormatAccountSize(defaults.Disk)),
-		limit("memory", "`SIZE` of its memory streams, with all replicas", nodes.FormatAccountSize(defaults.Memory)),
+		limit("disk", "`SIZE` of its file streams, with all replicas", inventory.FormatAccountSize(defaults.Disk)),
+		limit("memory", "`SIZE` of its memory streams, with all replicas", inventory.FormatAccountSize(defaults.Memory)),
 		limit("streams", "`N` streams and buckets", defaults.Streams),
 		limit("consumers", "`N` consumers for each stream", defaults.Consumers),
 		limit("connections", "`N` connections", defaults.Connections),
@@ -83,7 +83,7 @@ func accountSetCommand(a *app) *cli.Command {
 }
 
 func runAccountPut(c *cli.Context, a *app, cluster declare.Cluster, name bus.AppAccount, mayAdd bool) error {
-	var account nodes.Account
+	var account inventory.Account
 	var isNew bool
 	err := cluster.Change(c.Context, func(d *declare.Draft) (err error) {
 		if isNew = !d.Has(name); isNew && !mayAdd {
@@ -132,7 +132,7 @@ func accountImportCommand(a *app, with inventoryFinder) *cli.Command {
 			"   unibusctl account import move/accounts.env",
 		Before: parseArgs(stringArg(&file)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
-		rows, err := nodes.ReadAccountRows(file)
+		rows, err := inventory.ReadAccountRows(file)
 		if err != nil {
 			return err
 		}
@@ -143,7 +143,7 @@ func accountImportCommand(a *app, with inventoryFinder) *cli.Command {
 	})
 }
 
-func printImportedRows(a *app, rows nodes.AccountRows) error {
+func printImportedRows(a *app, rows inventory.AccountRows) error {
 	accounts := []map[string]any{}
 	var lines []string
 	for _, account := range rows.Accounts {

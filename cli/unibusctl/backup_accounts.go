@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/internal/appstream"
 )
 
@@ -37,7 +37,7 @@ func accountLogin(ctx context.Context, a *app, live *admin.Live, seed string) ba
 		},
 		Losses: sync.OnceValue(func() map[string]string {
 			names, _ := live.View.Nodes(ctx) // if that fails, so does the comparison of the replicas
-			return nodes.KnownLosses(ctx, live.Conn, names)
+			return compare.KnownLosses(ctx, live.Conn, names)
 		}),
 	}
 }

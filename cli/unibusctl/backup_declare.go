@@ -15,8 +15,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -47,7 +47,7 @@ func (b *backupSetup) check() error {
 		}
 		return nil
 	}
-	if err := nodes.CheckBackupCommand(b.command); err != nil {
+	if err := inventory.CheckBackupCommand(b.command); err != nil {
 		return term.Usagef("%v", err)
 	}
 	_, err := nodeconf.ReadOffsiteSecrets(b.secrets.Value())
@@ -56,7 +56,7 @@ func (b *backupSetup) check() error {
 
 // describe returns a line for the plan of a new cluster.
 func (b *backupSetup) describe() string {
-	nightly := fmt.Sprintf("every night on each node, which keeps %d", nodes.DefaultBackupKeep)
+	nightly := fmt.Sprintf("every night on each node, which keeps %d", inventory.DefaultBackupKeep)
 	if b.command == "" {
 		return nightly + "; none leaves the site without --backup-command"
 	}
@@ -79,7 +79,7 @@ func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 		"# Backups: unibusctl help backups. The time is in UTC.",
 		"BACKUP_EVERY=24h",
 		"BACKUP_AT=02:00",
-		fmt.Sprintf("BACKUP_KEEP=%d", nodes.DefaultBackupKeep),
+		fmt.Sprintf("BACKUP_KEEP=%d", inventory.DefaultBackupKeep),
 	}
 	if b.command != "" {
 		lines = append(lines, "BACKUP_COMMAND='"+b.command+"'")
@@ -195,7 +195,7 @@ func runBackupDeclare(ctx context.Context, a *app, files *clusterFiles, b *backu
 }
 
 // editInventory changes only what the flags name, or what a declaration lacks.
-func (b *backupSetup) editInventory(file *nodes.InventoryFile, before nodes.BackupSettings, secretsDir string) error {
+func (b *backupSetup) editInventory(file *inventory.File, before inventory.BackupSettings, secretsDir string) error {
 	if before.IsOff { // the other lines may still be there, with a key that is not ours
 		return bus.E(bus.Conflict, "%s has BACKUP_EVERY=never", file.Path).WithHint("remove that line, and repeat the command")
 	}

@@ -15,9 +15,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -73,7 +74,7 @@ func (v verifiedBackups) String() string {
 // most then, and returns the first error.
 func makeVerifiedBackup(ctx context.Context, a *app, files clusterFiles) (verifiedBackups, error) {
 	result := verifiedBackups{Backups: []verifiedBackup{}}
-	inv, err := nodes.ReadInventory(files.Inventory)
+	inv, err := inventory.Read(files.Inventory)
 	if err != nil {
 		return result, err
 	}
@@ -88,7 +89,7 @@ func makeVerifiedBackup(ctx context.Context, a *app, files clusterFiles) (verifi
 			return result, err
 		}
 	}
-	hosts, err := inv.Hosts(nodes.Access{SSHConfig: files.SSHConfig})
+	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: files.SSHConfig})
 	if err != nil {
 		return result, err
 	}
@@ -117,13 +118,13 @@ func makeVerifiedBackup(ctx context.Context, a *app, files clusterFiles) (verifi
 	return result, failure
 }
 
-func (v *verifiedBackups) backUpNode(ctx context.Context, a *app, h *nodes.Host, inv *nodes.Inventory, secrets string, keys []age.Identity) error {
+func (v *verifiedBackups) backUpNode(ctx context.Context, a *app, h *remote.Host, inv *inventory.Inventory, secrets string, keys []age.Identity) error {
 	if err := nodeconf.CheckBackupsApplied(ctx, h, inv, secrets); err != nil {
 		return err
 	}
 	if inv.Backup.KeptOn(h.Name) > 0 {
 		a.Infof("%s: making a backup", h.Name)
-		if err := h.RunBackupJob(ctx, nodes.BackupJobFullNow); err != nil {
+		if err := h.RunBackupJob(ctx, remote.BackupJobFullNow); err != nil {
 			return err
 		}
 		stored, err := h.NewestBackup(ctx)
@@ -138,7 +139,7 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *app, h *nodes.Host,
 	if !v.Offsite {
 		return nil
 	}
-	return h.RunBackupJob(ctx, nodes.BackupJobStateNow)
+	return h.RunBackupJob(ctx, remote.BackupJobStateNow)
 }
 
 // readKeysOfBackups returns the keys of all backup*.key in the directory. A replaced key stays there for the older backups.
@@ -155,7 +156,7 @@ func readKeysOfBackups(secretsDir string) (all []age.Identity, err error) {
 }
 
 // verifyStoredBackup checks all of a small backup. Of a large one it checks that the key fits; the node has checked its signature.
-func verifyStoredBackup(stored nodes.StoredBackup, secretsDir string, keys []age.Identity) error {
+func verifyStoredBackup(stored remote.StoredBackup, secretsDir string, keys []age.Identity) error {
 	if stored.Size > int64(len(stored.Head)) {
 		return backup.CheckDecryptable(stored.Path, stored.Head, keys)
 	}

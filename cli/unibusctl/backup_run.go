@@ -23,7 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
@@ -63,9 +63,9 @@ func backupRunCommand(a *app) *cli.Command {
 				return err
 			}
 			switch j.name {
-			case nodes.BackupJobFull, nodes.BackupJobFullNow:
+			case remote.BackupJobFull, remote.BackupJobFullNow:
 				return j.runFull(c.Context, a)
-			case nodes.BackupJobState, nodes.BackupJobStateNow:
+			case remote.BackupJobState, remote.BackupJobStateNow:
 				return j.runState(c.Context, a)
 			}
 			return term.Usagef("JOB must be full, state, full-now or state-now")
@@ -82,7 +82,7 @@ func (j *backupJob) load(a *app) (err error) {
 	if j.recipients, err = readRecipients(j.declaration.Recipients, ""); err != nil {
 		return err
 	}
-	data, err := os.ReadFile(filepath.Join(j.credentials, path.Base(nodes.OffsiteSecretsFile)))
+	data, err := os.ReadFile(filepath.Join(j.credentials, path.Base(remote.OffsiteSecretsFile)))
 	if err == nil {
 		err = json.Unmarshal(data, &j.secrets)
 	}
@@ -131,7 +131,7 @@ func digestOfSettings(values ...any) string {
 }
 
 func (j *backupJob) runFull(ctx context.Context, a *app) error {
-	isForced := j.name == nodes.BackupJobFullNow
+	isForced := j.name == remote.BackupJobFullNow
 	switch isListed := slices.Contains(j.declaration.Nodes, j.node); {
 	case !isListed && isForced:
 		return bus.E(bus.Conflict, "the applied inventory declares no full backups on %s", j.node).WithHint("unibusctl cluster apply")
@@ -227,7 +227,7 @@ func (j *backupJob) runState(ctx context.Context, a *app) error {
 		command:        j.command(stateExecTimeout),
 		membershipSeed: j.seed(),
 		cursorFile:     filepath.Join(dir, "cursor"),
-		always:         hasChanged || j.name == nodes.BackupJobStateNow,
+		always:         hasChanged || j.name == remote.BackupJobStateNow,
 		declaration:    j.declaration,
 		node:           j.node,
 		applied:        j.applied,

@@ -11,8 +11,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -28,8 +30,8 @@ type applyOptions struct {
 	NoResult          bool         // stdout is the caller's
 	Accepted          func() error // if set, it runs after the last refusal, before the first node changes
 
-	Question           string     // in place of the usual one
-	Lost               nodes.Node // the node that Successor replaces
+	Question           string         // in place of the usual one
+	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
 }
 
@@ -58,7 +60,7 @@ func overwriteFlag(to *bool) cli.Flag {
 }
 
 // reach returns the addresses of an inventory, with the keys of the cluster directory. The profile may be that of another cluster.
-func (f *clusterFiles) reach(a *app, inv *nodes.Inventory) nodes.Reach {
+func (f *clusterFiles) reach(a *app, inv *inventory.Inventory) nodes.Reach {
 	return nodes.Reach{
 		CA: pki.Dir(f.PKI).CACert(pki.ClientCA), Timeout: a.Timeout,
 		OpsSeed: filepath.Join(f.Secrets, "ops.nk"), SysSeed: filepath.Join(f.Secrets, "sys.nk"),
@@ -73,12 +75,12 @@ func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 	if err != nil {
 		return err
 	}
-	isListed := func(n nodes.Node) bool { return slices.Contains(a.settings.profile.APIURLs, n.APIURL()) }
+	isListed := func(n inventory.Node) bool { return slices.Contains(a.settings.profile.APIURLs, n.APIURL()) }
 	if a.settingSource("profile") == "flag --profile" && !slices.ContainsFunc(inv.Nodes, isListed) {
 		return term.Usagef("the profile %s is not for the cluster %s of %s", a.settings.profile.Name, inv.Cluster, inv.Path)
 	}
-	access := nodes.Access{SSHConfig: o.SSHConfig}
-	hosts, err := inv.Hosts(access)
+	access := remote.Access{SSHConfig: o.SSHConfig}
+	hosts, err := remote.Hosts(inv, access)
 	if err != nil {
 		return err
 	}
@@ -95,7 +97,7 @@ func applyCluster(ctx context.Context, a *app, o applyOptions) error {
 
 	// attempt returns the plan instead of carrying it out, if the operator has to confirm it.
 	attempt := func(confirmed *rollout.Plan) (*rollout.Plan, error) {
-		ctx, unlock, err := nodes.Lock(ctx, &a.Console, hosts)
+		ctx, unlock, err := remote.Lock(ctx, &a.Console, hosts)
 		if err != nil {
 			return nil, err
 		}

@@ -11,8 +11,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
@@ -42,11 +44,11 @@ type changeLog struct {
 // nameOperator returns the operator's login, and their handle if the cluster knows their identity.
 func (l *changeLog) nameOperator(ctx context.Context) string {
 	if !l.hasIdentity() {
-		return nodes.Operator()
+		return remote.Operator()
 	}
 	live, err := l.openPatiently(ctx, l.reach)
 	if err != nil {
-		return nodes.Operator()
+		return remote.Operator()
 	}
 	defer live.Close()
 	return l.operatorIn(live)
@@ -55,10 +57,10 @@ func (l *changeLog) nameOperator(ctx context.Context) string {
 func (l *changeLog) operatorIn(live *admin.Live) string {
 	if key, err := ownKey(l.app); err == nil {
 		if user, _, ok := live.View.State().User(key); ok {
-			return fmt.Sprintf("%s (%s)", user.Handle, nodes.Operator())
+			return fmt.Sprintf("%s (%s)", user.Handle, remote.Operator())
 		}
 	}
-	return nodes.Operator()
+	return remote.Operator()
 }
 
 func (l *changeLog) recordAttempts(ctx context.Context, changes []string) error {
@@ -119,7 +121,7 @@ func changeCertificates(ctx context.Context, a *app, o rollout.CertificateOption
 	if o.Access.Local != "" {
 		return change(ctx)
 	}
-	inv, err := nodes.ReadInventory(o.Inventory)
+	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return err
 	}

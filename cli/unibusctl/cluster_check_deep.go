@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -15,7 +16,7 @@ import (
 func checkDeep(ctx context.Context, a *app, reach nodes.Reach, busSeed string, doc map[string]any) term.CheckResult {
 	seed, err := findBusSeed(busSeed, reach.OpsSeed, "")
 	if err != nil {
-		return nodes.EvaluateReplicas(nil, err)
+		return compare.EvaluateReplicas(nil, err)
 	}
 	if a.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -24,18 +25,18 @@ func checkDeep(ctx context.Context, a *app, reach nodes.Reach, busSeed string, d
 	}
 	progress := a.Progress("messages compared")
 	reach.OnCompared = progress.Add
-	compared, err := reach.CompareReplicas(ctx, seed)
-	apps := []nodes.AppComparison{}
+	compared, err := compare.Replicas(ctx, reach, seed)
+	apps := []compare.AppComparison{}
 	if err == nil {
-		apps = reach.CompareAppReplicas(ctx)
+		apps = compare.AppReplicas(ctx, reach)
 	}
 	progress.Clear()
 
 	printDifferences(a, compared)
 	printAppDifferences(a, apps)
-	unread := append(nodes.UnreadStreams(compared, err), nodes.UnreadAppStreams(apps)...)
+	unread := append(compare.UnreadStreams(compared, err), compare.UnreadAppStreams(apps)...)
 	unjudged := []string{}
-	for _, s := range nodes.Unjudged(apps) {
+	for _, s := range compare.Unjudged(apps) {
 		unjudged = append(unjudged, s.Stream)
 	}
 	doc["replicas"] = append([]replica.Comparison{}, compared...)
@@ -47,8 +48,8 @@ func checkDeep(ctx context.Context, a *app, reach nodes.Reach, busSeed string, d
 	if deadline, isLimited := ctx.Deadline(); isLimited && !time.Now().Before(deadline) {
 		passed = a.Timeout.String()
 	}
-	verdict := nodes.WithAppReplicas(nodes.EvaluateReplicas(compared, err), len(compared), apps)
-	return nodes.WithUnread(verdict, unread, passed)
+	verdict := compare.WithAppReplicas(compare.EvaluateReplicas(compared, err), len(compared), apps)
+	return compare.WithUnread(verdict, unread, passed)
 }
 
 func printDifferences(a *app, compared []replica.Comparison) {
@@ -62,16 +63,16 @@ func printDifferences(a *app, compared []replica.Comparison) {
 	}
 }
 
-func printAppDifferences(a *app, apps []nodes.AppComparison) {
+func printAppDifferences(a *app, apps []compare.AppComparison) {
 	for _, s := range apps {
 		for _, d := range s.Differences {
 			a.Infof("%s: %s", d.Stream, d.Found)
 			if d.Holder != "" && d.Node == "" && !d.Lags && s.Replicas >= stream.Replicas {
-				a.Infof("%s", nodes.DescribeRescue(d))
+				a.Infof("%s", compare.DescribeRescue(d))
 			}
 		}
 		if s.SplitIdentity != nil {
-			a.Infof("%s", nodes.DescribeSplitIdentity(*s.SplitIdentity))
+			a.Infof("%s", compare.DescribeSplitIdentity(*s.SplitIdentity))
 		}
 		if s.Why != "" {
 			a.Infof("%s: compared %s: %s", s.Stream, s.Compared, s.Why)

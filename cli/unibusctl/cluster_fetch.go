@@ -8,7 +8,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -60,7 +61,7 @@ func runClusterFetch(ctx context.Context, a *app, o clusterFetchOptions) error {
 		return bus.E(bus.NotFound, "the nodes have no record yet of what was applied").
 			WithHint("the operator with the newest files creates it with: unibusctl cluster apply")
 	}
-	recorded, err := nodes.ParseInventory("the recorded inventory", []byte(record.Inventory))
+	recorded, err := inventory.Parse("the recorded inventory", []byte(record.Inventory))
 	if err != nil {
 		return err
 	}
@@ -92,11 +93,11 @@ func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *app) (*applied.
 		}
 		return deploy.FetchRecord(ctx, &a.Console, o.Options)
 	}
-	h, err := nodes.HostAt(o.from, nodes.Access{SSHConfig: o.SSHConfig})
+	h, err := remote.HostAt(o.from, remote.Access{SSHConfig: o.SSHConfig})
 	if err != nil {
 		return nil, err
 	}
-	return deploy.FetchRecordFrom(ctx, &a.Console, []*nodes.Host{h})
+	return deploy.FetchRecordFrom(ctx, &a.Console, []*remote.Host{h})
 }
 
 func printFetched(a *app, result clusterFetchResult) error {

@@ -15,7 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -81,7 +82,7 @@ func clusterInitCommand(a *app) *cli.Command {
 }
 
 func parseClusterName(s string) (string, error) {
-	if !nodes.IsName(s) {
+	if !inventory.IsName(s) {
 		return "", term.Usagef("%s is not a name of up to 32 small letters, digits and dashes", term.Quote(s))
 	}
 	return s, nil
@@ -118,7 +119,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 		}
 	}
 	if c.addsBackups() { // the check of the disks counts them
-		c.cluster.Inventory.Backup.Keep = nodes.DefaultBackupKeep
+		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
 	}
 	if !c.skipsChecks {
 		if err := c.cluster.Check(ctx); err != nil {
@@ -160,7 +161,7 @@ func (c *clusterInit) unfinishedFile() string {
 func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 	const progress = "Checking the machines."
 	if term.Exists(c.files.Inventory) {
-		if c.cluster.Inventory, err = nodes.ReadInventory(c.files.Inventory); err != nil {
+		if c.cluster.Inventory, err = inventory.Read(c.files.Inventory); err != nil {
 			return err
 		}
 		if err = c.checkWrittenInventory(); err == nil {
@@ -175,13 +176,13 @@ func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 		}
 	}
 	c.app.Infof(progress)
-	by := nodes.Access{SSHConfig: c.files.SSHConfig}
+	by := remote.Access{SSHConfig: c.files.SSHConfig}
 	network, err := install.FindNodes(ctx, &c.app.Console, by, c.logins, install.Layout{RouteNetwork: c.routeNetwork})
 	if err != nil {
 		return err
 	}
 	c.newInventory = network.Inventory(cmp.Or(c.name, "unibus"))
-	c.cluster.Inventory, err = nodes.ParseInventory(c.files.Inventory, c.newInventory)
+	c.cluster.Inventory, err = inventory.Parse(c.files.Inventory, c.newInventory)
 	return err
 }
 
@@ -250,7 +251,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
 				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
 	}
-	if note := nodes.ExtraNodesNote(len(inv.Nodes)); note != "" {
+	if note := inventory.ExtraNodesNote(len(inv.Nodes)); note != "" {
 		lines = append(lines, note)
 	}
 	return lines

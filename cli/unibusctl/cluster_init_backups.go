@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // addsBackups reports whether the inventory says nothing about backups, so that cluster init turns them on.
@@ -31,7 +31,7 @@ func (c *clusterInit) describeBackups() (lines []string) {
 	if c.addsBackups() {
 		return []string{"backups: " + c.backups.describe()}
 	}
-	for _, change := range nodes.BackupChanges(nodes.BackupSettings{}, c.cluster.Inventory.Backup) {
+	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, c.cluster.Inventory.Backup) {
 		lines = append(lines, change.Text)
 	}
 	return lines
@@ -47,7 +47,7 @@ func (c *clusterInit) declareBackups() error {
 	if err != nil {
 		return err
 	}
-	file, err := nodes.OpenInventory(c.files.Inventory)
+	file, err := inventory.Open(c.files.Inventory)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -15,7 +16,7 @@ import (
 
 // clusterProfile returns the operator's profile for a cluster directory, and writes nothing. That is the one with its ops seed,
 // or else a new one that is named after the cluster.
-func clusterProfile(a *app, files clusterFiles, inv *nodes.Inventory) (client.Profile, error) {
+func clusterProfile(a *app, files clusterFiles, inv *inventory.Inventory) (client.Profile, error) {
 	opsSeed, err := filepath.Abs(filepath.Join(files.Secrets, "ops.nk"))
 	if err != nil {
 		return client.Profile{}, err
@@ -64,7 +65,7 @@ func isProfileTaken(dir string) bool {
 
 // useClusterProfile saves and selects the profile of a cluster directory, gives it a key if it has none, and makes the rest of
 // this command use it, whatever the variables say. The key is not in the cluster directory, because each operator has their own.
-func useClusterProfile(a *app, files clusterFiles, inv *nodes.Inventory) error {
+func useClusterProfile(a *app, files clusterFiles, inv *inventory.Inventory) error {
 	p, err := clusterProfile(a, files, inv)
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -150,7 +150,7 @@ func verifyCluster(ctx context.Context, a *app, files clusterFiles) error {
 		return err
 	}
 	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
-		Inventory: files.Inventory, Access: nodes.Access{SSHConfig: files.SSHConfig},
+		Inventory: files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.openLiveAt,
 	})
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -69,11 +70,11 @@ func runClusterLogs(ctx context.Context, a *app, o clusterLogsOptions) error {
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
 		}
 	}
-	inventory, err := nodes.ReadInventory(o.Inventory)
+	inventory, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return err
 	}
-	hosts, err := inventory.Hosts(o.Access)
+	hosts, err := remote.Hosts(inventory, o.Access)
 	if err != nil {
 		return err
 	}

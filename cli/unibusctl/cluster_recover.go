@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -53,7 +53,7 @@ func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 // isStreamName reports whether a name is valid for a stream, and cannot be taken for a flag or a path. The name of an
 // application account's stream begins with the account.
 func isStreamName(name string) bool {
-	if _, isApp := nodes.ParseAppStream(name); isApp {
+	if _, isApp := compare.ParseAppStream(name); isApp {
 		return true
 	}
 	return name != "" && !strings.ContainsAny(name, "./\\*> ") && name[0] != '-'

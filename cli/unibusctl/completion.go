@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -170,8 +170,8 @@ func alertNames(ctx context.Context, a *app, room string) (names []string) {
 // nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are
 // down or not yet installed. Without an inventory it queries the cluster, which requires an admin.
 func nodeNames(ctx context.Context, a *app) []string {
-	if inv, err := nodes.ReadInventory(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), defaultInventory(a))); err == nil {
-		return collectNames(inv.Nodes, func(n nodes.Node) (string, bool) { return n.Name, true })
+	if inv, err := inventory.Read(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), defaultInventory(a))); err == nil {
+		return collectNames(inv.Nodes, func(n inventory.Node) (string, bool) { return n.Name, true })
 	}
 	api, err := a.openAPI()
 	if err != nil {

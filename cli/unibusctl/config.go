@@ -13,10 +13,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -70,8 +71,8 @@ func configInitCommand(a *app) *cli.Command {
 }
 
 func configRecoverCommand(a *app) *cli.Command {
-	var secrets, inventory, node string
-	var by nodes.Access
+	var secrets, inventoryPath, node string
+	var by remote.Access
 	var force bool
 	return &cli.Command{
 		Name: "recover", Usage: "recover lost keys and the route password from a node",
@@ -80,25 +81,25 @@ func configRecoverCommand(a *app) *cli.Command {
 			"   unibusctl config recover --secrets secrets --inventory nodes.env --node n1",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "secrets", Required: true, Usage: "`DIR` to complete", Destination: &secrets},
-			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &inventory},
+			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &inventoryPath},
 			&cli.StringFlag{Name: "node", Required: true, Usage: "a `NODE` that runs", Destination: &node},
 			&cli.BoolFlag{Name: "force", Usage: "also replace those that the node does not know", Destination: &force},
 			sshConfigFlag(&by),
 			localFlag(&by),
 		},
 		Action: func(c *cli.Context) error {
-			inv, err := nodes.ReadInventory(inventory)
+			inv, err := inventory.Read(inventoryPath)
 			if err != nil {
 				return err
 			}
 			if _, err := inv.Node(node); err != nil {
 				return err
 			}
-			hosts, err := inv.Hosts(by)
+			hosts, err := remote.Hosts(inv, by)
 			if err != nil {
 				return err
 			}
-			i := slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })
+			i := slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })
 			files, err := hosts[i].Read(c.Context, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
 			if err != nil {
 				return err
@@ -156,7 +157,7 @@ func configRenderCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env",
-				Action: parseInto(&n.Inventory, nodes.ReadInventory),
+				Action: parseInto(&n.Inventory, inventory.Read),
 			},
 			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
@@ -183,11 +184,11 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 	if err != nil {
 		return err
 	}
-	changes, err := nodes.Install(files, out, dryRun)
+	changes, err := remote.Install(files, out, dryRun)
 	if err != nil {
 		return err
 	}
-	changed := nodes.Names(changes)
+	changed := remote.Names(changes)
 	verb := "wrote"
 	if dryRun {
 		verb = "would write"
@@ -200,8 +201,8 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 	} else if !dryRun {
 		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
-	nodes.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
-	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
+	inventory.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
+	if note := inventory.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
 		a.Infof("%s", note)
 	}
 	if !a.JSON {
@@ -227,7 +228,7 @@ func configCheckCommand(a *app) *cli.Command {
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true,
 				Usage:  "compare names, ports and addresses with `nodes.env`",
-				Action: skipIfEmpty(parseInto(&o.Inventory, nodes.ReadInventory)),
+				Action: skipIfEmpty(parseInto(&o.Inventory, inventory.Read)),
 			},
 			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.RunningDir},
 			&cli.StringFlag{
@@ -277,7 +278,7 @@ type configRotateOptions struct {
 	node      nodeconf.Node // the settings of every node; Name is not set
 	inventory string
 	sysSeed   string
-	access    nodes.Access
+	access    remote.Access
 }
 
 func configRotateCommand(a *app) *cli.Command {
@@ -362,7 +363,7 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 		if err != nil {
 			return err
 		}
-		if o.node.Inventory, err = nodes.ReadInventory(o.inventory); err != nil {
+		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
 			return err
 		}
 		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {

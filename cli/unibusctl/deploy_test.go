@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // A rendered file has the same owner and mode whether `deploy` installs it or
@@ -32,7 +32,7 @@ func TestDeployOwnersAreThoseOfTmpfiles(t *testing.T) {
 	l := newConfigFixture(t)
 	l.render(0, "n1")
 	for name := range l.readTree("n1") {
-		got := nodes.File{Name: name}.Target()
+		got := remote.File{Name: name}.Target()
 		i := slices.IndexFunc(rules, func(w []string) bool { ok, _ := path.Match(w[1], got.Path); return ok })
 		if i < 0 {
 			t.Errorf("tmpfiles.d does not know %s", got.Path)

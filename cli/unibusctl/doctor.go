@@ -14,13 +14,14 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func doctorCommand(a *app) *cli.Command {
 	var o doctor.Options
-	var inventory, sysSeed string
+	var inventoryPath, sysSeed string
 	return &cli.Command{
 		Name: "doctor", Usage: "check access, certificates, replicas and configuration",
 		Description: "Needs --ops-seed and --ca. The first run creates three test users, one of them revoked, and a test room.\n" +
@@ -32,7 +33,7 @@ func doctorCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-				Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventory,
+				Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventoryPath,
 			},
 			&cli.StringFlag{
 				Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
@@ -53,12 +54,12 @@ func doctorCommand(a *app) *cli.Command {
 			o.Now = a.Now
 			o.Backups = a.fetchBackupStatus
 			o.Reach.SysSeed = sysSeed
-			return runDoctor(c.Context, a, o, inventory)
+			return runDoctor(c.Context, a, o, inventoryPath)
 		},
 	}
 }
 
-func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) (err error) {
+func runDoctor(ctx context.Context, a *app, o doctor.Options, inventoryPath string) (err error) {
 	started := a.Now()
 	switch {
 	case o.Reach.OpsSeed == "":
@@ -71,15 +72,15 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
 	}
-	if inventory != "" {
-		if o.Inventory, err = nodes.ReadInventory(inventory); err != nil {
+	if inventoryPath != "" {
+		if o.Inventory, err = inventory.Read(inventoryPath); err != nil {
 			return err
 		}
-		if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n nodes.Node) bool { return n.Name == o.Node }) {
-			return term.Usagef("there is no node %s in %s", term.Quote(o.Node), inventory)
+		if o.Node != "" && !slices.ContainsFunc(o.Inventory.Nodes, func(n inventory.Node) bool { return n.Name == o.Node }) {
+			return term.Usagef("there is no node %s in %s", term.Quote(o.Node), inventoryPath)
 		}
 	}
-	if inventory == "" {
+	if inventoryPath == "" {
 		o.Inventory = findOwnInventory(a)
 		o.MaySkipRoutes = true
 	}
@@ -100,7 +101,7 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 		r.Checks[i].Detail = rewrite(c.Node, c.Detail)
 		r.Checks[i].Hint = rewrite(c.Node, c.Hint)
 	}
-	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
+	if note := inventory.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)
 	}
 	took := a.Now().Sub(started)
@@ -116,8 +117,8 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 
 // findOwnInventory returns the default inventory if it has exactly the addresses of the settings, and otherwise nil. The working
 // directory may be that of another cluster, and the settings may name only one node, or a proxy.
-func findOwnInventory(a *app) *nodes.Inventory {
-	inv, err := nodes.ReadInventory(defaultInventory(a))
+func findOwnInventory(a *app) *inventory.Inventory {
+	inv, err := inventory.Read(defaultInventory(a))
 	if err != nil {
 		return nil
 	}

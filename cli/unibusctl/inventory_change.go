@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -74,8 +74,8 @@ func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) e
 	return applyCluster(ctx, c.app, o)
 }
 
-func (c deployedCluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err error) {
-	inv, err := nodes.ReadInventory(c.files.Inventory)
+func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
+	inv, err := inventory.Read(c.files.Inventory)
 	if err != nil {
 		return loaded, err
 	}

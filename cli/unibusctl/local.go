@@ -12,8 +12,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -96,7 +96,7 @@ func parseLocalUpOptions(a *app, c *cli.Context) (o local.UpOptions, err error) 
 	}
 	if host, given := setting("host", "UNIBUS_LOCAL_HOST"); host != "" {
 		o.Host = strings.ToLower(host)
-		if err := nodes.CheckHost(o.Host); err != nil {
+		if err := inventory.CheckHost(o.Host); err != nil {
 			return o, term.Usagef("%s %v", given, err)
 		}
 		if ip, err := netip.ParseAddr(o.Host); err == nil && ip.IsLoopback() && o.Host != "127.0.0.1" {

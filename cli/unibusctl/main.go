@@ -21,7 +21,7 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -43,7 +43,7 @@ func main() {
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
 		Getenv: os.Getenv, Now: time.Now, Version: version,
 	}, rand: rand.Reader, environ: os.Environ()}
-	ctx, endLogins := nodes.ShareLogins(ctx)
+	ctx, endLogins := remote.ShareLogins(ctx)
 	code := a.run(ctx, os.Args[1:])
 	endLogins()
 	os.Exit(code)

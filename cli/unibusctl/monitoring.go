@@ -10,9 +10,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/monitoring"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -74,7 +75,7 @@ func runMonitoringConfig(ctx context.Context, a *app, o *monitoringOptions) erro
 	if err != nil {
 		return err
 	}
-	inv, err := nodes.ReadInventory(o.Inventory)
+	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return err
 	}
@@ -87,11 +88,11 @@ func runMonitoringConfig(ctx context.Context, a *app, o *monitoringOptions) erro
 	if err != nil {
 		return err
 	}
-	written, err := nodes.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false)
+	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false)
 	if err != nil {
 		return err
 	}
-	result := monitoringResult{Dir: dir, Changed: nodes.Names(written), Targets: []monitoring.Target{}}
+	result := monitoringResult{Dir: dir, Changed: remote.Names(written), Targets: []monitoring.Target{}}
 	if secret.IsNew {
 		result.Changed = append(result.Changed, monitoring.SecretFile)
 	}
@@ -161,7 +162,7 @@ func monitoringOffCommand(a *app) *cli.Command {
 		ended := 0
 		err := cluster.Change(c.Context, func(d *declare.Draft) error {
 			ended = len(d.Before.MetricsHashes)
-			d.File.Delete(nodes.MetricsHashesKey)
+			d.File.Delete(inventory.MetricsHashesKey)
 			return nil
 		})
 		if err != nil {

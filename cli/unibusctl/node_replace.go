@@ -8,15 +8,16 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func clusterReplaceCommand(a *app) *cli.Command {
 	var o applyOptions
 	var lost string
-	var given nodes.Node
+	var given inventory.Node
 	flags := []cli.Flag{
 		&cli.StringFlag{Name: "name", Usage: "`NAME` of the new node; default: that of the lost one", Action: parseInto(&given.Name, parseNode)},
 		&cli.StringFlag{Name: "public", Usage: "its `ADDRESS` for clients; default: that of HOST", Action: parseInto(&given.Public, parseNodeAddress)},
@@ -43,25 +44,25 @@ func clusterReplaceCommand(a *app) *cli.Command {
 }
 
 func parseNodeAddress(s string) (string, error) {
-	if err := nodes.CheckHost(s); err != nil {
+	if err := inventory.CheckHost(s); err != nil {
 		return "", bus.E(bus.Invalid, "%s %w", term.Quote(s), err)
 	}
 	return s, nil
 }
 
-func runClusterReplace(ctx context.Context, a *app, o applyOptions, lost string, given nodes.Node) (err error) {
+func runClusterReplace(ctx context.Context, a *app, o applyOptions, lost string, given inventory.Node) (err error) {
 	o.applyDefaults(a)
 	if local.IsInventory(o.Inventory) {
 		return bus.E(bus.Conflict, "%s is a cluster on one machine", o.dir()).WithHint("to move it to three: unibusctl local grow --help")
 	}
-	if o.Draft, err = nodes.OpenInventory(o.Inventory); err != nil {
+	if o.Draft, err = inventory.Open(o.Inventory); err != nil {
 		return err
 	}
 	inv, err := o.Draft.Parse()
 	if err != nil {
 		return err
 	}
-	old, next, err := install.FindSuccessor(ctx, &a.Console, nodes.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
+	old, next, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
 	if err != nil {
 		return err
 	}

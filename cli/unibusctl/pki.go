@@ -11,8 +11,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -132,11 +133,11 @@ func runPKIInit(a *app, o pkiInitOptions) error {
 }
 
 // readOptionalInventory reads the inventory in file, or returns an empty inventory if file is "".
-func readOptionalInventory(file string) (*nodes.Inventory, error) {
+func readOptionalInventory(file string) (*inventory.Inventory, error) {
 	if file == "" {
-		return &nodes.Inventory{}, nil
+		return &inventory.Inventory{}, nil
 	}
-	return nodes.ReadInventory(file)
+	return inventory.Read(file)
 }
 
 func pkiIssueCommand(a *app) *cli.Command {
@@ -162,7 +163,7 @@ func pkiIssueCommand(a *app) *cli.Command {
 }
 
 func runPKIIssue(a *app, dir pki.Dir, inventoryPath, only string, force bool) error {
-	inv, err := nodes.ReadInventory(inventoryPath)
+	inv, err := inventory.Read(inventoryPath)
 	if err != nil {
 		return err
 	}
@@ -172,7 +173,7 @@ func runPKIIssue(a *app, dir pki.Dir, inventoryPath, only string, force bool) er
 		if err != nil {
 			return err
 		}
-		chosen = []nodes.Node{n}
+		chosen = []inventory.Node{n}
 	}
 	issued, warnings, err := dir.Issue(newMinter(a), inv.Path, chosen, force)
 	for _, f := range warnings {
@@ -189,7 +190,7 @@ func runPKIIssue(a *app, dir pki.Dir, inventoryPath, only string, force bool) er
 
 func pkiVerifyCommand(a *app) *cli.Command {
 	var dir pki.Dir
-	var inv *nodes.Inventory
+	var inv *inventory.Inventory
 	return &cli.Command{
 		Name: "verify", Usage: "check every file: CA, names, purpose, keys, dates, modes",
 		Description: "DIR may also be the tls directory of a node. Exit code 0 ok, 1 warning, 2 critical.\n\n" +
@@ -198,7 +199,7 @@ func pkiVerifyCommand(a *app) *cli.Command {
 			pkiDirFlag(&dir, true),
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true, Usage: "the nodes and their addresses, `nodes.env`",
-				Action: skipIfEmpty(parseInto(&inv, nodes.ReadInventory)),
+				Action: skipIfEmpty(parseInto(&inv, inventory.Read)),
 			},
 		},
 		Action: func(*cli.Context) error {
@@ -230,10 +231,10 @@ func formatPKIFinding(f term.Finding) string {
 type pkiStatusOptions struct {
 	dir        pki.Dir
 	inventory  string
-	extraPorts []nodes.Port
+	extraPorts []remote.Port
 	probePorts bool
 	onNodes    bool
-	access     nodes.Access
+	access     remote.Access
 }
 
 func pkiStatusCommand(a *app) *cli.Command {
@@ -248,7 +249,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory, false),
 			&cli.StringSliceFlag{
 				Name: "connect", Usage: "also ask the live `HOST:PORT` (NATS, route or API; repeat)",
-				Action: parseIntoList(&o.extraPorts, func(s string) (nodes.Port, error) { return nodes.Port{Address: s}, nil }),
+				Action: parseIntoList(&o.extraPorts, func(s string) (remote.Port, error) { return remote.Port{Address: s}, nil }),
 			},
 			&cli.BoolFlag{
 				Name:        "live",
@@ -284,7 +285,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 		rows = pki.CertStatuses(o.dir, inv.Nodes, a.Now())
 	}
 	if o.onNodes {
-		hosts, err := inv.Hosts(o.access)
+		hosts, err := remote.Hosts(inv, o.access)
 		if err != nil {
 			return err
 		}
@@ -294,10 +295,10 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	switch {
 	case o.probePorts && o.inventory != "":
 		for _, n := range inv.Nodes {
-			ports = append(ports, inv.TLSPorts(n, o.access)...)
+			ports = append(ports, remote.TLSPorts(inv, n, o.access)...)
 		}
 	case o.probePorts:
-		ports = append(ports, a.endpoints().TLSPorts()...)
+		ports = append(ports, remote.EndpointPorts(a.endpoints())...)
 	}
 	rows = append(rows, rollout.PortCertificates(ctx, ports, o.dir, a.Timeout, a.Now())...)
 	s := term.OK
@@ -459,7 +460,7 @@ func stageFlag(to *string) cli.Flag {
 	}
 }
 
-func localFlag(to *nodes.Access) cli.Flag {
+func localFlag(to *remote.Access) cli.Flag {
 	return &cli.StringFlag{
 		Name: "local", Usage: "not over ssh: the nodes' trees are `DIR`/NODE/etc on this machine",
 		Destination: &to.Local,

@@ -11,9 +11,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -49,7 +50,7 @@ func (o *newOperator) open() (err error) {
 	return err
 }
 
-func (o *newOperator) access() nodes.Access { return nodes.Access{SSHConfig: o.files.SSHConfig} }
+func (o *newOperator) access() remote.Access { return remote.Access{SSHConfig: o.files.SSHConfig} }
 
 func (o *newOperator) settingsPath() string {
 	return filepath.Join(o.files.dir(), recovery.SettingsName)
@@ -91,7 +92,7 @@ func (o *newOperator) writeInventory(inventory, settings []byte) error {
 }
 
 // ensureCertificates issues those that the directory lacks.
-func (o *newOperator) ensureCertificates(inv *nodes.Inventory) error {
+func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
 	for _, n := range inv.Nodes {
 		if _, err := pki.Dir(o.files.PKI).Ensure(newMinter(o.app), inv, n); err != nil {
 			return err
@@ -101,7 +102,7 @@ func (o *newOperator) ensureCertificates(inv *nodes.Inventory) error {
 }
 
 // useProfile selects the profile of the cluster directory. Its key is that of --identity, the one that it has, or a new one.
-func (o *newOperator) useProfile(inv *nodes.Inventory) error {
+func (o *newOperator) useProfile(inv *inventory.Inventory) error {
 	a := o.app
 	if !strings.HasPrefix(a.settingSource("identity"), "flag ") {
 		return useClusterProfile(a, o.files, inv)

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -200,7 +200,7 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 	if err := r.moveNodes(ctx); err != nil {
 		return err
 	}
-	inv, err := nodes.ParseInventory(r.files.Inventory, r.inventoryText)
+	inv, err := inventory.Parse(r.files.Inventory, r.inventoryText)
 	if err != nil {
 		return err
 	}
@@ -227,12 +227,12 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 }
 
 func (r *clusterRestore) moveNodes(ctx context.Context) error {
-	text := nodes.EditInventory(r.files.Inventory, r.inventoryText)
+	text := inventory.Edit(r.files.Inventory, r.inventoryText)
 	lost, err := text.Parse()
 	if err != nil || len(r.logins) == 0 {
 		return err
 	}
-	hasSameLogins := slices.EqualFunc(lost.Nodes, r.logins, func(n nodes.Node, login string) bool { return n.SSH == login })
+	hasSameLogins := slices.EqualFunc(lost.Nodes, r.logins, func(n inventory.Node, login string) bool { return n.SSH == login })
 	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has written the rows
 		return nil
 	}
@@ -287,7 +287,7 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	if others := recovery.DescribeOtherAdmins(admins, r.handle); others != "" {
 		add("%s. If you are one of them, use that --handle", others)
 	}
-	for _, change := range nodes.BackupChanges(nodes.BackupSettings{}, inv.Backup) {
+	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, inv.Backup) {
 		add("%s", change.Text)
 	}
 	for _, line := range r.changesSince(r.file.Inventory, r.file.Settings) {

@@ -9,9 +9,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -23,7 +24,7 @@ type takeover struct {
 
 	hasInventory bool            // the directory has one, from Git or an earlier run
 	record       *applied.Record // nil if the nodes keep none
-	inventory    *nodes.Inventory
+	inventory    *inventory.Inventory
 	nodeFiles    recovery.NodeFiles
 }
 
@@ -41,7 +42,7 @@ func recoveryUseCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of one node, if all have moved", Destination: &t.from}),
 		Before: parseArgs(stringArg(&t.source.path)),
 		Action: func(c *cli.Context) error {
-			if t.from != "" && !nodes.IsLogin(t.from) {
+			if t.from != "" && !inventory.IsLogin(t.from) {
 				return term.Usagef("--from %s is not [USER@]HOST", term.Quote(t.from))
 			}
 			return t.run(c.Context)
@@ -105,10 +106,10 @@ func (t *takeover) askNodes(ctx context.Context) error {
 	if t.record != nil {
 		text = []byte(t.record.Inventory)
 	}
-	if t.inventory, err = nodes.ParseInventory(t.files.Inventory, text); err != nil {
+	if t.inventory, err = inventory.Parse(t.files.Inventory, text); err != nil {
 		return err
 	}
-	hosts, err := t.inventory.Hosts(t.access())
+	hosts, err := remote.Hosts(t.inventory, t.access())
 	if err != nil {
 		return err
 	}
@@ -116,9 +117,9 @@ func (t *takeover) askNodes(ctx context.Context) error {
 	return err
 }
 
-func (t *takeover) fetchRecord(ctx context.Context, inventory []byte) (*applied.Record, error) {
+func (t *takeover) fetchRecord(ctx context.Context, text []byte) (*applied.Record, error) {
 	fetch := clusterFetchOptions{clusterFiles: t.files, from: t.from}
-	fetch.Draft = nodes.EditInventory(t.files.Inventory, inventory)
+	fetch.Draft = inventory.Edit(t.files.Inventory, text)
 	return fetch.fetchRecord(ctx, t.app)
 }
 

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sig"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -308,7 +309,7 @@ func sysSeedFlag(to *string) cli.Flag {
 	}
 }
 
-func sshConfigFlag(to *nodes.Access) cli.Flag {
+func sshConfigFlag(to *remote.Access) cli.Flag {
 	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &to.SSHConfig}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -216,12 +217,12 @@ func nameFromInventory(a *app, health []nodes.Health) {
 	if cluster := findLocalCluster(a); cluster != nil {
 		file = cluster.InventoryFile()
 	}
-	inv, err := nodes.ReadInventory(file)
+	inv, err := inventory.Read(file)
 	if err != nil {
 		return
 	}
 	for i, h := range health {
-		if j := slices.IndexFunc(inv.Nodes, func(n nodes.Node) bool { return n.APIURL() == h.URL }); j >= 0 && h.Node == "" {
+		if j := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.APIURL() == h.URL }); j >= 0 && h.Node == "" {
 			health[i].Node = inv.Nodes[j].Name
 		}
 	}

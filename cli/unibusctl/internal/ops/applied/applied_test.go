@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 const (
@@ -22,7 +22,7 @@ const (
 
 func itemsOf(t *testing.T, rows, natsConf string) Items {
 	t.Helper()
-	inv, err := nodes.ParseInventory("nodes.env", []byte(head+rows))
+	inv, err := inventory.Parse("nodes.env", []byte(head+rows))
 	if err != nil {
 		t.Fatal(err)
 	}

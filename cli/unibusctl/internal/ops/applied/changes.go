@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // Effect says what a change does to those who use the cluster.
@@ -100,7 +100,7 @@ func describeRow(item Item, before, after string) (Effect, string) {
 var plainValuePattern = regexp.MustCompile(`^[\w.,:*-]{0,60}$`)
 
 func describeSetting(key, before, after string) (Effect, string) {
-	if key == nodes.MetricsHashesKey {
+	if key == inventory.MetricsHashesKey {
 		isGone := func(hash string) bool { return !strings.Contains(after, hash) }
 		if slices.ContainsFunc(strings.FieldsFunc(before, func(r rune) bool { return r == ',' || r == ' ' }), isGone) {
 			return Ends, "remove a secret with which Prometheus scrapes the nodes"
@@ -111,7 +111,7 @@ func describeSetting(key, before, after string) (Effect, string) {
 		return Alters, "change " + key
 	}
 	isRaised, text := compareValues(Items{Item(key): before}, Items{Item(key): after})
-	isSize := slices.Contains([]string{"STORAGE_GB", nodes.AccountsDiskKey, nodes.AccountsMemoryKey}, key)
+	isSize := slices.Contains([]string{"STORAGE_GB", inventory.AccountsDiskKey, inventory.AccountsMemoryKey}, key)
 	if isSize && (isRaised || before == "") { // the defaults are the least that the inventory accepts
 		return Raises, "raise " + text
 	}

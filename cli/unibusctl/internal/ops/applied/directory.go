@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -21,13 +21,13 @@ import (
 type Seen map[Item]string
 
 const seenHeader = `# What this directory has last seen on the nodes. unibusctl writes this file.
-# Commit it with the inventory: it has no secrets.
+# Commit it with the inventoryPath: it has no secrets.
 `
 
 var seenLinePattern = regexp.MustCompile(`^([0-9a-f]{16}) (.+)$`)
 
 // SeenPath returns the path of the file that belongs to an inventory. It follows a link, which may lead into a Git checkout.
-func SeenPath(inventory string) string { return followLink(inventory) + ".seen" }
+func SeenPath(inventoryPath string) string { return followLink(inventoryPath) + ".seen" }
 
 func followLink(path string) string {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
@@ -46,15 +46,15 @@ func SeenOf(items Items) Seen {
 }
 
 // ReadSeen reads the file that belongs to an inventory.
-func ReadSeen(inventory string) (Seen, error) {
-	text, err := bus.ReadText(SeenPath(inventory))
+func ReadSeen(inventoryPath string) (Seen, error) {
+	text, err := bus.ReadText(SeenPath(inventoryPath))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read which changes this directory has seen: %w", err)
 	}
-	return parseSeen(SeenPath(inventory), string(text))
+	return parseSeen(SeenPath(inventoryPath), string(text))
 }
 
 func parseSeen(path, text string) (Seen, error) {
@@ -75,21 +75,21 @@ func parseSeen(path, text string) (Seen, error) {
 }
 
 // Write replaces the file that belongs to an inventory.
-func (s Seen) Write(inventory string) error {
+func (s Seen) Write(inventoryPath string) error {
 	text := []byte(seenHeader)
 	for _, item := range slices.Sorted(maps.Keys(s)) {
 		text = fmt.Appendf(text, "%s %s\n", s[item], term.OneLine(string(item)))
 	}
-	return term.WriteFile(SeenPath(inventory), text, 0o644, true)
+	return term.WriteFile(SeenPath(inventoryPath), text, 0o644, true)
 }
 
-func natsConfPath(inventory string) string {
-	return filepath.Join(filepath.Dir(inventory), nodeconf.CommonFile)
+func natsConfPath(inventoryPath string) string {
+	return filepath.Join(filepath.Dir(inventoryPath), nodeconf.CommonFile)
 }
 
 // ReadFiles reads an inventory and the nats.conf beside it. A missing file is empty.
-func ReadFiles(inventory string) (f Files, err error) {
-	for path, to := range map[string]*string{inventory: &f.Inventory, natsConfPath(inventory): &f.NATSConf} {
+func ReadFiles(inventoryPath string) (f Files, err error) {
+	for path, to := range map[string]*string{inventoryPath: &f.Inventory, natsConfPath(inventoryPath): &f.NATSConf} {
 		text, err := bus.ReadText(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return f, bus.E(bus.Invalid, "cannot read %s: %w", path, err)
@@ -101,20 +101,20 @@ func ReadFiles(inventory string) (f Files, err error) {
 
 // WriteFiles gives a directory the recorded inventory and nats.conf, and notes that it has seen them. It returns the names of the
 // copies that it has made of the replaced files.
-func (r *Record) WriteFiles(inventory string) (copies []string, err error) {
-	if _, err := nodes.ParseInventory("the recorded inventory", []byte(r.Inventory)); err != nil {
+func (r *Record) WriteFiles(inventoryPath string) (copies []string, err error) {
+	if _, err := inventory.Parse("the recorded inventory", []byte(r.Inventory)); err != nil {
 		return nil, err
 	}
-	present, err := ReadFiles(inventory)
+	present, err := ReadFiles(inventoryPath)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(filepath.Dir(inventory), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(inventoryPath), 0o755); err != nil {
 		return nil, fmt.Errorf("make the directory of the inventory: %w", err)
 	}
 	for _, f := range []struct{ path, before, after string }{
-		{inventory, present.Inventory, r.Inventory},
-		{natsConfPath(inventory), present.NATSConf, r.NATSConf},
+		{inventoryPath, present.Inventory, r.Inventory},
+		{natsConfPath(inventoryPath), present.NATSConf, r.NATSConf},
 	} {
 		if f.before == f.after {
 			continue
@@ -132,7 +132,7 @@ func (r *Record) WriteFiles(inventory string) (copies []string, err error) {
 			return copies, err
 		}
 	}
-	return copies, SeenOf(r.Items).Write(inventory) // last, or an interruption would vouch for the old files
+	return copies, SeenOf(r.Items).Write(inventoryPath) // last, or an interruption would vouch for the old files
 }
 
 func unusedName(path string) string {

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // Kind is the first word of an Item. Records and seen files store it, so none may be renamed.
@@ -67,9 +67,9 @@ type Files struct {
 }
 
 // Items returns the items that the files declare. inv is the parsed f.Inventory.
-func (f Files) Items(inv *nodes.Inventory) Items {
+func (f Files) Items(inv *inventory.Inventory) Items {
 	items := Items{}
-	for key, value := range nodes.InventorySettings([]byte(f.Inventory)) {
+	for key, value := range inventory.Settings([]byte(f.Inventory)) {
 		items[Setting.Item(key)] = value
 	}
 	for _, n := range inv.Nodes {
@@ -83,7 +83,7 @@ func (f Files) Items(inv *nodes.Inventory) Items {
 	return items.WithNATSConf(f.NATSConf)
 }
 
-func (items Items) addAccount(a nodes.Account) {
+func (items Items) addAccount(a inventory.Account) {
 	items[Account.Item(string(a.Name))] = strings.TrimPrefix(a.Row(), string(a.Name)+" ")
 }
 
@@ -108,7 +108,7 @@ func (items Items) Without(kinds ...Kind) Items {
 func (items Items) WithMetadata(metadata map[string]string) Items {
 	loaded := items.Without(Account, Share)
 	for name, limits := range sys.AppAccountsIn(metadata) {
-		loaded.addAccount(nodes.Account{Name: name, Limits: limits})
+		loaded.addAccount(inventory.Account{Name: name, Limits: limits})
 	}
 	loaded.addShares(sys.AppSharesIn(metadata))
 	return loaded

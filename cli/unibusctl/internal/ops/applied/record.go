@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // Path is where a node keeps its Record. The group unibus-backup may read it.
-const Path = nodes.EtcDir + "/applied.json"
+const Path = remote.EtcDir + "/applied.json"
 
 const (
 	recordVersion = 1

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -20,16 +20,16 @@ type Cluster interface {
 	// is refused leaves the file as it was.
 	Change(ctx context.Context, edit func(*Draft) error) error
 	// Loaded returns the accounts and shares that any running server has.
-	Loaded(ctx context.Context) (nodes.AccountRows, error)
+	Loaded(ctx context.Context) (inventory.AccountRows, error)
 	// Command completes words such as "account add shop" to a command for this cluster.
 	Command(words string) bus.ShellLiteral
 }
 
 // Draft is a change of an inventory that is not saved yet.
 type Draft struct {
-	nodes.AccountRows                      // as they will be
-	File              *nodes.InventoryFile // for changes of other keys
-	Before            *nodes.Inventory
+	inventory.AccountRows                 // as they will be
+	File                  *inventory.File // for changes of other keys
+	Before                *inventory.Inventory
 
 	console *term.Console
 	cluster Cluster
@@ -37,7 +37,7 @@ type Draft struct {
 
 // Edit returns the draft that edit makes of the inventory in path. Its File has all changes, and is valid.
 func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error) (*Draft, error) {
-	file, err := nodes.OpenInventory(path)
+	file, err := inventory.Open(path)
 	if err != nil {
 		return nil, err
 	}
@@ -60,10 +60,10 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	}
 	const raised = "This raises %s to %d. Delete it from the inventory to have it computed."
 	if after.SetsAccountsDisk && after.AccountsDiskGB > before.AccountsDiskGB {
-		c.Infof(raised, nodes.AccountsDiskKey, after.AccountsDiskGB)
+		c.Infof(raised, inventory.AccountsDiskKey, after.AccountsDiskGB)
 	}
 	if after.SetsAccountsMemory && after.AccountsMemoryMB > before.AccountsMemoryMB {
-		c.Infof(raised, nodes.AccountsMemoryKey, after.AccountsMemoryMB)
+		c.Infof(raised, inventory.AccountsMemoryKey, after.AccountsMemoryMB)
 	}
 	return d, nil
 }
@@ -82,10 +82,10 @@ func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
 
 // PutAccount declares an account. limits maps keys of its row, such as disk, to their values. Of an account that exists, only
 // these change.
-func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (nodes.Account, error) {
+func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inventory.Account, error) {
 	account, exists := d.Before.Account(name)
 	if !exists {
-		account = nodes.Account{Name: name, Limits: nodes.NewAccountLimits()}
+		account = inventory.Account{Name: name, Limits: inventory.NewAccountLimits()}
 	}
 	for _, key := range slices.Sorted(maps.Keys(limits)) {
 		if err := account.SetLimit(key, limits[key]); err != nil {
@@ -96,8 +96,8 @@ func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (nodes
 	return account, nil
 }
 
-func (d *Draft) accountsWithout(name bus.AppAccount) []nodes.Account {
-	return slices.DeleteFunc(d.Accounts, func(a nodes.Account) bool { return a.Name == name })
+func (d *Draft) accountsWithout(name bus.AppAccount) []inventory.Account {
+	return slices.DeleteFunc(d.Accounts, func(a inventory.Account) bool { return a.Name == name })
 }
 
 // RemoveAccount removes an account that has no shares.
@@ -139,11 +139,11 @@ func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
 }
 
 // AddedShares returns the shares that the draft adds to the inventory.
-func (d *Draft) AddedShares() []bus.AppShare { return nodes.SharesNotIn(d.Before.Shares, d.Shares) }
+func (d *Draft) AddedShares() []bus.AppShare { return inventory.SharesNotIn(d.Before.Shares, d.Shares) }
 
 // confirmIndirectShares asks before shares are added that connect two accounts which none of them names together.
 func (d *Draft) confirmIndirectShares() error {
-	if !nodes.WarnOfIndirectShares(d.console, d.Before.Shares, d.AddedShares()) {
+	if !inventory.WarnOfIndirectShares(d.console, d.Before.Shares, d.AddedShares()) {
 		return nil
 	}
 	return d.console.Confirm("let a third account read these requests?")
@@ -171,7 +171,7 @@ func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 }
 
 // Import declares the accounts and shares of rows. It removes nothing, and a second run changes nothing.
-func (d *Draft) Import(rows nodes.AccountRows) error {
+func (d *Draft) Import(rows inventory.AccountRows) error {
 	for _, a := range rows.Accounts {
 		d.Accounts = append(d.accountsWithout(a.Name), a)
 	}
@@ -193,7 +193,7 @@ func (d *Draft) Import(rows nodes.AccountRows) error {
 
 // confirmExistingAccount asks before an import changes the limits or the shares of an account that the cluster has. It may be
 // a namesake from another installation.
-func (d *Draft) confirmExistingAccount(a nodes.Account) error {
+func (d *Draft) confirmExistingAccount(a inventory.Account) error {
 	present, exists := d.Before.Account(a.Name)
 	if !exists {
 		return nil

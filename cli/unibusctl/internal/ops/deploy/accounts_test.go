@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 func writeIn(t *testing.T, text string, path ...string) {
@@ -48,7 +48,7 @@ func TestStageKeepsAccountsWithStreams(t *testing.T) {
 	if err := d.preflight(); err == nil || !strings.HasSuffix(err.Error(), wantKept) {
 		t.Errorf("without the account: %v", err)
 	}
-	d.inventory.Accounts = []nodes.Account{{Name: "shop"}}
+	d.inventory.Accounts = []inventory.Account{{Name: "shop"}}
 	if err := d.preflight(); err != nil {
 		t.Errorf("with the account: %v", err)
 	}

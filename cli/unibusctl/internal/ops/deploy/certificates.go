@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -88,6 +88,6 @@ func (d *deployment) recordCertificates(ctx context.Context, dir pki.Dir, isComp
 	return d.amendRecord(ctx, items, changes)
 }
 
-func certificatesChange(h *nodes.Host) applied.Change {
+func certificatesChange(h *remote.Host) applied.Change {
 	return applied.Change{Item: applied.Item("certificates " + h.Name), Effect: applied.Alters, Text: "replace the certificates of " + h.Name}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -49,13 +50,13 @@ func (d *deployment) diffFrom(items applied.Items) []applied.Change {
 var backupSettings = applied.Setting.Item("BACKUP_")
 
 func (d *deployment) backupChanges(since *applied.Record) (changes []applied.Change) {
-	var before nodes.BackupSettings
+	var before inventory.BackupSettings
 	if since != nil {
-		if inv, err := nodes.ParseInventory(applied.Path, []byte(since.Inventory)); err == nil { // or else all settings are listed
+		if inv, err := inventory.Parse(applied.Path, []byte(since.Inventory)); err == nil { // or else all settings are listed
 			before = inv.Backup
 		}
 	}
-	for _, c := range nodes.BackupChanges(before, d.inventory.Backup) {
+	for _, c := range inventory.BackupChanges(before, d.inventory.Backup) {
 		if c.IsAccess {
 			c.Text = "CHANGE OF ACCESS to " + c.Text
 		}

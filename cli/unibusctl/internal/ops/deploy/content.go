@@ -16,7 +16,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -69,7 +69,7 @@ var unitFiles = []struct{ pattern, dir string }{
 
 // commonFiles returns the files that are the same on every node: programs and units.
 // arch is the architecture of the programs, as uname -m prints it.
-func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
+func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 	bin := s.Bin
 	if bin == "" {
 		self, err := os.Executable()
@@ -118,7 +118,7 @@ func (s Sources) commonFiles() (files []nodes.File, arch string, err error) {
 		if err != nil {
 			return nil, "", fmt.Errorf("find the units: %w", err)
 		}
-		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
+		hasUnit := func(f remote.File) bool { return f.Name+".d" == u.dir }
 		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
 		if len(names) == 0 && !isOptional {
 			return nil, "", bus.E(bus.NotFound, "there is no %s",
@@ -153,12 +153,12 @@ func (s Sources) installedPath(target string) string {
 	return filepath.Join(cmp.Or(s.root, "/"), target)
 }
 
-func readFile(name, target string, mode fs.FileMode) (nodes.File, error) {
+func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
-		return nodes.File{}, fmt.Errorf("read a file to deploy: %w", err)
+		return remote.File{}, fmt.Errorf("read a file to deploy: %w", err)
 	}
-	return nodes.File{Name: target, Mode: mode, Data: data}, nil
+	return remote.File{Name: target, Mode: mode, Data: data}, nil
 }
 
 // binaryArch returns the architecture of a program, as uname -m prints it. Without

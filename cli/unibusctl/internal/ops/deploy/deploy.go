@@ -11,10 +11,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -24,10 +25,10 @@ type Options struct {
 	SSHConfig string // file for ssh -F; may be empty
 	Only      []string
 
-	Draft     *nodes.InventoryFile // if set, it takes the place of the file, and is saved before the first node changes
-	Overwrite bool                 // also undo changes that the directory has not seen
-	Operator  string               // for the record; empty: nodes.Operator
-	Successor string               // the node whose machine takes the place of a lost one, for Prepare
+	Draft     *inventory.File // if set, it takes the place of the file, and is saved before the first node changes
+	Overwrite bool            // also undo changes that the directory has not seen
+	Operator  string          // for the record; empty: remote.Operator
+	Successor string          // the node whose machine takes the place of a lost one, for Prepare
 	// Audit, if set, is told what Stage, Rollback or ChangeCertificates has changed.
 	Audit func(ctx context.Context, changes []string)
 }
@@ -35,16 +36,16 @@ type Options struct {
 // deployment is one run of a command over the selected nodes.
 type deployment struct {
 	*term.Console
-	inventory *nodes.Inventory
+	inventory *inventory.Inventory
 	hosts     []*host
-	allHosts  []*nodes.Host // includes nodes that are not selected
-	workDir   string        // private temporary directory on this machine
-	arch      string        // architecture of the programs
+	allHosts  []*remote.Host // includes nodes that are not selected
+	workDir   string         // private temporary directory on this machine
+	arch      string         // architecture of the programs
 
 	options  Options
-	all      []*host      // allHosts, with their state
-	isApply  bool         // the caller activates the files, and can do without a node that does not answer
-	programs []nodes.File // with the units; nil if the nodes keep theirs
+	all      []*host       // allHosts, with their state
+	isApply  bool          // the caller activates the files, and can do without a node that does not answer
+	programs []remote.File // with the units; nil if the nodes keep theirs
 	withheld []bus.AppShare
 	draftPKI pki.Dir // the certificates, while a node joins
 
@@ -57,9 +58,9 @@ type deployment struct {
 
 // host is one node, the files that it should have, and its state before the run.
 type host struct {
-	*nodes.Host
-	files    []nodes.File
-	probe    *nodes.Probe
+	*remote.Host
+	files    []remote.File
+	probe    *remote.Probe
 	backupID string // id of the backup with the replaced files
 
 	installation
@@ -70,10 +71,10 @@ type host struct {
 }
 
 // ReadFiles returns the inventory that is to be applied, and the texts for the record.
-func (o Options) ReadFiles() (inv *nodes.Inventory, texts applied.Files, err error) {
+func (o Options) ReadFiles() (inv *inventory.Inventory, texts applied.Files, err error) {
 	file := o.Draft
 	if file == nil {
-		if file, err = nodes.OpenInventory(o.Inventory); err != nil {
+		if file, err = inventory.Open(o.Inventory); err != nil {
 			return nil, texts, err
 		}
 	}
@@ -96,7 +97,7 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 			return nil, err
 		}
 	}
-	hosts, err := inv.Hosts(nodes.Access{SSHConfig: o.SSHConfig})
+	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: o.SSHConfig})
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +128,7 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	if err != nil {
 		return err
 	}
-	nodes.WarnOfIndirectShares(c, nil, d.inventory.Shares)
+	inventory.WarnOfIndirectShares(c, nil, d.inventory.Shares)
 	ctx, unlock, err := d.lockIf(ctx, apply)
 	if err != nil {
 		return err
@@ -168,9 +169,9 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 
 // buildFiles generates the files to install on node h. It returns an error if `config check` finds an error in the
 // configuration, because the server would not start with it.
-func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, sources Sources) error {
+func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.File, sources Sources) error {
 	inv := nodeconf.KeepSpace(d.inventory, h.present[nodeconf.JetStreamConf])
-	inv.Shares = nodes.SharesNotIn(d.withheld, inv.Shares)
+	inv.Shares = inventory.SharesNotIn(d.withheld, inv.Shares)
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
 		Etc: h.EtcDir, State: h.State,
@@ -179,7 +180,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 		return err
 	}
 	out := filepath.Join(d.workDir, h.Name, "etc")
-	if _, err := nodes.Install(files, out, false); err != nil {
+	if _, err := remote.Install(files, out, false); err != nil {
 		return err
 	}
 	server, err := filepath.Abs(filepath.Join(sources.Bin, "nats-server"))
@@ -203,7 +204,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 		}
 	}
 	h.files = slices.Concat(common, files)
-	slices.SortFunc(h.files, func(x, y nodes.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
+	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
 	return nil
 }
 
@@ -219,7 +220,7 @@ func (d *deployment) preflight() error {
 		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
 		}
-		if err := nodes.CheckAccountsKept(d.inventory.AccountNames(), h.probe.AppStreams); err != nil {
+		if err := remote.CheckAccountsKept(d.inventory.AccountNames(), h.probe.AppStreams); err != nil {
 			return err
 		}
 		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
@@ -247,7 +248,7 @@ func (d *deployment) sendAll(ctx context.Context) error {
 
 // installAll installs the files that were sent, on one node after the other.
 func (d *deployment) installAll(ctx context.Context) error {
-	id := nodes.BackupID(d.Now())
+	id := remote.BackupID(d.Now())
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
 			if h.probe.StageInterrupted {

@@ -12,7 +12,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -40,7 +41,7 @@ func TestRolloutCommandForChanges(t *testing.T) {
 		{"/usr/lib/systemd/system/unibus-backup.service", true, "upgrade"},
 		{"/usr/lib/unibus/nats-server", true, "upgrade"},
 	} {
-		n := (&host{Host: &nodes.Host{}}).newReport([]fileChange{{tt.path, "replace"}}, tt.running)
+		n := (&host{Host: &remote.Host{}}).newReport([]fileChange{{tt.path, "replace"}}, tt.running)
 		if got := rolloutCommand([]nodeReport{{}, n}); got != tt.want {
 			t.Errorf("%s, running %v: %s, want %s", tt.path, tt.running, got, tt.want)
 		}
@@ -62,18 +63,18 @@ func TestDeployFit(t *testing.T) {
 		{"n1 and n3 are the same machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
 		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.FreeBytes["/var/lib"] = 63 * mib }},
 	} {
-		d := &deployment{inventory: &nodes.Inventory{Path: "nodes.env"}, arch: "x86_64"}
+		d := &deployment{inventory: &inventory.Inventory{Path: "nodes.env"}, arch: "x86_64"}
 		for i, name := range []string{"n1", "n2", "n3"} {
-			d.inventory.Nodes = append(d.inventory.Nodes, nodes.Node{Name: name, SSH: "root@" + name, Line: 3 + i})
+			d.inventory.Nodes = append(d.inventory.Nodes, inventory.Node{Name: name, SSH: "root@" + name, Line: 3 + i})
 		}
-		hosts, err := d.inventory.Hosts(nodes.Access{})
+		hosts, err := remote.Hosts(d.inventory, remote.Access{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, h := range hosts {
-			d.hosts = append(d.hosts, &host{Host: h, probe: &nodes.Probe{
+			d.hosts = append(d.hosts, &host{Host: h, probe: &remote.Probe{
 				Name: h.Name, Arch: "x86_64", MachineID: "machine-" + h.Name,
-				Changes:   []nodes.Change{{File: nodes.File{Name: "node.env", Data: []byte("x")}}},
+				Changes:   []remote.Change{{File: remote.File{Name: "node.env", Data: []byte("x")}}},
 				FreeBytes: map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
 			}})
 		}
@@ -172,7 +173,7 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 	if err := os.WriteFile(unfinished, []byte(stagedBackupID+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.hosts[0].probe = &nodes.Probe{StageInterrupted: true}
+	d.hosts[0].probe = &remote.Probe{StageInterrupted: true}
 	if err := d.installAll(t.Context()); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
@@ -344,7 +345,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 
 // A running node could not restart without its configuration, so removing it requires --uninstall.
 func TestRollbackOfTheFirstStage(t *testing.T) {
-	h := &host{Host: &nodes.Host{Node: nodes.Node{Name: "n1", SSH: "root@n1"}}}
+	h := &host{Host: &remote.Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}}}
 	first := []fileChange{{"/etc/unibus/node.env", "remove"}, {"/usr/bin/unibusctl", "restore"}}
 	if err := h.checkKeepsConfig("unibus-nats", first); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a running node: %v, want a conflict", err)

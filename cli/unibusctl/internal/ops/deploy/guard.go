@@ -15,11 +15,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // readDirectory finds out what the operator's directory wants, and what it has seen. programs are those for all nodes, or nil.
-func (d *deployment) readDirectory(sources Sources, programs []nodes.File) (err error) {
+func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err error) {
 	if d.seen, err = applied.ReadSeen(d.inventory.Path); err != nil && !d.options.Overwrite {
 		return err
 	}

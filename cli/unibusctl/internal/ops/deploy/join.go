@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // This file gives a machine that joins a running cluster its certificates and programs.
@@ -36,7 +36,7 @@ func (d *deployment) findJoining(dir pki.Dir) error {
 
 // lacksRecordedNode reports whether a row was removed. The certificates of the others may still name that node.
 func (d *deployment) lacksRecordedNode() bool {
-	return d.record != nil && slices.ContainsFunc(recordedHosts(d.record, nodes.Access{}), func(h *nodes.Host) bool {
+	return d.record != nil && slices.ContainsFunc(recordedHosts(d.record, remote.Access{}), func(h *remote.Host) bool {
 		_, err := d.inventory.Node(h.Name)
 		return err != nil
 	})
@@ -60,14 +60,14 @@ func (s *Staging) SaveFiles() error {
 
 // ClusterPrograms are the programs and units that the nodes have.
 type ClusterPrograms struct {
-	from  *nodes.Host
-	files []nodes.ListedFile
+	from  *remote.Host
+	files []remote.ListedFile
 }
 
 // FindPrograms returns the programs and units of the other nodes, for one that joins.
-func (s *Staging) FindPrograms(ctx context.Context, joining *nodes.Machine) (ClusterPrograms, error) {
+func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (ClusterPrograms, error) {
 	var found ClusterPrograms
-	lists := map[string][]nodes.ListedFile{}
+	lists := map[string][]remote.ListedFile{}
 	for _, h := range s.reached() {
 		if h.joins {
 			continue
@@ -103,7 +103,7 @@ func programPatterns() []string {
 
 // agreedPrograms returns the files that every node lists. They must be the same on at least two, so that a node which somebody
 // has broken into cannot hand its programs to a new one.
-func agreedPrograms(lists map[string][]nodes.ListedFile) ([]nodes.ListedFile, error) {
+func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, error) {
 	const hint = "to give all nodes the programs of this release, repeat the command with --programs"
 	names := slices.Sorted(maps.Keys(lists))
 	if len(names) < 2 {
@@ -112,16 +112,16 @@ func agreedPrograms(lists map[string][]nodes.ListedFile) ([]nodes.ListedFile, er
 	agreed := slices.Clone(lists[names[0]])
 	for _, name := range names[1:] {
 		for _, f := range lists[name] {
-			differs := func(other nodes.ListedFile) bool { return other.Path == f.Path && other != f }
+			differs := func(other remote.ListedFile) bool { return other.Path == f.Path && other != f }
 			if slices.ContainsFunc(agreed, differs) {
 				return nil, bus.E(bus.Conflict, "%s and %s differ in %s, so it is unknown what a new node should get", names[0], name, f.Path).WithHint(hint)
 			}
 		}
 		// A package has more units than a stage installs.
-		agreed = slices.DeleteFunc(agreed, func(f nodes.ListedFile) bool { return !slices.Contains(lists[name], f) })
+		agreed = slices.DeleteFunc(agreed, func(f remote.ListedFile) bool { return !slices.Contains(lists[name], f) })
 	}
 	for _, program := range slices.Sorted(maps.Values(programPaths)) {
-		if !slices.ContainsFunc(agreed, func(f nodes.ListedFile) bool { return f.Path == program }) {
+		if !slices.ContainsFunc(agreed, func(f remote.ListedFile) bool { return f.Path == program }) {
 			return nil, bus.E(bus.Conflict, "not every node has %s", program).WithHint(hint)
 		}
 	}
@@ -130,12 +130,12 @@ func agreedPrograms(lists map[string][]nodes.ListedFile) ([]nodes.ListedFile, er
 
 // CopyPrograms installs those of the programs that a machine lacks. They pass through this machine, because no node can log in to
 // another.
-func (s *Staging) CopyPrograms(ctx context.Context, programs ClusterPrograms, to *nodes.Host) error {
+func (s *Staging) CopyPrograms(ctx context.Context, programs ClusterPrograms, to *remote.Host) error {
 	present, err := to.ListFiles(ctx, programPatterns())
 	if err != nil {
 		return err
 	}
-	missing := slices.DeleteFunc(slices.Clone(programs.files), func(f nodes.ListedFile) bool { return slices.Contains(present, f) })
+	missing := slices.DeleteFunc(slices.Clone(programs.files), func(f remote.ListedFile) bool { return slices.Contains(present, f) })
 	if len(missing) == 0 {
 		return nil
 	}
@@ -160,6 +160,6 @@ func (s *Staging) CopyPrograms(ctx context.Context, programs ClusterPrograms, to
 	if err := to.Send(ctx, probe.Changes); err != nil {
 		return err
 	}
-	_, err = to.InstallChanges(ctx, "place", probe.Changes, nodes.BackupID(s.Now()))
+	_, err = to.InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
 	return err
 }

@@ -11,7 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // levelMarks has, for each level, the tag of a field that its records have gained. A program that can read them contains it.
@@ -38,7 +38,7 @@ func programLevel(program []byte) stream.Level {
 // programLevels has the result of programLevel by the path of a program on a node.
 type programLevels map[string]stream.Level
 
-func levelsOf(files []nodes.File) programLevels {
+func levelsOf(files []remote.File) programLevels {
 	levels := programLevels{}
 	for _, f := range files {
 		if slices.Contains(recordReaders, f.Name) {
@@ -49,7 +49,7 @@ func levelsOf(files []nodes.File) programLevels {
 }
 
 // readPrograms examines the programs on a node, or those that a rollback to a backup would restore.
-func readPrograms(ctx context.Context, h *nodes.Host, backup string) (levels programLevels, version string, err error) {
+func readPrograms(ctx context.Context, h *remote.Host, backup string) (levels programLevels, version string, err error) {
 	marks := strings.Join(slices.Collect(maps.Values(levelMarks)), "\n")
 	output, err := h.Run(ctx, append([]string{"program_marks", backup, marks}, recordReaders...)...)
 	levels = programLevels{}
@@ -61,7 +61,7 @@ func readPrograms(ctx context.Context, h *nodes.Host, backup string) (levels pro
 }
 
 // parseStoreLevel returns the level of the data in a node's store, or 0 if it has none.
-func parseStoreLevel(output nodes.ScriptOutput) stream.Level {
+func parseStoreLevel(output remote.ScriptOutput) stream.Level {
 	level, err := strconv.Atoi(output.Get("level"))
 	if err != nil {
 		return 0

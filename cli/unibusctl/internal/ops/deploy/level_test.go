@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // A new level needs a mark, and no field that serves as one may lose its tag.
@@ -27,7 +27,7 @@ func TestEachLevelHasAMark(t *testing.T) {
 }
 
 func TestCheckLevel(t *testing.T) {
-	programs := levelsOf([]nodes.File{
+	programs := levelsOf([]remote.File{
 		{Name: programPaths["unibus-authcallout"], Data: []byte(levelMarks[stream.Level8] + levelMarks[stream.Level9])},
 		{Name: programPaths["nats-server"]},
 	})

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // One run at a time has the lock. Once it has expired and another has taken it, the first can change nothing, not even later.
@@ -27,7 +27,7 @@ func TestLock(t *testing.T) {
 	}
 	lock := func(ctx context.Context) (context.Context, func()) {
 		t.Helper()
-		ctx, unlock, err := nodes.Lock(ctx, c, d.allHosts[1:2])
+		ctx, unlock, err := remote.Lock(ctx, c, d.allHosts[1:2])
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,8 +12,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // nodeReport describes one node in the JSON output of `deploy plan`, `deploy stage` and `deploy rollback`.
@@ -99,7 +100,7 @@ func (d *deployment) nextCommand() string {
 		}
 		accounts := nodeconf.DeclaredAccounts(h.present[nodeconf.AccountsConf])
 		hasAccount := func(name bus.AppAccount) bool { return !h.isDeployed() || slices.Contains(accounts, name) }
-		needsOrder = needsOrder || nodes.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
+		needsOrder = needsOrder || inventory.CheckShareOrder(d.inventory.Shares, hasAccount) != nil
 	}
 	activate := "unibusctl cluster rollout reload"
 	switch {
@@ -152,7 +153,7 @@ func (d *deployment) printPlan(ctx context.Context, done bool, next string) erro
 }
 
 // isText reports whether a diff of the file is readable and shows no secret.
-func isText(c nodes.Change) bool { return !c.Target.Secret && !bytes.ContainsRune(c.Data, 0) }
+func isText(c remote.Change) bool { return !c.Target.Secret && !bytes.ContainsRune(c.Data, 0) }
 
 // printDiff lists each file that differs. For text it also prints the output of
 // `diff -u`.

@@ -15,10 +15,12 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -41,15 +43,15 @@ type Trial struct {
 
 // NodeState is one node before a stage. Only Host and Err are set if it does not answer.
 type NodeState struct {
-	Host *nodes.Host
+	Host *remote.Host
 	Err  error
 
 	Joins      bool
-	Join       nodes.JoinState
+	Join       remote.JoinState
 	IsDeployed bool
 	Revision   int      // the last one that it has got in full; 0 is unknown
 	Version    string   // of the programs on its disk
-	Files      []string // those that the stage installs, named as in nodes.File
+	Files      []string // those that the stage installs, named as in remote.File
 	Marks      []string // the restarts that these files need
 	Drifted    []string // paths of files that something else has changed
 	Streams    []bus.AppStream
@@ -74,7 +76,7 @@ func Prepare(ctx context.Context, c *term.Console, o Options, sources Sources) (
 }
 
 // Inventory returns the inventory that is to be applied.
-func (s *Staging) Inventory() *nodes.Inventory { return s.inventory }
+func (s *Staging) Inventory() *inventory.Inventory { return s.inventory }
 
 // Record returns the newest record, which after Install is that of this run. It may be nil.
 func (s *Staging) Record() *applied.Record { return s.record }
@@ -98,7 +100,7 @@ func (s *Staging) Nodes() (all []NodeState) {
 			continue
 		}
 		all = append(all, NodeState{
-			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.version, Files: nodes.Names(h.probe.Changes),
+			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.version, Files: remote.Names(h.probe.Changes),
 			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil,
 		})
@@ -126,7 +128,7 @@ func (d *deployment) lockIf(ctx context.Context, changesNodes bool) (context.Con
 	if !changesNodes {
 		return ctx, func() {}, nil
 	}
-	return nodes.Lock(ctx, d.Console, d.allHosts)
+	return remote.Lock(ctx, d.Console, d.allHosts)
 }
 
 func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
@@ -207,10 +209,10 @@ func (d *deployment) examine(ctx context.Context, h *host) (err error) {
 // try sets h.trial.
 func (d *deployment) try(ctx context.Context, h *host) error {
 	words := []string{"trial"}
-	var before, changed []nodes.File
+	var before, changed []remote.File
 	for name, data := range h.present {
 		if strings.HasPrefix(name, "nats/") {
-			before = append(before, nodes.File{Name: name, Mode: 0o600, Data: data})
+			before = append(before, remote.File{Name: name, Mode: 0o600, Data: data})
 		}
 	}
 	canTry := true // not if the server itself is replaced, or a certificate that it loads is missing
@@ -225,9 +227,9 @@ func (d *deployment) try(ctx context.Context, h *host) error {
 	dir := func(name string) string { return filepath.Join(d.workDir, h.Name, name) }
 	for _, tree := range []struct {
 		name  string
-		files []nodes.File
+		files []remote.File
 	}{{"before", before}, {"after", before}, {"after", changed}} {
-		if _, err := nodes.Install(tree.files, dir(tree.name), false); err != nil {
+		if _, err := remote.Install(tree.files, dir(tree.name), false); err != nil {
 			return err
 		}
 	}
@@ -309,14 +311,14 @@ func (d *deployment) Install(ctx context.Context, changes []applied.Change) erro
 	if err := d.installAll(ctx); err != nil {
 		return err
 	}
-	if _, err := nodes.MapConcurrently(d.reached(), func(h *host) (nodes.ScriptOutput, error) { return h.noteInstalled(ctx) }); err != nil {
+	if _, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) { return h.noteInstalled(ctx) }); err != nil {
 		return err
 	}
 	return d.saveRecord(ctx) // for the nodes that were empty
 }
 
 // noteInstalled tells the node that its files are the wanted ones, also those that this run has not had to replace.
-func (h *host) noteInstalled(ctx context.Context) (nodes.ScriptOutput, error) {
+func (h *host) noteInstalled(ctx context.Context) (remote.ScriptOutput, error) {
 	words := []string{"note_installed"}
 	for _, f := range h.files {
 		if !f.CreateOnly {
@@ -329,7 +331,7 @@ func (h *host) noteInstalled(ctx context.Context) (nodes.ScriptOutput, error) {
 
 // MarkCurrent tells the nodes, except some, that they have the recorded revision. They warn of a node that has an earlier one.
 func (d *deployment) MarkCurrent(ctx context.Context, except ...string) error {
-	_, err := nodes.MapConcurrently(d.reached(), func(h *host) (nodes.ScriptOutput, error) {
+	_, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) {
 		if h.revision == d.record.Revision() || slices.Contains(except, h.Name) {
 			return nil, nil
 		}

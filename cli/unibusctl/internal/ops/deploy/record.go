@@ -13,9 +13,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -28,13 +30,13 @@ type installation struct {
 	drifted  []string          // the paths of the files that something else has changed
 	present  map[string][]byte // its generated files and its own certificates, by name
 
-	join            nodes.JoinState
+	join            remote.JoinState
 	isRecordDamaged bool
 }
 
 func (i *installation) isDeployed() bool { return len(i.present[nodeconf.NodeConf]) > 0 }
 
-func readInstallation(ctx context.Context, h *nodes.Host) (i installation, err error) {
+func readInstallation(ctx context.Context, h *remote.Host) (i installation, err error) {
 	output, err := h.Run(ctx, "applied_state")
 	if err == nil {
 		i.present, err = h.Read(ctx, slices.Concat(nodeconf.TemplateNames(), pki.LeafFiles())...)
@@ -54,7 +56,7 @@ func readInstallation(ctx context.Context, h *nodes.Host) (i installation, err e
 	return i, err
 }
 
-func parseRecord(output nodes.ScriptOutput) (*applied.Record, error) {
+func parseRecord(output remote.ScriptOutput) (*applied.Record, error) {
 	if len(output.All("record")) == 0 {
 		return nil, nil
 	}
@@ -105,7 +107,7 @@ func (d *deployment) adoptCertificates(dir pki.Dir) error {
 
 func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 	return applied.Revision{
-		At: d.Now(), By: cmp.Or(d.options.Operator, nodes.Operator()), Changes: changes, Activates: d.isApply,
+		At: d.Now(), By: cmp.Or(d.options.Operator, remote.Operator()), Changes: changes, Activates: d.isApply,
 		Command: strings.TrimPrefix(d.Command, term.Program+" "),
 	}
 }
@@ -113,7 +115,7 @@ func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 // saveRecord gives d.record to each deployed node that answers and lacks it.
 func (d *deployment) saveRecord(ctx context.Context) error {
 	data := d.record.Encode()
-	_, err := nodes.MapConcurrently(d.all, func(h *host) (nodes.ScriptOutput, error) {
+	_, err := nodes.MapConcurrently(d.all, func(h *host) (remote.ScriptOutput, error) {
 		hasIt := h.record != nil && slices.Equal(h.record.Encode(), data)
 		if h.err != nil || hasIt || !h.isDeployed() {
 			return nil, nil
@@ -166,14 +168,14 @@ func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Reco
 }
 
 // FetchRecordFrom is like FetchRecord. It also asks the nodes that only the record names, because hosts may be out of date.
-func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*nodes.Host) (*applied.Record, error) {
+func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host) (*applied.Record, error) {
 	newest, failures := askForRecords(ctx, hosts)
 	if len(failures) == len(hosts) {
 		return nil, failures[0]
 	}
 	if newest != nil {
-		others := slices.DeleteFunc(recordedHosts(newest, hosts[0].Access()), func(h *nodes.Host) bool {
-			return slices.ContainsFunc(hosts, func(asked *nodes.Host) bool { return asked.SSH == h.SSH })
+		others := slices.DeleteFunc(recordedHosts(newest, hosts[0].Access()), func(h *remote.Host) bool {
+			return slices.ContainsFunc(hosts, func(asked *remote.Host) bool { return asked.SSH == h.SSH })
 		})
 		theirs, more := askForRecords(ctx, others)
 		newest = applied.Newest(newest, theirs)
@@ -185,17 +187,17 @@ func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*nodes.Host) 
 	return newest, ctx.Err()
 }
 
-func recordedHosts(r *applied.Record, by nodes.Access) []*nodes.Host {
-	inv, err := nodes.ParseInventory(applied.Path, []byte(r.Inventory))
+func recordedHosts(r *applied.Record, by remote.Access) []*remote.Host {
+	inv, err := inventory.Parse(applied.Path, []byte(r.Inventory))
 	if err != nil {
 		return nil // whoever uses that inventory reports it
 	}
-	hosts, _ := inv.Hosts(by)
+	hosts, _ := remote.Hosts(inv, by)
 	return hosts
 }
 
-func askForRecords(ctx context.Context, hosts []*nodes.Host) (newest *applied.Record, failures []error) {
-	records, err := nodes.MapConcurrently(hosts, func(h *nodes.Host) (*applied.Record, error) {
+func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.Record, failures []error) {
+	records, err := nodes.MapConcurrently(hosts, func(h *remote.Host) (*applied.Record, error) {
 		output, err := h.Run(ctx, "applied_record")
 		if err != nil {
 			return nil, err

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -73,7 +73,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 		if configLossErr != nil {
 			return configLossErr
 		}
-		id := nodes.BackupID(c.Now())
+		id := remote.BackupID(c.Now())
 		change := d.recordRollback(ctx, id, last)
 		for i, h := range d.hosts {
 			if _, err := h.Run(ctx, "back", h.backupID, id); err != nil {
@@ -130,7 +130,7 @@ func (d *deployment) recordRollback(ctx context.Context, id string, backups []st
 // checkKeepsConfig returns an error if changes would remove the configuration from a node on which unit is running. The
 // failure would show only at the next start, perhaps months later.
 func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
-	if unit == "" || !slices.Contains(changes, fileChange{nodes.EtcDir + "/node.env", "remove"}) {
+	if unit == "" || !slices.Contains(changes, fileChange{remote.EtcDir + "/node.env", "remove"}) {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s is running, and this would undo its first stage: %s could not start again", h.Name, unit).
@@ -139,7 +139,7 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 
 // checkKeepsAccounts returns an error if a rollback would restore a configuration without an account that has streams. entries is
 // the node's description of that rollback.
-func checkKeepsAccounts(entries nodes.ScriptOutput) error {
+func checkKeepsAccounts(entries remote.ScriptOutput) error {
 	encoded := entries.Get("accounts")
 	if encoded == "" { // the file stays as it is
 		return nil
@@ -148,7 +148,7 @@ func checkKeepsAccounts(entries nodes.ScriptOutput) error {
 	if err != nil {
 		return bus.E(bus.Internal, "cannot decode the earlier accounts.conf that the node has sent")
 	}
-	return nodes.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
+	return remote.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
 }
 
 // withResumeHint adds to err the commands that resume the rollback on the remaining nodes. A node that did not respond

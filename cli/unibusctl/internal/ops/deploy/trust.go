@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 const newerKeysHint = "if another operator has replaced keys: unibusctl recovery use FILE, with their new file; or else: "
@@ -55,7 +56,7 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) er
 
 // readTrustReport reads a node's secrets and certificates, and reports which secrets and CAs in sources the node does not
 // recognize. It returns nil for a node that was never deployed.
-func readTrustReport(ctx context.Context, h *nodes.Host, sources Sources) (*trustReport, error) {
+func readTrustReport(ctx context.Context, h *remote.Host, sources Sources) (*trustReport, error) {
 	files, err := h.Read(ctx, slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles())...)
 	if err != nil || len(files) == 0 {
 		return nil, err

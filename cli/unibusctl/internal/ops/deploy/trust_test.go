@@ -10,9 +10,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // A stage refuses secrets that the nodes do not know, and a CA that they have rotated out. It accepts secrets that are
@@ -28,7 +29,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 `), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	inv, err := nodes.ReadInventory(o.Inventory)
+	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,10 +50,10 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 		for _, name := range names {
 			files, err := nodeconf.Node{
 				Inventory: inv, Name: name, Secrets: c.Secrets, PKI: pki.Dir(c.PKI),
-				Etc: nodes.EtcDir, State: nodes.State,
+				Etc: remote.EtcDir, State: remote.State,
 			}.Files()
 			if err == nil {
-				_, err = nodes.Install(files, filepath.Join(dir, name, "etc"), false)
+				_, err = remote.Install(files, filepath.Join(dir, name, "etc"), false)
 			}
 			if err != nil {
 				t.Fatal(err)

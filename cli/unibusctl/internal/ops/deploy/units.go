@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -82,7 +82,7 @@ func Status(ctx context.Context, c *term.Console, o Options) error {
 // a single unit named "-", with the state "unreachable" and the error as its status.
 type unitReport struct {
 	Node string `json:"node"`
-	nodes.Unit
+	remote.Unit
 }
 
 // reportUnits prints the state of each node's systemd units. An unreachable node gets a row too.
@@ -92,7 +92,7 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 	for _, h := range d.hosts {
 		response, err := h.Run(ctx, "report")
 		if err != nil {
-			all = append(all, unitReport{h.Name, nodes.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
+			all = append(all, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
 			faultyNode = h.Name
 			continue
 		}

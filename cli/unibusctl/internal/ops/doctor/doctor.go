@@ -18,7 +18,9 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/probe"
 )
@@ -83,14 +85,14 @@ func guaranteesByCheck() map[string]string {
 
 // Options holds the addresses and credentials that the checks use.
 type Options struct {
-	Reach     nodes.Reach      // needs the ops seed; with the sys seed doctor can also ask remote servers about themselves
-	Inventory *nodes.Inventory // nil: examine only the nodes of Reach's URLs
-	Node, Etc string           // compare the configuration in Etc with the one that the server of Node runs; set both or neither
-	Server    string           // nats-server binary for that comparison; empty: found beside this program or on PATH
+	Reach     nodes.Reach          // needs the ops seed; with the sys seed doctor can also ask remote servers about themselves
+	Inventory *inventory.Inventory // nil: examine only the nodes of Reach's URLs
+	Node, Etc string               // compare the configuration in Etc with the one that the server of Node runs; set both or neither
+	Server    string               // nats-server binary for that comparison; empty: found beside this program or on PATH
 	Live      OpenLiveFunc
 	Now       func() time.Time
 
-	Access nodes.Access // for route ports that this machine does not reach
+	Access remote.Access // for route ports that this machine does not reach
 	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
 	MaySkipRoutes bool
 
@@ -158,9 +160,9 @@ type checker struct {
 // targetNode is a node, with its known addresses.
 type targetNode struct {
 	name, natsURL, apiURL string
-	inventoryEntry        *nodes.Node // its entry in the inventory; nil without an inventory
-	info                  sys.Info    // zero until the server has answered
-	offersWebSocket       chan bool   // gets one value, from checkAPI
+	inventoryEntry        *inventory.Node // its entry in the inventory; nil without an inventory
+	info                  sys.Info        // zero until the server has answered
+	offersWebSocket       chan bool       // gets one value, from checkAPI
 }
 
 func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {

@@ -22,9 +22,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/healthz"
 )
@@ -35,7 +37,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	began := time.Now()
-	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
+	info, err := sys.ReadInfo(ctx, remote.HostPort(n.natsURL))
 	if err != nil {
 		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errSilent, err))
 		return
@@ -53,9 +55,9 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	case !info.TLSRequired:
 		err = violationError("does not require TLS")
 	default:
-		err = c.tryHandshake(ctx, nodes.HostPort(n.natsURL))
+		err = c.tryHandshake(ctx, remote.HostPort(n.natsURL))
 	}
-	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
+	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", remote.HostPort(n.natsURL)),
 		"TLS, signed by the CA of --ca", err)
 	why := ""
 	if !sys.VersionAllowed(info.Version) {
@@ -94,18 +96,18 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	work.Go(func() { c.checkAPI(ctx, n) })
 	if n.apiURL != "" {
 		work.Go(func() {
-			c.checkCertificate(ctx, n, "cert.api", nodes.Port{Address: nodes.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
+			c.checkCertificate(ctx, n, "cert.api", remote.Port{Address: remote.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
 		})
 	}
 	if n.inventoryEntry != nil {
-		route := c.Inventory.RoutePort(*n.inventoryEntry, c.Access)
+		route := remote.RoutePort(c.Inventory, *n.inventoryEntry, c.Access)
 		work.Go(func() { c.checkCertificate(ctx, n, "cert.route", route) })
 		work.Go(func() { c.checkRouteTLS(ctx, n, route) })
 		work.Go(func() { c.checkLoopback(ctx, n) })
 	}
 	if n.info.ID != "" {
 		work.Go(func() {
-			c.checkCertificate(ctx, n, "cert.client", nodes.Port{Address: nodes.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
+			c.checkCertificate(ctx, n, "cert.client", remote.Port{Address: remote.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
 		})
 		work.Go(func() { c.checkRejectsUnauthenticated(n) })
 		work.Go(func() { c.checkVarz(ctx, n) })
@@ -231,7 +233,7 @@ func clockOffset(date, began, ended time.Time) time.Duration {
 }
 
 // checkCertificate checks the certificate of a port.
-func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port nodes.Port) {
+func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check string, port remote.Port) {
 	port.Timeout = c.stepTimeout(requestTimeout)
 	shown, err := port.Probe(ctx)
 	if err != nil && port.CertRole == string(pki.RouteLeaf) {
@@ -265,7 +267,7 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 // addRouteError records that a route port has given no answer.
 func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	switch {
-	case !errors.Is(err, nodes.ErrNoTunnel):
+	case !errors.Is(err, remote.ErrNoTunnel):
 		c.addError(term.Critical, n.name, check, "systemctl status unibus-nats, on the node", err)
 	case c.MaySkipRoutes:
 		c.addSkipped("the route port of " + n.name + ": it needs the login " + bus.Command("ssh %s", n.inventoryEntry.SSH))
@@ -276,7 +278,7 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 
 // checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
 // run on the node itself, it also checks that the server's client-facing certificate is refused.
-func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port nodes.Port) {
+func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
 	if own, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
@@ -305,7 +307,7 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port nodes.P
 // connection, else what is wrong. With TLS 1.3 the client's handshake ends before
 // the server has checked the client's certificate, so only the first read shows
 // whether the server accepted it.
-func (c *checker) tryRoute(ctx context.Context, port nodes.Port, certs []tls.Certificate) error {
+func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Certificate) error {
 	port.Timeout = c.stepTimeout(requestTimeout)
 	conn, err := port.Dial(ctx)
 	if err != nil {
@@ -343,7 +345,7 @@ func (c *checker) tryRoute(ctx context.Context, port nodes.Port, certs []tls.Cer
 // unlessRefused returns nil if err is the server's refusal, and not the end of the wait for it. A server that refuses a
 // connection closes it at once.
 func unlessRefused(err error) error {
-	if errors.Is(err, nodes.ErrNoTunnel) {
+	if errors.Is(err, remote.ErrNoTunnel) {
 		return err
 	}
 	if nodes.IsTimeout(err) || errors.Is(err, context.Canceled) {
@@ -449,7 +451,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	if len(varz.Leaf.Remotes) > 0 {
 		why = append(why, "leafnode remotes")
 	}
-	if !nodes.IsLoopback(varz.HTTPHost) {
+	if !inventory.IsLoopback(varz.HTTPHost) {
 		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
 	}
 	slices.Sort(why)
@@ -466,13 +468,13 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 
 // fetchVarz reads a server's VARZ. It uses the system account if reach has its seed, and otherwise the HTTP monitoring port,
 // which is reachable only on the node itself. asked is false if neither is possible.
-func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (varz sys.Varz, asked bool, err error) {
+func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *inventory.Node) (varz sys.Varz, asked bool, err error) {
 	if reach.SysSeed != "" {
 		varz, err = reach.Varz(ctx, natsURL)
 		return varz, true, err
 	}
 	isOwn := func(address string) bool {
-		return nodes.IsLoopback(address) || slices.Contains(ownAddresses(), address)
+		return inventory.IsLoopback(address) || slices.Contains(ownAddresses(), address)
 	}
 	if known == nil || !slices.ContainsFunc(known.Addresses(), isOwn) {
 		return varz, false, nil

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/healthz"
 )
 
@@ -24,7 +25,7 @@ func TestWrongClockIsKnownByItsCode(t *testing.T) {
 }
 
 func TestFailedSSHProvesNoRefusal(t *testing.T) {
-	if unlessRefused(nodes.ErrNoTunnel) == nil {
+	if unlessRefused(remote.ErrNoTunnel) == nil {
 		t.Error("a failure of ssh looks like a refusal")
 	}
 }

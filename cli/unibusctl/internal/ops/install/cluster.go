@@ -11,9 +11,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -26,24 +28,24 @@ const (
 // inventory on the disk.
 type Cluster struct {
 	*term.Console
-	Inventory *nodes.Inventory
+	Inventory *inventory.Inventory
 	Options   deploy.Options
 	Sources   deploy.Sources
 	Rand      io.Reader
 
-	Machines []*nodes.Machine // set by Inspect
+	Machines []*remote.Machine // set by Inspect
 }
 
 // Inspect describes the machines. It returns an error unless each is empty, or has been installed with these secrets.
 func (c *Cluster) Inspect(ctx context.Context) error {
-	hosts, err := c.Inventory.Hosts(nodes.Access{SSHConfig: c.Options.SSHConfig})
+	hosts, err := remote.Hosts(c.Inventory, remote.Access{SSHConfig: c.Options.SSHConfig})
 	if err != nil {
 		return err
 	}
 	if c.Machines, err = inspect(ctx, c.Console, hosts); err != nil {
 		return err
 	}
-	owners, err := nodes.MapConcurrently(c.Machines, func(m *nodes.Machine) (owner, error) { return c.ownerOf(ctx, m) })
+	owners, err := nodes.MapConcurrently(c.Machines, func(m *remote.Machine) (owner, error) { return c.ownerOf(ctx, m) })
 	if err != nil {
 		return err
 	}
@@ -59,7 +61,7 @@ const (
 	thisCluster
 )
 
-func (c *Cluster) ownerOf(ctx context.Context, m *nodes.Machine) (owner, error) {
+func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error) {
 	if m.Name != "" && m.Name != m.Host.Name {
 		return anotherCluster, nil
 	}
@@ -78,7 +80,7 @@ func (c *Cluster) ownerOf(ctx context.Context, m *nodes.Machine) (owner, error) 
 }
 
 // checkOwners decides whether an installation may go on with these machines.
-func checkOwners(machines []*nodes.Machine, owners []owner) error {
+func checkOwners(machines []*remote.Machine, owners []owner) error {
 	for i, m := range machines {
 		hasUnknownData := owners[i] == nobody && (m.HasStore || m.Name != "")
 		if owners[i] == anotherCluster || hasUnknownData {
@@ -94,7 +96,7 @@ func checkOwners(machines []*nodes.Machine, owners []owner) error {
 	return nil
 }
 
-func occupiedError(m *nodes.Machine) error {
+func occupiedError(m *remote.Machine) error {
 	if m.Name == "" {
 		return bus.E(bus.Conflict, "%s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
 			WithHint("name an empty machine, or move these directories away")
@@ -103,7 +105,7 @@ func occupiedError(m *nodes.Machine) error {
 		WithHint("name an empty machine; to manage that cluster, use its directory or its recovery file")
 }
 
-func hasStore(m *nodes.Machine) bool { return m.HasStore }
+func hasStore(m *remote.Machine) bool { return m.HasStore }
 
 // HasStarted reports whether any node had run before Inspect.
 func (c *Cluster) HasStarted() bool { return slices.ContainsFunc(c.Machines, hasStore) }
@@ -118,11 +120,11 @@ func (c *Cluster) Check(ctx context.Context) error {
 		findings = append(findings, m.Check(c.Inventory)...)
 	}
 	for _, port := range []struct {
-		address  func(nodes.Node) string
+		address  func(inventory.Node) string
 		severity term.Severity
 	}{
 		{c.Inventory.RouteAddress, term.Critical},
-		{nodes.Node.APIAddress, term.Warning}, // a healthy cluster does without
+		{inventory.Node.APIAddress, term.Warning}, // a healthy cluster does without
 	} {
 		blocked, err := blockedLinks(ctx, c.Machines, func(i int) string { return port.address(c.Inventory.Nodes[i]) })
 		if err != nil {
@@ -135,14 +137,14 @@ func (c *Cluster) Check(ctx context.Context) error {
 			})
 		}
 	}
-	return nodes.ReportMachines(c.Console, append(findings, c.checkPublicPorts(ctx)...))
+	return remote.ReportMachines(c.Console, append(findings, c.checkPublicPorts(ctx)...))
 }
 
 // checkPublicPorts finds the ports for clients that this machine does not reach. Nothing listens yet, so a refusal is good.
 func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
-	findings, _ := nodes.MapConcurrently(c.Inventory.Nodes, func(n nodes.Node) (blocked term.Findings, _ error) {
+	findings, _ := nodes.MapConcurrently(c.Inventory.Nodes, func(n inventory.Node) (blocked term.Findings, _ error) {
 		for _, address := range []string{n.NATSAddress(), n.APIAddress()} {
-			switch conn, err := (nodes.Port{Address: address}).Dial(ctx); {
+			switch conn, err := (remote.Port{Address: address}).Dial(ctx); {
 			case err == nil:
 				_ = conn.Close()
 			case !errors.Is(err, syscall.ECONNREFUSED):
@@ -159,11 +161,11 @@ func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
 
 // Install copies programs and configuration to the machines, unless a node has started.
 func (c *Cluster) Install(ctx context.Context) error {
-	var hosts []*nodes.Host
+	var hosts []*remote.Host
 	for _, m := range c.Machines {
 		hosts = append(hosts, m.Host)
 	}
-	ctx, unlock, err := nodes.Lock(ctx, c.Console, hosts)
+	ctx, unlock, err := remote.Lock(ctx, c.Console, hosts)
 	if err != nil {
 		return err
 	}
@@ -186,7 +188,7 @@ func Silent(c *term.Console) *term.Console {
 // Start starts the nodes that have never run, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context) error {
 	fresh := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
-	_, err := nodes.MapConcurrently(fresh, func(m *nodes.Machine) (nodes.ScriptOutput, error) { return m.Host.Run(ctx, "start") })
+	_, err := nodes.MapConcurrently(fresh, func(m *remote.Machine) (remote.ScriptOutput, error) { return m.Host.Run(ctx, "start") })
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -24,12 +24,12 @@ func TestPrivateNetworks(t *testing.T) {
 		{"a VPN last", "tailscale0=100.7N.0.1/32 eth0=10.7.0.N/24", "[[10.7.0.1 10.7.0.2 10.7.0.3] [100.71.0.1 100.72.0.1 100.73.0.1]]"},
 		{"IPv6", "wg0=fd00::N/64", "[[fd00::1 fd00::2 fd00::3]]"},
 	} {
-		var machines []*nodes.Machine
+		var machines []*remote.Machine
 		for _, number := range []string{"1", "2", "3"} {
-			m := &nodes.Machine{}
+			m := &remote.Machine{}
 			for word := range strings.FieldsSeq(strings.ReplaceAll(c.addresses, "N", number)) {
 				name, prefix, _ := strings.Cut(word, "=")
-				m.Addresses = append(m.Addresses, nodes.InterfaceAddress{Interface: name, Prefix: netip.MustParsePrefix(prefix)})
+				m.Addresses = append(m.Addresses, remote.InterfaceAddress{Interface: name, Prefix: netip.MustParsePrefix(prefix)})
 			}
 			machines = append(machines, m)
 		}
@@ -58,11 +58,11 @@ func TestOnlyEmptyAndOwnMachinesAreInstalled(t *testing.T) {
 		"empty empty foreign": false, "staged staged foreign": false, "empty keyless empty": false,
 		"only-data only-data only-data": false, "started started empty": false,
 	} {
-		var machines []*nodes.Machine
+		var machines []*remote.Machine
 		var owners []owner
 		for word := range strings.FieldsSeq(words) {
 			s := states[word]
-			machines = append(machines, &nodes.Machine{Probe: nodes.Probe{Name: s.name}, Host: &nodes.Host{}, HasStore: s.hasStore})
+			machines = append(machines, &remote.Machine{Probe: remote.Probe{Name: s.name}, Host: &remote.Host{}, HasStore: s.hasStore})
 			owners = append(owners, s.owner)
 		}
 		switch err := checkOwners(machines, owners); {

@@ -11,28 +11,30 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Layout is what is decided before the machines are asked. Each field may be zero.
 type Layout struct {
-	Names        []string    // of the nodes; default: n1, n2, ...
-	Ports        nodes.Ports // default: the usual ones, but free ones on loopback
-	RouteNetwork string      // default: private if a private network joins the machines
+	Names        []string        // of the nodes; default: n1, n2, ...
+	Ports        inventory.Ports // default: the usual ones, but free ones on loopback
+	RouteNetwork string          // default: private if a private network joins the machines
 }
 
 // Network has the nodes of a new inventory.
 type Network struct {
 	RouteNetwork string
-	Nodes        []nodes.Node
+	Nodes        []inventory.Node
 }
 
 // FindNodes finds the addresses of the machines behind the ssh logins. The public one is that to which ssh connects.
-func FindNodes(ctx context.Context, c *term.Console, by nodes.Access, logins []string, l Layout) (Network, error) {
+func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []string, l Layout) (Network, error) {
 	found := Network{RouteNetwork: "public"}
 	for i, login := range logins {
-		n := nodes.Node{Name: fmt.Sprintf("n%d", i+1), SSH: login}
+		n := inventory.Node{Name: fmt.Sprintf("n%d", i+1), SSH: login}
 		if i < len(l.Names) {
 			n.Name = l.Names[i]
 		}
@@ -75,10 +77,10 @@ func FindNodes(ctx context.Context, c *term.Console, by nodes.Access, logins []s
 }
 
 // FindNode finds the addresses of one machine that is to join the nodes of inv under this name.
-func FindNode(ctx context.Context, c *term.Console, by nodes.Access, inv *nodes.Inventory, name, login string) (nodes.Node, error) {
-	machines, err := inspectNew(ctx, c, by, []nodes.Node{{Name: name, SSH: login, Ports: inv.Nodes[0].Ports}})
+func FindNode(ctx context.Context, c *term.Console, by remote.Access, inv *inventory.Inventory, name, login string) (inventory.Node, error) {
+	machines, err := inspectNew(ctx, c, by, []inventory.Node{{Name: name, SSH: login, Ports: inv.Nodes[0].Ports}})
 	if err != nil {
-		return nodes.Node{}, err
+		return inventory.Node{}, err
 	}
 	n := machines[0].Host.Node
 	if inv.RouteNetwork != "private" {
@@ -95,16 +97,16 @@ func FindNode(ctx context.Context, c *term.Console, by nodes.Access, inv *nodes.
 }
 
 // inspectNew describes machines that are in no inventory yet, and sets their public addresses.
-func inspectNew(ctx context.Context, c *term.Console, by nodes.Access, list []nodes.Node) ([]*nodes.Machine, error) {
+func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []inventory.Node) ([]*remote.Machine, error) {
 	for i, n := range list {
-		if !nodes.IsLogin(n.SSH) {
+		if !inventory.IsLogin(n.SSH) {
 			return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(n.SSH))
 		}
-		if slices.ContainsFunc(list[:i], func(other nodes.Node) bool { return other.SSH == n.SSH }) {
+		if slices.ContainsFunc(list[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
 			return nil, term.Usagef("%s is named twice: each node needs its own machine", n.SSH)
 		}
 	}
-	hosts, err := (&nodes.Inventory{Nodes: list}).Hosts(by)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: list}, by)
 	if err != nil {
 		return nil, err
 	}
@@ -112,10 +114,10 @@ func inspectNew(ctx context.Context, c *term.Console, by nodes.Access, list []no
 		if h.Public, err = h.LoginAddress(ctx); err != nil {
 			return nil, err
 		}
-		if err := nodes.CheckHost(h.Public); err != nil {
+		if err := inventory.CheckHost(h.Public); err != nil {
 			return nil, bus.E(bus.Invalid, "%s %w", term.Quote(h.Public), err).WithHint("[USER@]HOST; a port belongs into ~/.ssh/config")
 		}
-		if nodes.IsLoopback(h.Public) {
+		if inventory.IsLoopback(h.Public) {
 			return nil, bus.E(bus.Invalid, "ssh reaches %s at %s, which other machines cannot use", h.SSH, h.Public).
 				WithHint("name it by its address in the network, or write the inventory yourself")
 		}
@@ -133,16 +135,16 @@ func inspectNew(ctx context.Context, c *term.Console, by nodes.Access, list []no
 }
 
 // inspect describes the machines. At a terminal, ssh may ask about the key of one that it has not met.
-func inspect(ctx context.Context, c *term.Console, hosts []*nodes.Host) ([]*nodes.Machine, error) {
+func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*remote.Machine, error) {
 	type result struct {
-		machine *nodes.Machine
+		machine *remote.Machine
 		err     error
 	}
-	results, _ := nodes.MapConcurrently(hosts, func(h *nodes.Host) (result, error) {
+	results, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (result, error) {
 		m, err := h.Inspect(ctx, c.Now)
 		return result{m, err}, nil
 	})
-	var machines []*nodes.Machine
+	var machines []*remote.Machine
 	for i, r := range results {
 		if r.err != nil && c.IsInteractive() && !c.NoInput {
 			hosts[i].ConfirmHostKey(ctx)
@@ -164,10 +166,10 @@ func inspect(ctx context.Context, c *term.Console, hosts []*nodes.Host) ([]*node
 
 // freePorts returns the default ports, but moves those on loopback that are taken: another nats-server has the same port for
 // monitoring. The other ports are in firewall rules, so only the operator changes them.
-func freePorts(machines []*nodes.Machine) nodes.Ports {
-	ports := nodes.DefaultPorts()
+func freePorts(machines []*remote.Machine) inventory.Ports {
+	ports := inventory.DefaultPorts()
 	for _, port := range []*int{&ports.Monitor, &ports.MembershipAdmin, &ports.AuthcalloutAdmin} {
-		for slices.ContainsFunc(machines, func(m *nodes.Machine) bool { return slices.Contains(m.Listening, *port) }) {
+		for slices.ContainsFunc(machines, func(m *remote.Machine) bool { return slices.Contains(m.Listening, *port) }) {
 			*port++
 		}
 	}
@@ -180,7 +182,7 @@ var guestInterfacePattern = regexp.MustCompile(`^(lo$|docker|podman|br-|veth|vir
 // sharedAddressSpace is private too. VPNs such as Tailscale use it.
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-func privateAddresses(m *nodes.Machine) (out []netip.Addr) {
+func privateAddresses(m *remote.Machine) (out []netip.Addr) {
 	for _, a := range m.Addresses {
 		isPrivate := a.Addr().IsPrivate() || sharedAddressSpace.Contains(a.Addr())
 		if isPrivate && !guestInterfacePattern.MatchString(a.Interface) {
@@ -192,7 +194,7 @@ func privateAddresses(m *nodes.Machine) (out []netip.Addr) {
 
 // nearestPrivateAddress returns the machine's address that shares the longest prefix with to, or the zero address. Netmasks do
 // not help: clouds give each zone its own subnet, or each machine a /32.
-func nearestPrivateAddress(m *nodes.Machine, to netip.Addr) netip.Addr {
+func nearestPrivateAddress(m *remote.Machine, to netip.Addr) netip.Addr {
 	const shortestPrefix = 8
 	addresses := privateAddresses(m)
 	for bits := to.BitLen(); bits >= shortestPrefix; bits-- {
@@ -205,7 +207,7 @@ func nearestPrivateAddress(m *nodes.Machine, to netip.Addr) netip.Addr {
 
 // privateNetworks returns the networks that may join the machines, each as one address for every machine. A network of the
 // nodes' own comes first, then the one by which clients come, and then a VPN. public has the first machine's addresses for clients.
-func privateNetworks(machines []*nodes.Machine, public []string) (networks [][]netip.Addr) {
+func privateNetworks(machines []*remote.Machine, public []string) (networks [][]netip.Addr) {
 	for _, first := range privateAddresses(machines[0]) {
 		network := []netip.Addr{first}
 		for _, m := range machines[1:] {
@@ -242,8 +244,8 @@ func resolve(ctx context.Context, host string) []string {
 type link struct{ from, to string }
 
 // blockedLinks has each machine try one port of every other. address returns that of machine i.
-func blockedLinks(ctx context.Context, machines []*nodes.Machine, address func(i int) string) ([]link, error) {
-	blocked, err := nodes.MapConcurrently(machines, func(m *nodes.Machine) (links []link, _ error) {
+func blockedLinks(ctx context.Context, machines []*remote.Machine, address func(i int) string) ([]link, error) {
+	blocked, err := nodes.MapConcurrently(machines, func(m *remote.Machine) (links []link, _ error) {
 		var others []string
 		for i, other := range machines {
 			if other != m {

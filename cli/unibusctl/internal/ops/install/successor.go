@@ -6,23 +6,24 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // FindSuccessor returns the row of a lost node, and the one that takes its place. given has the login of the new machine, and
 // whatever else the operator has chosen. If the inventory has the successor already, under another name, old has only its name.
 func FindSuccessor(
-	ctx context.Context, c *term.Console, by nodes.Access, inv *nodes.Inventory, lost string, given nodes.Node,
-) (old, next nodes.Node, err error) {
+	ctx context.Context, c *term.Console, by remote.Access, inv *inventory.Inventory, lost string, given inventory.Node,
+) (old, next inventory.Node, err error) {
 	old, err = inv.Node(lost)
 	next = old
-	listed := slices.IndexFunc(inv.Nodes, func(n nodes.Node) bool { return n.SSH == given.SSH })
+	listed := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSH == given.SSH })
 	switch {
 	case err != nil && listed < 0:
 		return old, next, err
 	case err != nil: // an interrupted run or the operator has changed the row
-		old = nodes.Node{Name: lost}
+		old = inventory.Node{Name: lost}
 		next = inv.Nodes[listed]
 	case listed >= 0 && inv.Nodes[listed].Name != lost:
 		return old, next, bus.E(bus.Conflict, "%s is node %s already", given.SSH, inv.Nodes[listed].Name).WithHint("name an empty machine")
@@ -46,7 +47,7 @@ func FindSuccessor(
 	}
 	next.Public = cmp.Or(given.Public, next.Public)
 	next.Private = cmp.Or(given.Private, next.Private)
-	hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{next}}).Hosts(by)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{next}}, by)
 	if err != nil {
 		return old, next, err
 	}

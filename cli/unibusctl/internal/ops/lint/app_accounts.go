@@ -9,7 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -102,10 +103,10 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 }
 
 // declaredConnections returns the limit on connections that an account has declared. That is the limit in the server's metadata if
-// maxConnections is its nodes.ConnectionBackstop. Otherwise it is maxConnections itself, as in the configurations of level 9.
+// maxConnections is its inventory.ConnectionBackstop. Otherwise it is maxConnections itself, as in the configurations of level 9.
 func (l *linter) declaredConnections(name bus.AppAccount, maxConnections int) int {
 	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
-	if maxConnections == nodes.ConnectionBackstop(listed.Connections) {
+	if maxConnections == inventory.ConnectionBackstop(listed.Connections) {
 		return listed.Connections
 	}
 	return maxConnections
@@ -157,7 +158,7 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 			"remove your own jetstream block, which replaces the generated one; "+hintRenderAgain)
 	case memory >= server:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not above the sum of the application accounts' max_mem: one could take another's",
-			"raise "+nodes.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
+			"raise "+inventory.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
 	}
 	const connectionsPath = "max_connections|max_conn"
 	if server := l.numberOrDefault(connectionsPath, defaultMaxConnections); server > 0 && connections > maxConnectionsFraction*server {
@@ -195,8 +196,8 @@ func (l *linter) checkRemovedAccounts() {
 	kept := slices.Collect(maps.Keys(l.appAccounts()))
 	at := l.settingPos("accounts")
 	if l.isOnNode() {
-		stored, _ := nodes.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // only root may read the store
-		if err := nodes.CheckAccountsKept(kept, stored); err != nil {
+		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // only root may read the store
+		if err := remote.CheckAccountsKept(kept, stored); err != nil {
 			l.addCritical(at, err.Error(), "keep its row in nodes.env until they are deleted")
 			return
 		}

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -87,7 +87,7 @@ func TestRemovedAccounts(t *testing.T) {
 		files := must(nodeconf.Node{
 			Inventory: base.inventory(), Name: "n1", Secrets: base.file("secrets"), PKI: pki.Dir(base.file("pki")), Etc: running, State: state,
 		}.Files())(t)
-		must(nodes.Install(files, dir, false))(t)
+		must(remote.Install(files, dir, false))(t)
 	}
 	next := filepath.Join(t.TempDir(), "etc")
 	render(shopRows, running)

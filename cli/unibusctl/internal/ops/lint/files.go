@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -71,7 +71,7 @@ func (l *linter) checkEnvFile(path string) {
 		value = strings.Trim(value, `"'`)
 		at := confPos{path, n}
 		switch {
-		case nodes.IsPlaceholder(value) || strings.Contains(value, "{{"):
+		case inventory.IsPlaceholder(value) || strings.Contains(value, "{{"):
 			l.addCritical(at, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(value)), "write the real value")
 		case isSeed(value):
 			l.addCritical(at, key+" holds a secret seed: an environment can be read from outside the process",

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -20,10 +20,10 @@ const mainConf = "nats/nats-server.conf"
 
 // Options name a node's configuration, and optional data to compare it with.
 type Options struct {
-	Dir        string           // a node's directory, made by config render
-	Inventory  *nodes.Inventory // nil: names, ports and addresses are not compared
-	RunningDir string           // the directory that the server runs with now; "": not compared
-	Server     string           // nats-server binary; "": the one beside this program, or on PATH
+	Dir        string               // a node's directory, made by config render
+	Inventory  *inventory.Inventory // nil: names, ports and addresses are not compared
+	RunningDir string               // the directory that the server runs with now; "": not compared
+	Server     string               // nats-server binary; "": the one beside this program, or on PATH
 	Now        time.Time
 }
 
@@ -41,7 +41,7 @@ func Check(ctx context.Context, o Options) term.Findings {
 // linter checks one node's directory and collects the findings. It only reads.
 type linter struct {
 	dir       string
-	inventory *nodes.Inventory // nil: no comparison
+	inventory *inventory.Inventory // nil: no comparison
 	now       time.Time
 
 	conf     *confFile // nil until loadConfig succeeds

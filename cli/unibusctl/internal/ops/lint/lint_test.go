@@ -10,9 +10,10 @@ import (
 
 	"github.com/nats-io/nkeys"
 
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -52,17 +53,17 @@ func (f *fixture) render(t *testing.T) *fixture {
 	t.Helper()
 	n := &fixture{t: t, root: f.root, dir: filepath.Join(t.TempDir(), "etc"), now: f.now}
 	files := must(nodeconf.Node{
-		Inventory: f.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.EtcDir, State: nodes.State,
+		Inventory: f.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: remote.EtcDir, State: remote.State,
 	}.Files())(t)
-	must(nodes.Install(files, n.dir, false))(t)
+	must(remote.Install(files, n.dir, false))(t)
 	return n
 }
 
 func (f *fixture) file(name string) string { return filepath.Join(f.root, name) }
 
-func (f *fixture) inventory() *nodes.Inventory {
+func (f *fixture) inventory() *inventory.Inventory {
 	f.t.Helper()
-	return must(nodes.ReadInventory(f.file("nodes.env")))(f.t)
+	return must(inventory.Read(f.file("nodes.env")))(f.t)
 }
 
 // check runs all checks that do not need nats-server.

@@ -14,8 +14,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -405,9 +405,9 @@ func (l *linter) checkNetwork() {
 }
 
 // inventoryNode returns the inventory's entry for this node.
-func (l *linter) inventoryNode() (nodes.Node, bool) {
+func (l *linter) inventoryNode() (inventory.Node, bool) {
 	if l.inventory == nil {
-		return nodes.Node{}, false
+		return inventory.Node{}, false
 	}
 	n, err := l.inventory.Node(l.setting("server_name").string())
 	return n, err == nil
@@ -438,7 +438,7 @@ func (l *linter) checkMonitor() {
 		if err != nil {
 			host = l.setting("host|net").string() // without a host the monitor listens on the address for clients
 		}
-		if !nodes.IsLoopback(host) {
+		if !inventory.IsLoopback(host) {
 			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", canonicalPath(names), v.text),
 				`http: "127.0.0.1:8222"`)
 		}
@@ -550,7 +550,7 @@ func (l *linter) checkValues() {
 			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
 				"make new keys (unibusctl config init), and render again")
 		case isShareText(key):
-		case nodes.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
+		case inventory.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
 			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
 		}
 		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {

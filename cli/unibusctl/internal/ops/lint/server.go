@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -191,7 +191,7 @@ func (l *linter) copyConfig(etc, to string) error {
 	if err != nil {
 		return err
 	}
-	var files []nodes.File
+	var files []remote.File
 	for _, file := range l.conf.files {
 		name, err := filepath.Rel(l.dir, file)
 		if err != nil || !filepath.IsLocal(name) {
@@ -202,9 +202,9 @@ func (l *linter) copyConfig(etc, to string) error {
 			return err
 		}
 		data = bytes.ReplaceAll(data, []byte(filepath.Join(etc, "tls")+"/"), []byte(filepath.Join(here, "tls")+"/"))
-		files = append(files, nodes.File{Name: name, Mode: 0o600, Data: data})
+		files = append(files, remote.File{Name: name, Mode: 0o600, Data: data})
 	}
-	_, err = nodes.Install(files, to, false)
+	_, err = remote.Install(files, to, false)
 	return err
 }
 

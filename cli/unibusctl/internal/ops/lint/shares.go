@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
 const sharesListPath = "server_metadata." + sys.AppSharesKey
@@ -56,7 +56,7 @@ func (l *linter) checkSharesComplete(rendered, present []share) {
 // checkShareOrder checks that a reload from the running configuration brings no share together with its account.
 func (l *linter) checkShareOrder() {
 	running := l.running.appAccounts()
-	err := nodes.CheckShareOrder(l.listedShares(), func(name bus.AppAccount) bool { return running[name] != nil })
+	err := inventory.CheckShareOrder(l.listedShares(), func(name bus.AppAccount) bool { return running[name] != nil })
 	if err != nil {
 		l.addCritical(l.settingPos(sharesListPath), err.Error(), "roll out the account without its SHARE rows first, and then add them")
 	}

@@ -12,9 +12,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -55,7 +57,7 @@ func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
 // checkAccountsKept returns an error if a node has streams, in its store or in its running server, of an account that is not kept.
 func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
 	for _, n := range c.localNodes() {
-		streams, err := nodes.StoredAppStreams(c.storeDir(n.Name))
+		streams, err := remote.StoredAppStreams(c.storeDir(n.Name))
 		if err != nil {
 			return err
 		}
@@ -66,7 +68,7 @@ func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) 
 			}
 			streams = append(streams, running...)
 		}
-		if err := nodes.CheckAccountsKept(kept, streams); err != nil {
+		if err := remote.CheckAccountsKept(kept, streams); err != nil {
 			return err
 		}
 	}
@@ -74,16 +76,16 @@ func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) 
 }
 
 // losesAccount reports whether the rendered configuration of a node has an account that is not kept.
-func (c *Cluster) losesAccount(n nodes.Node, kept []bus.AppAccount) bool {
+func (c *Cluster) losesAccount(n inventory.Node, kept []bus.AppAccount) bool {
 	text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
 	return slices.ContainsFunc(nodeconf.DeclaredAccounts(text), func(a bus.AppAccount) bool { return !slices.Contains(kept, a) })
 }
 
-func monitorOf(n nodes.Node) (*sys.Monitor, error) {
+func monitorOf(n inventory.Node) (*sys.Monitor, error) {
 	return sys.NewMonitor(loopbackURL("http", n.Ports.Monitor))
 }
 
-func (c *Cluster) runningAppStreams(ctx context.Context, n nodes.Node) ([]bus.AppStream, error) {
+func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bus.AppStream, error) {
 	monitor, err := monitorOf(n)
 	if err != nil {
 		return nil, err
@@ -153,7 +155,7 @@ func reloadFailure(log string) string {
 }
 
 // checkAccountsMove returns an error unless the machines have every account and share of the local cluster.
-func checkAccountsMove(current, target *nodes.Inventory) error {
+func checkAccountsMove(current, target *inventory.Inventory) error {
 	for _, a := range current.Accounts {
 		if _, ok := target.Account(a.Name); !ok {
 			return bus.E(bus.Invalid, "%s lacks the account %s", target.Path, a.Name).

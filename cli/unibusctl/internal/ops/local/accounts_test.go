@@ -8,10 +8,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-func putAccount(t *testing.T, c *Cluster, name bus.AppAccount, limits map[string]string) (account nodes.Account) {
+func putAccount(t *testing.T, c *Cluster, name bus.AppAccount, limits map[string]string) (account inventory.Account) {
 	t.Helper()
 	must(t, c.Change(t.Context(), func(d *declare.Draft) (err error) {
 		account, err = d.PutAccount(name, limits)

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -38,7 +38,7 @@ type Cluster struct {
 	*term.Console
 	Options
 
-	inventory *nodes.Inventory // nil until the first Up
+	inventory *inventory.Inventory // nil until the first Up
 	state     state
 	programs  map[service]string
 	refusals  map[string]error // by node: why this command has not started its server

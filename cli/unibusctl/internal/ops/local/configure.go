@@ -6,8 +6,8 @@ import (
 	"os"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -65,7 +65,7 @@ func (c *Cluster) configureWith(installed []byte) error {
 		if err := os.MkdirAll(c.path(n.Name, "log"), 0o700); err != nil {
 			return err
 		}
-		if _, err := nodes.Install(files, etc, false); err != nil {
+		if _, err := remote.Install(files, etc, false); err != nil {
 			return err
 		}
 	}
@@ -101,7 +101,7 @@ func (c *Cluster) renewCertificates() error {
 		if err != nil {
 			return err
 		}
-		changes, err := nodes.Install(files, c.path(n.Name, "etc"), false)
+		changes, err := remote.Install(files, c.path(n.Name, "etc"), false)
 		if err != nil {
 			return err
 		}

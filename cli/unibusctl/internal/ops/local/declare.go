@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -42,7 +42,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 }
 
 // Loaded implements declare.Cluster.
-func (c *Cluster) Loaded(ctx context.Context) (loaded nodes.AccountRows, err error) {
+func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
 	servers, err := c.readServerMetadata(ctx)
 	for _, metadata := range servers {
 		loaded.AddLoaded(metadata)
@@ -60,7 +60,7 @@ func (c *Cluster) Command(words string) bus.ShellLiteral {
 
 // confirmRemovals asks before a share or an account ends. It refuses an account that may have streams.
 func (c *Cluster) confirmRemovals(ctx context.Context, d *declare.Draft) error {
-	for _, s := range nodes.SharesNotIn(d.Shares, d.Before.Shares) {
+	for _, s := range inventory.SharesNotIn(d.Shares, d.Before.Shares) {
 		if err := c.Confirm(fmt.Sprintf("end the share %q?", s)); err != nil {
 			return err
 		}
@@ -94,11 +94,11 @@ func (c *Cluster) applyDraft(ctx context.Context, d *declare.Draft) error {
 		return err
 	}
 	for _, shares := range [][]bus.AppShare{d.Before.Shares, d.Shares} {
-		step, err := nodes.OpenInventory(d.File.Path)
+		step, err := inventory.Open(d.File.Path)
 		if err != nil {
 			return err
 		}
-		if err := step.Declare(nodes.AccountRows{Accounts: d.Accounts, Shares: shares}); err != nil {
+		if err := step.Declare(inventory.AccountRows{Accounts: d.Accounts, Shares: shares}); err != nil {
 			return err
 		}
 		if err := c.applyFile(ctx, step); err != nil {
@@ -109,7 +109,7 @@ func (c *Cluster) applyDraft(ctx context.Context, d *declare.Draft) error {
 }
 
 // applyFile saves the inventory, and makes the running servers load it.
-func (c *Cluster) applyFile(ctx context.Context, file *nodes.InventoryFile) error {
+func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	if len(c.state.Processes) == 0 { // no server runs, and the next start loads the changes
 		return c.saveAndRender(ctx, file)
 	}
@@ -130,7 +130,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *nodes.InventoryFile) erro
 }
 
 // saveAndRender writes the inventory and the configuration. If they are refused, both stay as they were.
-func (c *Cluster) saveAndRender(ctx context.Context, file *nodes.InventoryFile) (err error) {
+func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
 	earlier := c.inventory
 	installed := c.installedSpace()
 	if c.inventory, err = file.Parse(); err == nil {
@@ -156,9 +156,9 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *nodes.InventoryFile) 
 }
 
 // warnOfSpace compares limits that were raised with the disk of this machine, which holds all replicas.
-func (c *Cluster) warnOfSpace(before *nodes.Inventory) {
-	earlierGB, _ := nodes.AccountsSpace(before.Accounts)
-	diskGB, _ := nodes.AccountsSpace(c.inventory.Accounts)
+func (c *Cluster) warnOfSpace(before *inventory.Inventory) {
+	earlierGB, _ := inventory.AccountsSpace(before.Accounts)
+	diskGB, _ := inventory.AccountsSpace(c.inventory.Accounts)
 	if freeGB, isKnown := freeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
 		c.Infof("WARNING: the accounts may store %d GiB, and the disk of %s has %d GiB free", diskGB, c.ShortDir(), freeGB)
 	}

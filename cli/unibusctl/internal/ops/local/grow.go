@@ -17,7 +17,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -47,9 +49,9 @@ type GrowResult struct {
 type growth struct {
 	*Cluster
 	GrowOptions
-	target *nodes.Inventory
-	hosts  []*nodes.Host // in the order in which they move
-	home   string        // the directory of the target inventory
+	target *inventory.Inventory
+	hosts  []*remote.Host // in the order in which they move
+	home   string         // the directory of the target inventory
 }
 
 // Grow moves the nodes to the machines of an inventory, one at a time, while the other two serve. Without --yes it only checks
@@ -98,26 +100,26 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 	if isSameFile(g.home, c.Dir) {
 		return nil, term.Usagef("the inventory of the three machines must be outside of %s, which is no longer needed afterwards", c.Dir)
 	}
-	if g.target, err = nodes.ReadInventory(o.Inventory); err != nil {
+	if g.target, err = inventory.Read(o.Inventory); err != nil {
 		return nil, err
 	}
 	if err := checkTarget(c.inventory, g.target); err != nil {
 		return nil, err
 	}
-	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n nodes.Node) bool { return n.Name == o.Dead }) {
+	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n inventory.Node) bool { return n.Name == o.Dead }) {
 		return nil, term.Usagef("--dead needs the name of a node, and %s has no %s", o.Inventory, term.Quote(o.Dead))
 	}
-	if g.hosts, err = g.target.Hosts(nodes.Access{SSHConfig: o.SSHConfig}); err != nil {
+	if g.hosts, err = remote.Hosts(g.target, remote.Access{SSHConfig: o.SSHConfig}); err != nil {
 		return nil, err
 	}
 	// n1 is last, because it may stay on this machine, where it needs the ports that the local n1 has.
-	slices.SortFunc(g.hosts, func(a, b *nodes.Host) int { return strings.Compare(b.Name, a.Name) })
+	slices.SortFunc(g.hosts, func(a, b *remote.Host) int { return strings.Compare(b.Name, a.Name) })
 	return g, g.checkHome()
 }
 
 // checkTarget returns an error unless the nodes of target can take the places of those of current.
-func checkTarget(current, target *nodes.Inventory) error {
-	names := func(inv *nodes.Inventory) (all []string) {
+func checkTarget(current, target *inventory.Inventory) error {
+	names := func(inv *inventory.Inventory) (all []string) {
 		for _, n := range inv.Nodes {
 			all = append(all, n.Name)
 		}
@@ -134,7 +136,7 @@ func checkTarget(current, target *nodes.Inventory) error {
 		return bus.E(bus.Invalid, "%s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
 	}
 	for _, n := range target.Nodes {
-		if nodes.IsLoopback(n.Public) || nodes.IsLoopback(target.RouteHost(n)) {
+		if inventory.IsLoopback(n.Public) || inventory.IsLoopback(target.RouteHost(n)) {
 			return bus.E(bus.Invalid, "%s:%d: %s has a loopback address, which other machines cannot reach", target.Path, n.Line, n.Name)
 		}
 	}
@@ -142,7 +144,7 @@ func checkTarget(current, target *nodes.Inventory) error {
 }
 
 // hasMoved reports whether the local node has already made way for the one on h.
-func (g *growth) hasMoved(h *nodes.Host) bool {
+func (g *growth) hasMoved(h *remote.Host) bool {
 	n, _ := g.inventory.Node(h.Name) // checkTarget has compared the names
 	return n.SSH == h.SSH
 }
@@ -200,7 +202,7 @@ func checkOneEmpty(empty []string) error {
 
 // checkStopped returns an error unless a moved node is known to be stopped on its earlier machine. connectErr is the result of
 // connecting to it. A timeout proves nothing: the node may still be reachable for the others.
-func checkStopped(earlier nodes.Node, connectErr error, isDeclaredDead bool) error {
+func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool) error {
 	switch {
 	case connectErr == nil:
 		return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", earlier.Name, earlier.SSH).
@@ -278,7 +280,7 @@ func (g *growth) moveAll(ctx context.Context) error {
 	return nil
 }
 
-func (g *growth) withResumeHint(err error, h *nodes.Host) error {
+func (g *growth) withResumeHint(err error, h *remote.Host) error {
 	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; the other two nodes still serve: %w",
 		h.Name, err).
 		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
@@ -304,7 +306,7 @@ func (g *growth) stage(ctx context.Context) error {
 }
 
 // switchOver stops the local node, and only then starts its successor: two servers must never have the same name.
-func (g *growth) switchOver(ctx context.Context, h *nodes.Host) error {
+func (g *growth) switchOver(ctx context.Context, h *remote.Host) error {
 	row := h.Node
 	row.Private = g.target.RouteHost(h.Node) // the local inventory routes over private addresses
 	if err := g.retireAsOwner(row); err != nil {
@@ -319,7 +321,7 @@ func (g *growth) switchOver(ctx context.Context, h *nodes.Host) error {
 
 // retireAsOwner runs Retire in a process of the directory's owner, because root grows the cluster of the service. An interrupt
 // does not reach that process.
-func (g *growth) retireAsOwner(successor nodes.Node) error {
+func (g *growth) retireAsOwner(successor inventory.Node) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -355,7 +357,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		if c.inventory == nil {
 			return c.noClusterError()
 		}
-		i := slices.IndexFunc(c.inventory.Nodes, func(n nodes.Node) bool { return n.Name == node })
+		i := slices.IndexFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
 			return term.Usagef("%s is not a valid row for the successor of node %s", term.Quote(row), term.Quote(node))
 		}

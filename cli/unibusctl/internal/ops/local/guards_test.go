@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 func TestOnlyARefusalProvesAStop(t *testing.T) {
@@ -27,7 +27,7 @@ func TestOnlyARefusalProvesAStop(t *testing.T) {
 		{syscall.EHOSTUNREACH, false, false},
 		{os.ErrDeadlineExceeded, true, true},
 	} {
-		if err := checkStopped(nodes.Node{Name: "n3"}, x.err, x.dead); (err == nil) != x.want {
+		if err := checkStopped(inventory.Node{Name: "n3"}, x.err, x.dead); (err == nil) != x.want {
 			t.Errorf("%v, declared dead %t: %v", x.err, x.dead, err)
 		}
 	}
@@ -71,7 +71,7 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer l.Close() //nolint:errcheck // nothing was accepted
-	ports := []nodes.Ports{c.inventory.Nodes[0].Ports, c.inventory.Nodes[1].Ports, c.inventory.Nodes[2].Ports}
+	ports := []inventory.Ports{c.inventory.Nodes[0].Ports, c.inventory.Nodes[1].Ports, c.inventory.Nodes[2].Ports}
 	ports[0].NATS = l.Addr().(*net.TCPAddr).Port
 	err = c.Supervise(t.Context(), UpOptions{Ports: ports}, nil)
 	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.isAlive() {

@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -173,7 +174,7 @@ func (c *Cluster) probeAll(ctx context.Context) error {
 }
 
 // probe returns nil if a service is healthy. It connects over loopback, because the public name may not lead back here.
-func (c *Cluster) probe(ctx context.Context, n nodes.Node, s service) error {
+func (c *Cluster) probe(ctx context.Context, n inventory.Node, s service) error {
 	switch s {
 	case natsServer:
 		return probeServer(ctx, n)
@@ -187,7 +188,7 @@ func (c *Cluster) probe(ctx context.Context, n nodes.Node, s service) error {
 }
 
 // probeServer returns nil if a nats-server is healthy, whatever the streams of application accounts do.
-func probeServer(ctx context.Context, n nodes.Node) error {
+func probeServer(ctx context.Context, n inventory.Node) error {
 	monitor, err := monitorOf(n)
 	if err != nil {
 		return err

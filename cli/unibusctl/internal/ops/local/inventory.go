@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -28,11 +28,11 @@ const (
 )
 
 // StandardPorts returns the ports of the three nodes. The first has those of a deployed node, plus offset.
-func StandardPorts(offset int) []nodes.Ports {
-	var ports []nodes.Ports
-	base := nodes.DefaultPorts()
+func StandardPorts(offset int) []inventory.Ports {
+	var ports []inventory.Ports
+	base := inventory.DefaultPorts()
 	for i := offset; i < offset+stream.Replicas; i++ {
-		ports = append(ports, nodes.Ports{
+		ports = append(ports, inventory.Ports{
 			NATS: base.NATS + i, Route: base.Route + i, Monitor: base.Monitor + i, API: base.API + i,
 			MembershipAdmin: base.MembershipAdmin + i, AuthcalloutAdmin: base.AuthcalloutAdmin + i,
 		})
@@ -41,10 +41,10 @@ func StandardPorts(offset int) []nodes.Ports {
 }
 
 // ConsecutivePorts returns ports for the three nodes from one block, as tests reserve it.
-func ConsecutivePorts(base int) []nodes.Ports {
-	var ports []nodes.Ports
+func ConsecutivePorts(base int) []inventory.Ports {
+	var ports []inventory.Ports
 	for n := base; len(ports) < stream.Replicas; n += 6 {
-		ports = append(ports, nodes.Ports{NATS: n, Route: n + 1, Monitor: n + 2, API: n + 3, MembershipAdmin: n + 4, AuthcalloutAdmin: n + 5})
+		ports = append(ports, inventory.Ports{NATS: n, Route: n + 1, Monitor: n + 2, API: n + 3, MembershipAdmin: n + 4, AuthcalloutAdmin: n + 5})
 	}
 	return ports
 }
@@ -61,23 +61,23 @@ func ParsePortOffset(s string) (offset int, ok bool) {
 }
 
 // isLocal reports whether a node still runs on this machine.
-func isLocal(n nodes.Node) bool { return n.SSH == "" }
+func isLocal(n inventory.Node) bool { return n.SSH == "" }
 
-func (c *Cluster) localNodes() []nodes.Node {
+func (c *Cluster) localNodes() []inventory.Node {
 	if c.inventory == nil {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(c.inventory.Nodes), func(n nodes.Node) bool { return !isLocal(n) })
+	return slices.DeleteFunc(slices.Clone(c.inventory.Nodes), func(n inventory.Node) bool { return !isLocal(n) })
 }
 
 // localNode finds a node of this machine by name.
-func (c *Cluster) localNode(name string) (nodes.Node, error) {
+func (c *Cluster) localNode(name string) (inventory.Node, error) {
 	for _, n := range c.localNodes() {
 		if n.Name == name {
 			return n, nil
 		}
 	}
-	return nodes.Node{}, bus.E(bus.NotFound, "%s has no node %s", c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
+	return inventory.Node{}, bus.E(bus.NotFound, "%s has no node %s", c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
 }
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
@@ -100,7 +100,7 @@ func (c *Cluster) loadInventory() error {
 	if !bytes.HasPrefix(text, []byte(inventoryMark)) {
 		return c.foreignFileError(inventoryFile)
 	}
-	inv, err := nodes.ReadInventory(c.path(inventoryFile))
+	inv, err := inventory.Read(c.path(inventoryFile))
 	if err != nil {
 		return err
 	}
@@ -128,13 +128,13 @@ func (c *Cluster) foreignFileError(name string) error {
 }
 
 // plannedNodes returns the rows of the inventory with a new host and new ports. Empty arguments keep the current values.
-func plannedNodes(current *nodes.Inventory, host string, ports []nodes.Ports) []nodes.Node {
-	var rows []nodes.Node
+func plannedNodes(current *inventory.Inventory, host string, ports []inventory.Ports) []inventory.Node {
+	var rows []inventory.Node
 	if current != nil {
 		rows = slices.Clone(current.Nodes)
 	} else {
 		for i, p := range StandardPorts(0) {
-			rows = append(rows, nodes.Node{Name: fmt.Sprintf("n%d", i+1), Public: loopback, Private: loopback, Ports: p})
+			rows = append(rows, inventory.Node{Name: fmt.Sprintf("n%d", i+1), Public: loopback, Private: loopback, Ports: p})
 		}
 	}
 	for i := range rows {
@@ -149,7 +149,7 @@ func plannedNodes(current *nodes.Inventory, host string, ports []nodes.Ports) []
 			continue
 		}
 		// Users who have joined under an earlier name need it in the certificates until their profiles have learned the new one.
-		earlier := slices.DeleteFunc(n.Addresses(), func(a string) bool { return a == host || nodes.IsLoopback(a) || nodes.IsLoopback(host) })
+		earlier := slices.DeleteFunc(n.Addresses(), func(a string) bool { return a == host || inventory.IsLoopback(a) || inventory.IsLoopback(host) })
 		n.Public = host
 		n.AltNames = strings.Join(earlier, ",")
 	}
@@ -157,13 +157,13 @@ func plannedNodes(current *nodes.Inventory, host string, ports []nodes.Ports) []
 }
 
 // formatRow returns a node as the value of NODE_<number>.
-func formatRow(n nodes.Node) string {
+func formatRow(n inventory.Node) string {
 	p := n.Ports
 	return fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
 		n.Row(), p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
 }
 
-func formatRows(all []nodes.Node) (rows []string) {
+func formatRows(all []inventory.Node) (rows []string) {
 	for _, n := range all {
 		rows = append(rows, formatRow(n))
 	}
@@ -184,7 +184,7 @@ func (c *Cluster) writeRows(rows []string) error {
 	}
 	var next bytes.Buffer
 	for i, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
-		if c.inventory == nil || !slices.ContainsFunc(c.inventory.Nodes, func(n nodes.Node) bool { return n.Line == i+1 }) {
+		if c.inventory == nil || !slices.ContainsFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Line == i+1 }) {
 			next.WriteString(line + "\n")
 		}
 	}
@@ -201,7 +201,7 @@ func (c *Cluster) replaceInventory(text []byte) error {
 	if err := term.WriteFile(draft, text, 0o600, true); err != nil {
 		return err
 	}
-	if _, err := nodes.ReadInventory(draft); err != nil {
+	if _, err := inventory.Read(draft); err != nil {
 		return err
 	}
 	if err := os.Rename(draft, c.path(inventoryFile)); err != nil {
@@ -211,7 +211,7 @@ func (c *Cluster) replaceInventory(text []byte) error {
 }
 
 // nextPortOffset suggests another offset than that of these ports.
-func nextPortOffset(p nodes.Ports) int {
+func nextPortOffset(p inventory.Ports) int {
 	offset := max(0, p.NATS-StandardPorts(0)[0].NATS) / portOffsetStep * portOffsetStep
 	return offset%maxPortOffset + portOffsetStep
 }

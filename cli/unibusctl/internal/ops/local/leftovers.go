@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -50,7 +50,7 @@ func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 		}
 	}
 	for _, n := range c.localNodes() {
-		stored, err := nodes.StoredAppStreams(c.storeDir(n.Name))
+		stored, err := remote.StoredAppStreams(c.storeDir(n.Name))
 		if err != nil {
 			return err
 		}

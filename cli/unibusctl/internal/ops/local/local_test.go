@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -193,7 +193,7 @@ func TestRestartsBackOff(t *testing.T) {
 }
 
 func TestPortHintNamesAnotherOffset(t *testing.T) {
-	for ports, want := range map[nodes.Ports]int{StandardPorts(0)[2]: 100, StandardPorts(100)[0]: 200, StandardPorts(900)[1]: 100} {
+	for ports, want := range map[inventory.Ports]int{StandardPorts(0)[2]: 100, StandardPorts(100)[0]: 200, StandardPorts(900)[1]: 100} {
 		if got := nextPortOffset(ports); got != want {
 			t.Errorf("%d: %d, want %d", ports.NATS, got, want)
 		}

@@ -15,7 +15,7 @@ import (
 	"unicode"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // service is one kind of process of a node.
@@ -32,7 +32,7 @@ const (
 // services returns the services in the order in which a node starts them.
 func services() []service { return []service{natsServer, authcallout, membership} }
 
-func (s service) ports(p nodes.Ports) []int {
+func (s service) ports(p inventory.Ports) []int {
 	switch s {
 	case natsServer:
 		return []int{p.NATS, p.Route, p.Monitor}

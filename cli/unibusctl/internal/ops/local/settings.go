@@ -11,7 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/setting"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -139,7 +139,7 @@ func (c *Cluster) checkSettings(keys []string) error {
 // ignores all other faults, because a fault of one node must not keep the other nodes from starting.
 func (c *Cluster) checkSettingsOfStopped() error {
 	for _, s := range []service{authcallout, membership} {
-		i := slices.IndexFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, s) })
+		i := slices.IndexFunc(c.localNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
 		if i < 0 || !term.Exists(c.settingsFile(s)) {
 			continue
 		}

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -31,11 +31,11 @@ func (c *Cluster) warnOfDeletions(ctx context.Context, added []bus.AppShare) {
 // warnOfEditedShares names the indirect shares that arise from rows which were written into the inventory by hand.
 func (c *Cluster) warnOfEditedShares() {
 	added := c.addedShares()
-	nodes.WarnOfIndirectShares(c.Console, nodes.SharesNotIn(added, c.inventory.Shares), added)
+	inventory.WarnOfIndirectShares(c.Console, inventory.SharesNotIn(added, c.inventory.Shares), added)
 }
 
-func (c *Cluster) runningServers() []nodes.Node {
-	return slices.DeleteFunc(c.localNodes(), func(n nodes.Node) bool { return !c.isRunning(n.Name, natsServer) })
+func (c *Cluster) runningServers() []inventory.Node {
+	return slices.DeleteFunc(c.localNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, natsServer) })
 }
 
 // readServerMetadata returns the metadata of each running server.
@@ -63,7 +63,7 @@ func (c *Cluster) addedShares() []bus.AppShare {
 		return nil
 	}
 	text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", nodeconf.NodeConf)) // missing before the first start
-	return nodes.SharesNotIn(nodeconf.DeclaredShares(text), c.inventory.Shares)
+	return inventory.SharesNotIn(nodeconf.DeclaredShares(text), c.inventory.Shares)
 }
 
 // checkShareOrder returns an error if a reload would bring a share together with its account.
@@ -76,7 +76,7 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = nodes.CheckShareOrder(added, func(name bus.AppAccount) bool {
+	err = inventory.CheckShareOrder(added, func(name bus.AppAccount) bool {
 		return !slices.ContainsFunc(servers, func(metadata map[string]string) bool {
 			_, has := sys.AppAccountsIn(metadata)[name]
 			return !has
@@ -113,12 +113,12 @@ func (c *Cluster) storedLevel() (highest stream.Level) {
 
 // checkSharesMove returns an error unless the machines have the same shares as the local cluster. Nodes of both run side by side
 // during the move.
-func checkSharesMove(current, target *nodes.Inventory) error {
-	if lacking := nodes.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
+func checkSharesMove(current, target *inventory.Inventory) error {
+	if lacking := inventory.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
 		return bus.E(bus.Invalid, "%s lacks the share %q", target.Path, lacking[0]).
 			WithHint("copy the lines that begin with SHARE from %s", current.Path)
 	}
-	if added := nodes.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
+	if added := inventory.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
 		return bus.E(bus.Invalid, "%s has the share %q, which the local cluster lacks", target.Path, added[0]).
 			WithHint("add it before the move with unibusctl share add, or after it")
 	}

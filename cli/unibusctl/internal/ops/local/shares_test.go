@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 var ordersShare = bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>"}
@@ -38,10 +38,10 @@ func TestStoppedClusterGetsSharesFromLevel10(t *testing.T) {
 }
 
 func TestSharesMoveToThreeMachines(t *testing.T) {
-	with := &nodes.Inventory{Shares: []bus.AppShare{ordersShare}}
-	without := &nodes.Inventory{}
+	with := &inventory.Inventory{Shares: []bus.AppShare{ordersShare}}
+	without := &inventory.Inventory{}
 	for _, c := range []struct {
-		current, target *nodes.Inventory
+		current, target *inventory.Inventory
 		want            string
 	}{
 		{with, with, "<nil>"},

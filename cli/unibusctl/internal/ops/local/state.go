@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -29,7 +29,7 @@ const (
 // state has everything that is needed to stop the cluster. It is written at every start and stop, so that down also finds the
 // processes of an up that was killed.
 type state struct {
-	Ports      []nodes.Ports      `json:"ports"`              // on which the processes were started
+	Ports      []inventory.Ports  `json:"ports"`              // on which the processes were started
 	Processes  map[string]process `json:"processes"`          // by "n1/nats"
 	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
 	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores; "1" is that of n1

@@ -13,9 +13,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -23,7 +23,7 @@ import (
 type UpOptions struct {
 	Host   string // name or IP address by which clients reach this machine
 	Listen string // address of the client ports; by default loopback for a Host on loopback, and else all addresses
-	Ports  []nodes.Ports
+	Ports  []inventory.Ports
 
 	NoAdmin bool // leave a new cluster without users, so that a backup can be restored into it
 }
@@ -164,7 +164,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 }
 
 // checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.
-func (c *Cluster) checkPortsFree(planned []nodes.Node) error {
+func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 	var ours []int
 	for i, ports := range c.state.Ports[:min(len(c.state.Ports), len(planned))] {
 		for _, s := range services() {

@@ -12,7 +12,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	shipped "unibus.internal/deploy/monitoring"
 	"unibus.internal/internal/scrape"
@@ -101,12 +102,12 @@ func (d Dir) HasJobs() bool {
 }
 
 // Files returns all files of a Dir but the secret. ca is the client CA, and manual may be empty.
-func Files(inv *nodes.Inventory, ca []byte, manual ManualURL) []nodes.File {
+func Files(inv *inventory.Inventory, ca []byte, manual ManualURL) []remote.File {
 	scrapeConfigs := "scrape_configs:\n"
 	for _, j := range jobs() {
 		scrapeConfigs += fmt.Sprintf(jobFormat, j.name, j.path)
 	}
-	files := []nodes.File{
+	files := []remote.File{
 		{Name: ConfigFile, Mode: 0o644, Data: []byte(configHead + scrapeConfigs), CreateOnly: true},
 		{Name: JobsFile, Mode: 0o644, Data: []byte(jobsHead + scrapeConfigs)},
 		{Name: RulesFile, Mode: 0o644, Data: []byte(manual.linkRunbooks(shipped.Rules))},
@@ -116,12 +117,12 @@ func Files(inv *nodes.Inventory, ca []byte, manual ManualURL) []nodes.File {
 	dashboards, _ := fs.Glob(shipped.Dashboards, "*/*.json") // they are embedded in the program
 	for _, name := range dashboards {
 		data, _ := shipped.Dashboards.ReadFile(name)
-		files = append(files, nodes.File{Name: DashboardsDir + "/unibus-" + path.Base(name), Mode: 0o644, Data: data})
+		files = append(files, remote.File{Name: DashboardsDir + "/unibus-" + path.Base(name), Mode: 0o644, Data: data})
 	}
 	return files
 }
 
-func formatTargets(inv *nodes.Inventory) []byte {
+func formatTargets(inv *inventory.Inventory) []byte {
 	type group struct {
 		Targets []string          `json:"targets"`
 		Labels  map[string]string `json:"labels"`

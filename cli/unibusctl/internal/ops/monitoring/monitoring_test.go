@@ -10,7 +10,8 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
 )
@@ -93,7 +94,7 @@ func TestFailedReplacement(t *testing.T) {
 		if _, err := d.ApplySecret(t.Context(), cluster, ReplaceSecrets, rand.Reader); !errors.Is(err, errApply) {
 			t.Fatalf("the error is %v", err)
 		}
-		inv, err := nodes.ReadInventory(cluster.inventory)
+		inv, err := inventory.Read(cluster.inventory)
 		must(t, err)
 		secret, err := d.readValidSecret(SecretFile, inv.MetricsHashes)
 		must(t, err)
@@ -110,7 +111,7 @@ func TestForeignFilesStay(t *testing.T) {
 	must(t, os.WriteFile(d.Path(".gitignore"), []byte("data"), 0o600))
 	for range 2 {
 		must(t, d.stageSecret(Secret{Value: "a"}))
-		_, err := nodes.Install(Files(&nodes.Inventory{}, nil, ""), string(d), false)
+		_, err := remote.Install(Files(&inventory.Inventory{}, nil, ""), string(d), false)
 		must(t, err)
 	}
 	for name, want := range map[string]string{ConfigFile: "mine", ".gitignore": "data\nunibus.secret*\n"} {
@@ -132,7 +133,7 @@ func TestRulesLinkToTheManual(t *testing.T) {
 	manual, err := ParseManualURL("https://wiki.example.org/unibus/")
 	must(t, err)
 	d := Dir(t.TempDir())
-	_, err = nodes.Install(Files(&nodes.Inventory{}, nil, manual), string(d), false)
+	_, err = remote.Install(Files(&inventory.Inventory{}, nil, manual), string(d), false)
 	must(t, err)
 	if rules, _ := os.ReadFile(d.Path(RulesFile)); strings.Contains(string(rules), "runbook_url: docs/") {
 		t.Error("an alert still links to the repository")

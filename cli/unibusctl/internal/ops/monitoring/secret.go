@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
 )
@@ -38,9 +38,9 @@ type Secret struct {
 // reached the inventory leaves the new one even if it then fails, as with a node down, because the other nodes may demand it.
 func (d Dir) ApplySecret(ctx context.Context, cluster declare.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
 	var s Secret
-	var inventory string
+	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *declare.Draft) (err error) {
-		inventory = draft.File.Path
+		inventoryPath = draft.File.Path
 		s, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
 		if err != nil || !s.IsNew {
 			return err
@@ -48,12 +48,12 @@ func (d Dir) ApplySecret(ctx context.Context, cluster declare.Cluster, change Se
 		if err := d.stageSecret(s); err != nil {
 			return err
 		}
-		return draft.File.Set(nodes.MetricsHashesKey, strings.Join(s.Hashes, ","))
+		return draft.File.Set(inventory.MetricsHashesKey, strings.Join(s.Hashes, ","))
 	})
 	if !s.IsNew {
 		return s, applyErr
 	}
-	inv, err := nodes.ReadInventory(inventory)
+	inv, err := inventory.Read(inventoryPath)
 	switch {
 	case err != nil:
 	case slices.Contains(inv.MetricsHashes, scrape.Hash(s.Value)):

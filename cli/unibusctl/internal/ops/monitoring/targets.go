@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/scrape"
 )
 
@@ -24,7 +24,7 @@ type Target struct {
 }
 
 // TryTargets scrapes each target once, as Prometheus will.
-func TryTargets(ctx context.Context, inv *nodes.Inventory, ca []byte, secret string) []Target {
+func TryTargets(ctx context.Context, inv *inventory.Inventory, ca []byte, secret string) []Target {
 	ctx, cancel := context.WithTimeout(ctx, scrapeTimeout)
 	defer cancel()
 	roots := x509.NewCertPool()

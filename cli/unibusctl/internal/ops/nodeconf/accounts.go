@@ -4,7 +4,7 @@ import (
 	"regexp"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // AccountsConf is the file with the accounts of nats-server.
@@ -31,7 +31,7 @@ func RenderAccounts(node string, accounts []bus.AppAccount, shares []bus.AppShar
 		c.Both[k.Name] = nil
 	}
 	for _, name := range accounts {
-		c.Accounts = append(c.Accounts, nodes.Account{Name: name})
+		c.Accounts = append(c.Accounts, inventory.Account{Name: name})
 	}
 	return string(renderTemplate(AccountsConf, c))
 }

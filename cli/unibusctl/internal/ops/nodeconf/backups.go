@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/backups"
 )
 
@@ -22,12 +23,12 @@ const (
 const maxOffsiteBytes = 256 << 10
 
 // backupFiles returns the declaration of backups, and the secrets of the other site. Without a declaration both are emptied.
-func backupFiles(inv *nodes.Inventory, secretsDir string) ([]nodes.File, error) {
+func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, error) {
 	b := inv.Backup
-	declaration := nodes.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !b.IsDeclared()}
-	offsite := nodes.File{Name: nodes.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
+	declaration := remote.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !b.IsDeclared()}
+	offsite := remote.File{Name: remote.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
 	if !b.IsDeclared() {
-		return []nodes.File{declaration, offsite}, nil
+		return []remote.File{declaration, offsite}, nil
 	}
 	d := backups.Declaration{
 		EveryMinutes: int(b.Every.Minutes()),
@@ -59,7 +60,7 @@ func backupFiles(inv *nodes.Inventory, secretsDir string) ([]nodes.File, error) 
 		return nil, err
 	}
 	offsite.Data, err = json.Marshal(files)
-	return []nodes.File{declaration, offsite}, err
+	return []remote.File{declaration, offsite}, err
 }
 
 // ReadOffsiteSecrets returns the files that the backup command needs, by their names without a directory.
@@ -68,7 +69,7 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 	size := 0
 	for _, path := range paths {
 		name := filepath.Base(path)
-		if err := nodes.CheckBackupSecretName(name); err != nil {
+		if err := inventory.CheckBackupSecretName(name); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
 		data, err := os.ReadFile(path)
@@ -91,7 +92,7 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 }
 
 // CheckBackupsApplied returns an error unless the node has the inventory's declaration of backups, and its secrets.
-func CheckBackupsApplied(ctx context.Context, h *nodes.Host, inv *nodes.Inventory, secretsDir string) error {
+func CheckBackupsApplied(ctx context.Context, h *remote.Host, inv *inventory.Inventory, secretsDir string) error {
 	files, err := backupFiles(inv, secretsDir)
 	if err != nil {
 		return err

@@ -8,32 +8,33 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // A node gets only the named secrets, never a key that decrypts, and loses them with the declaration.
 func TestBackupFiles(t *testing.T) {
 	secretsDir, etc := t.TempDir(), t.TempDir()
-	if _, err := nodes.Install([]nodes.File{
+	if _, err := remote.Install([]remote.File{
 		{Name: "login", Mode: 0o600, Data: []byte("abc")},
 		{Name: "backup.key", Mode: 0o600, Data: []byte("AGE-SECRET-KEY-PQ-1X\n")},
 	}, filepath.Join(secretsDir, OffsiteDir), false); err != nil {
 		t.Fatal(err)
 	}
 	render := func(secretName string) string {
-		inv := &nodes.Inventory{}
+		inv := &inventory.Inventory{}
 		if secretName != "" {
-			inv.Backup = nodes.BackupSettings{Recipients: []string{"age1x"}, Every: time.Hour, Keep: 2, Secrets: []string{secretName}}
+			inv.Backup = inventory.BackupSettings{Recipients: []string{"age1x"}, Every: time.Hour, Keep: 2, Secrets: []string{secretName}}
 		}
 		files, err := backupFiles(inv, secretsDir)
 		if err != nil {
 			return err.Error()
 		}
-		changes, err := nodes.Install(files, etc, false)
+		changes, err := remote.Install(files, etc, false)
 		if err != nil {
 			t.Fatal(err)
 		}
-		stored, _ := os.ReadFile(filepath.Join(etc, nodes.OffsiteSecretsFile))
+		stored, _ := os.ReadFile(filepath.Join(etc, remote.OffsiteSecretsFile))
 		return fmt.Sprintf("%d changes: %s.", len(changes), stored)
 	}
 	for _, step := range [][2]string{

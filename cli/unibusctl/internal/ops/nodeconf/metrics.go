@@ -3,7 +3,8 @@ package nodeconf
 import (
 	"encoding/json"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/scrape"
 )
 
@@ -12,8 +13,8 @@ const metricsAccessFile = "tls/" + scrape.AccessFile
 
 // metricsFiles returns the files that let Prometheus scrape a node. Without hashes it empties them: an installation removes
 // no file, so a secret would otherwise outlive its line in the inventory.
-func metricsFiles(inv *nodes.Inventory, n nodes.Node) []nodes.File {
+func metricsFiles(inv *inventory.Inventory, n inventory.Node) []remote.File {
 	access := scrape.Access{Hashes: inv.MetricsHashes, AuthcalloutPort: n.Ports.AuthcalloutAdmin}
 	data, _ := json.MarshalIndent(access, "", "  ") // strings and a number
-	return []nodes.File{{Name: metricsAccessFile, Mode: 0o644, Data: append(data, '\n'), ReplaceOnly: len(inv.MetricsHashes) == 0}}
+	return []remote.File{{Name: metricsAccessFile, Mode: 0o644, Data: append(data, '\n'), ReplaceOnly: len(inv.MetricsHashes) == 0}}
 }

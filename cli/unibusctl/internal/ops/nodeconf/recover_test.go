@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
 
@@ -26,10 +26,10 @@ func nodeSecretFiles(t *testing.T, dir string) map[string][]byte {
 			out["creds/"+k.NextFile()] = s.alternateSeeds[k.Name]
 		}
 	}
-	c := newNodeConfig(&nodes.Inventory{
+	c := newNodeConfig(&inventory.Inventory{
 		StorageGB: 16,
-		Nodes:     []nodes.Node{{Name: "n1"}, {Name: "n2", Public: "198.18.0.2"}},
-	}, nodes.Node{Name: "n1"}, s, "/etc/unibus", "/var/lib/unibus")
+		Nodes:     []inventory.Node{{Name: "n1"}, {Name: "n2", Public: "198.18.0.2"}},
+	}, inventory.Node{Name: "n1"}, s, "/etc/unibus", "/var/lib/unibus")
 	out[SecretsConf] = renderTemplate(SecretsConf, c)
 	return out
 }

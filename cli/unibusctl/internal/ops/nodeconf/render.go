@@ -20,8 +20,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -42,7 +43,7 @@ const CommonFile = "nats.conf"
 
 // Node identifies a node and the inputs from which its configuration files are generated.
 type Node struct {
-	Inventory *nodes.Inventory
+	Inventory *inventory.Inventory
 	Name      string
 	Secrets   string // the directory that Init has filled
 	PKI       pki.Dir
@@ -55,7 +56,7 @@ type Node struct {
 
 // Files returns all configuration files of the node. It writes nothing, so an
 // error leaves no incomplete configuration. The same input gives the same bytes.
-func (node Node) Files() ([]nodes.File, error) {
+func (node Node) Files() ([]remote.File, error) {
 	inv := node.Inventory
 	n, err := inv.Node(node.Name)
 	if err != nil {
@@ -99,10 +100,10 @@ func (node Node) Files() ([]nodes.File, error) {
 	files = append(files, ofBackups...)
 	for _, k := range Keys() {
 		if k.OnNode {
-			files = append(files, nodes.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})
+			files = append(files, remote.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})
 		}
 		if k.HasAlternateFile() {
-			files = append(files, nodes.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: s.alternateSeeds[k.Name]})
+			files = append(files, remote.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: s.alternateSeeds[k.Name]})
 		}
 	}
 	return files, nil
@@ -135,7 +136,7 @@ type nodeConfig struct {
 	Routes                         []string // host:port of the other nodes
 	NATSURLs, APIURLs              string   // separated by commas, this node first
 	Authorities                    string   // names for which clients may sign requests to this node's API, separated by commas
-	Ports                          nodes.Ports
+	Ports                          inventory.Ports
 
 	Key           map[string]string   // public keys by name
 	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
@@ -152,8 +153,8 @@ type nodeConfig struct {
 	Audit            string // name of the stream
 	Caps             storageLimits
 
-	Accounts     []nodes.Account // application accounts
-	AccountsList string          // Accounts, formatted for the server's metadata
+	Accounts     []inventory.Account // application accounts
+	AccountsList string              // Accounts, formatted for the server's metadata
 	Shares       []bus.AppShare
 	Server       serverLimits
 
@@ -193,7 +194,7 @@ const ownMemoryMB = 128
 // newServerLimits adds the space for application accounts to a node's storage. Like the other accounts, they
 // may fill at most 70% of the space set aside for them: the servers exchange an account's usage with a
 // delay, and so can let it store more than its limit.
-func newServerLimits(inv *nodes.Inventory) serverLimits {
+func newServerLimits(inv *inventory.Inventory) serverLimits {
 	inAccounts := 0
 	for _, a := range inv.Accounts {
 		inAccounts += a.Limits.Connections
@@ -205,7 +206,7 @@ func newServerLimits(inv *nodes.Inventory) serverLimits {
 	}
 }
 
-func listAccounts(accounts []nodes.Account) string {
+func listAccounts(accounts []inventory.Account) string {
 	all := sys.AppAccounts{}
 	for _, a := range accounts {
 		all[a.Name] = a.Limits
@@ -213,7 +214,7 @@ func listAccounts(accounts []nodes.Account) string {
 	return all.String()
 }
 
-func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state string) nodeConfig {
+func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, state string) nodeConfig {
 	c := nodeConfig{
 		Node: n.Name, Cluster: inv.Cluster, Etc: etc, State: state,
 		Listen:      hostPort(listenHost(n.Public), n.Ports.NATS),
@@ -279,7 +280,7 @@ func listenHost(address string) string {
 
 // routeListenHost returns the address on which a node listens for routes. It is the node's private address if the cluster uses
 // a private network, so that the route port is not public.
-func routeListenHost(inv *nodes.Inventory, n nodes.Node) string {
+func routeListenHost(inv *inventory.Inventory, n inventory.Node) string {
 	if _, err := netip.ParseAddr(n.Private); err == nil && inv.RouteNetwork == "private" {
 		return n.Private
 	}
@@ -290,9 +291,9 @@ const NodeConf = "nats/node.conf"
 
 // renderTemplates returns the rendered files. The same input gives the same
 // bytes.
-func renderTemplates(c nodeConfig) []nodes.File {
+func renderTemplates(c nodeConfig) []remote.File {
 	names := TemplateNames()
-	out := make([]nodes.File, len(names))
+	out := make([]remote.File, len(names))
 	digest := sha256.New()
 	for i, name := range names {
 		body := renderTemplate(name, c)
@@ -320,7 +321,7 @@ func TemplateNames() (names []string) {
 }
 
 func renderTemplate(name string, c nodeConfig) []byte {
-	funcs := template.FuncMap{"size": nodes.FormatAccountSize, "backstop": nodes.ConnectionBackstop}
+	funcs := template.FuncMap{"size": inventory.FormatAccountSize, "backstop": inventory.ConnectionBackstop}
 	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
 	var b bytes.Buffer
 	if err := t.Execute(&b, c); err != nil {
@@ -337,8 +338,8 @@ const (
 
 // withGeneratedHeader returns the file with the given name and body, prefixed by a header with the body's checksum. LocalConf
 // gets no header, because the operator may edit it.
-func withGeneratedHeader(name string, body []byte) nodes.File {
-	f := nodes.File{Name: name, Mode: 0o644, Data: body}
+func withGeneratedHeader(name string, body []byte) remote.File {
+	f := remote.File{Name: name, Mode: 0o644, Data: body}
 	switch name {
 	case LocalConf:
 		f.CreateOnly = true

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 var update = flag.Bool("update", false, "rewrite deploy/nats from the templates")
@@ -70,16 +70,16 @@ func TestDeployNATS(t *testing.T) {
 	}
 }
 
-// exampleInventory reads the example inventory. ReadInventory refuses its
+// exampleInventory reads the example inventory. inventory.Read refuses its
 // documentation addresses, so exampleInventory replaces them by real ones for the
 // parser, and then restores them.
-func exampleInventory(t *testing.T, path string) *nodes.Inventory {
+func exampleInventory(t *testing.T, path string) *inventory.Inventory {
 	t.Helper()
 	example, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := nodes.ReadInventory(path); err == nil {
+	if _, err := inventory.Read(path); err == nil {
 		t.Errorf("%s is accepted as it is", path)
 	}
 	const documentation, real = "192.0.2.", "198.18.0."
@@ -87,7 +87,7 @@ func exampleInventory(t *testing.T, path string) *nodes.Inventory {
 	if err := os.WriteFile(filled, bytes.ReplaceAll(example, []byte(documentation), []byte(real)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	inv, err := nodes.ReadInventory(filled)
+	inv, err := inventory.Read(filled)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"strconv"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // JetStreamConf is the file with the storage limits of nats-server.
@@ -18,7 +18,7 @@ var (
 // KeepSpace returns the inventory from which to render a node whose JetStreamConf has the text installed, which may be empty.
 // A reload cannot lower a server's limits, so a computed sum never falls: removing an account would otherwise take a restart.
 // A sum that the inventory sets stays as it is.
-func KeepSpace(inv *nodes.Inventory, installed []byte) *nodes.Inventory {
+func KeepSpace(inv *inventory.Inventory, installed []byte) *inventory.Inventory {
 	kept := *inv
 	if !inv.SetsAccountsDisk {
 		forAccounts := findLimit(fileStorePattern, installed) - inv.StorageGB

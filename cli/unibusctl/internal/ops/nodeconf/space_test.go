@@ -3,15 +3,15 @@ package nodeconf
 import (
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // With computed sums the limits of a server neither fall nor creep up. Sums that are set lower them.
 func TestComputedSpaceNeverFalls(t *testing.T) {
 	for diskGB := range 30 {
-		before := newServerLimits(&nodes.Inventory{StorageGB: 16, AccountsDiskGB: diskGB, AccountsMemoryMB: 300})
+		before := newServerLimits(&inventory.Inventory{StorageGB: 16, AccountsDiskGB: diskGB, AccountsMemoryMB: 300})
 		installed := renderTemplate(JetStreamConf, nodeConfig{Server: before})
-		inv := &nodes.Inventory{StorageGB: 16, AccountsMemoryMB: 128}
+		inv := &inventory.Inventory{StorageGB: 16, AccountsMemoryMB: 128}
 		if got := newServerLimits(KeepSpace(inv, installed)); got != before {
 			t.Errorf("without accounts, %+v became %+v", before, got)
 		}

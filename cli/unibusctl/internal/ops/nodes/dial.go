@@ -17,12 +17,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
 	dialTimeout    = 3 * time.Second  // limit for one connection to one server, which takes four round trips
-	maxDialTimeout = 10 * time.Second // upper limit for one connection when the caller's deadline allows more
+	MaxDialTimeout = 10 * time.Second // upper limit for one connection when the caller's deadline allows more
 	varzTimeout    = 3 * time.Second
 	// leaderCheckTimeout limits the check whether a server is cut off from its cluster. An isolated server responds
 	// immediately.
@@ -45,7 +46,7 @@ type Reach struct {
 }
 
 // ForInventory returns r with the URLs of an inventory, in the order of its nodes.
-func (r Reach) ForInventory(inv *Inventory) Reach {
+func (r Reach) ForInventory(inv *inventory.Inventory) Reach {
 	r.NATS = nil
 	r.API = nil
 	for _, n := range inv.Nodes {
@@ -115,7 +116,7 @@ func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 }
 
 // VarzOf returns the VARZ of one node's server.
-func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
+func (r Reach) VarzOf(ctx context.Context, n inventory.Node) (sys.Varz, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(varzTimeout))
 	defer cancel()
 	varz, err := r.Varz(ctx, n.NATSURL())
@@ -147,7 +148,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	}
 	timeout := r.StepTimeout(dialTimeout)
 	if by, ok := ctx.Deadline(); ok { // dials run concurrently, so each may use the caller's whole deadline
-		timeout = min(max(time.Until(by), dialTimeout), maxDialTimeout)
+		timeout = min(max(time.Until(by), dialTimeout), MaxDialTimeout)
 	}
 	results := make(chan dialed, len(r.NATS))
 	for _, u := range r.NATS {
@@ -242,7 +243,7 @@ func DeriveNATSURLs(apiURLs string) string {
 			continue
 		}
 		const maxOffset = 999 // a higher offset would reach the default port of the admin listener
-		defaults := DefaultPorts()
+		defaults := inventory.DefaultPorts()
 		port := defaults.NATS
 		if p, err := strconv.Atoi(u.Port()); err == nil && p >= defaults.API && p <= defaults.API+maxOffset {
 			port += p - defaults.API

@@ -1,7 +1,5 @@
-// Package nodes gives access to the nodes of a cluster. The inventory lists them. A [Host] runs a script on a node, and
-// reads, compares and installs files there, over the operator's own ssh or in a local directory. [Reach] connects to
-// the servers and queries the nodes' health. A [Port] is a TLS port whose certificate can be read.
+// Package nodes asks the running nodes of a cluster. [Reach] connects to their servers and APIs, and [Assess] turns their responses
+// into the one [Verdict] that status, cluster check and the web UI show.
 //
-// The callers decide which files a node should have. An unreachable node gives an error that names it, or a Health that
-// says so, but never an empty result.
+// An unreachable node gives an error that names it, or a Health that says so, but never an empty result.
 package nodes

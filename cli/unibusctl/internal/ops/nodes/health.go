@@ -120,7 +120,7 @@ func NextCommand(nodes []Health) string {
 
 const (
 	healthTimeout  = 2 * time.Second         // limit for one node
-	streamsTimeout = 2400 * time.Millisecond // limit for all streams together
+	StreamsTimeout = 2400 * time.Millisecond // limit for all streams together
 )
 
 // Health queries all nodes concurrently, and returns the results in the order of r.API. An unreachable node is marked
@@ -244,7 +244,7 @@ func (s StreamHealth) IsCurrent() bool {
 
 // Streams reads the health of every stream. It connects with the key ops.
 func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(streamsTimeout))
+	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(StreamsTimeout))
 	defer cancel()
 	nc, err := r.DialOps(ctx)
 	if err != nil {

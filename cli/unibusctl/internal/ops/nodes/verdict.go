@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/healthz"
 )
@@ -220,7 +221,7 @@ func linkProblem(l bus.LinkFault, report *bus.Cluster) Problem {
 			Next: "unibusctl conn list --busiest",
 		}
 	}
-	ports := fmt.Sprintf("%d by default", DefaultPorts().Route)
+	ports := fmt.Sprintf("%d by default", inventory.DefaultPorts().Route)
 	if from, to := routePort(report, l.From), routePort(report, l.To); from != 0 && to != 0 {
 		ports = fmt.Sprintf("%d of %s and %d of %s", from, l.From, to, l.To)
 	}
@@ -302,3 +303,6 @@ func outage(nodes []Health) string {
 	}
 	return fmt.Sprintf("%d streams of rooms or files do not work", most)
 }
+
+// IsRefusedDisk reports whether a node keeps its server stopped because of its disk, so that starting it does not help.
+func (p Problem) IsRefusedDisk() bool { return strings.HasPrefix(p.Next, healthz.AcceptDiskCommand) }

@@ -3,8 +3,10 @@ package nodes
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -136,4 +138,23 @@ func (p Problem) withNext() string {
 		return p.String() + ": " + p.Next
 	}
 	return p.String() + "; next: " + p.Next
+}
+
+// maxNamedStreams is how many streams a message names.
+const maxNamedStreams = 5
+
+// NameStreams lists the full names of streams for a message, each once.
+func NameStreams(streams []bus.AppStream) string {
+	var names []string
+	for _, s := range streams {
+		names = append(names, s.FullName())
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return NameFirst(names, len(names))
+}
+
+// NameFirst lists the first of total names, and says how many more there are.
+func NameFirst(names []string, total int) string {
+	return term.JoinFirst(names, maxNamedStreams, total)
 }

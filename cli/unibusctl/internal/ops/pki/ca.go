@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -202,7 +202,7 @@ func subjectRole(cert *x509.Certificate) string {
 
 // NodeNames returns the names that node n's certificate for the given role must cover. They are the node's addresses, its
 // name, and the loopback names that its own services use. The server certificate also covers n.SharedNames.
-func NodeNames(n nodes.Node, role LeafRole) []string {
+func NodeNames(n inventory.Node, role LeafRole) []string {
 	var names []string
 	all := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
 	if role == ServerLeaf {

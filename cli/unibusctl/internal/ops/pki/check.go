@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -181,7 +181,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 
 // checkLeaves checks one node's certificates. They must be valid for exactly the names of
 // the node.
-func (c *checker) checkLeaves(dir LeafDir, n nodes.Node) {
+func (c *checker) checkLeaves(dir LeafDir, n inventory.Node) {
 	if !hasLeaf(dir) {
 		c.addCritical(string(dir), "has no certificates", c.issueHint(n.Name, false))
 		return
@@ -193,7 +193,7 @@ func (c *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 }
 
 // checkLeaf checks node n's certificate and key for the given role. It returns the certificate, or nil if it cannot be read.
-func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Certificate {
+func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.Certificate {
 	certPath := dir.Cert(role)
 	keyPath := dir.Key(role)
 	fix := c.issueHint(n.Name, true)
@@ -220,7 +220,7 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n nodes.Node) *x509.Cert
 }
 
 // leafProblems returns all problems of a certificate except those of its dates.
-func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n nodes.Node) (problems []string) {
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []string) {
 	if got := subjectRole(cert); got != string(role) {
 		problems = append(problems, fmt.Sprintf("is no %s certificate of unibus (subject %s)", role, cert.Subject))
 	}
@@ -348,9 +348,9 @@ func (c *checker) checkDirMode(path string) {
 
 // checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that machine can use
 // them until they expire.
-func (c *checker) checkUnknownNodes(known []nodes.Node) {
+func (c *checker) checkUnknownNodes(known []inventory.Node) {
 	for _, name := range c.dir.Nodes() {
-		if !slices.ContainsFunc(known, func(n nodes.Node) bool { return n.Name == name }) {
+		if !slices.ContainsFunc(known, func(n inventory.Node) bool { return n.Name == name }) {
 			dir := string(c.dir.Node(name))
 			c.addFinding(term.Warning, dir, "belongs to no node of "+c.inventory, bus.Command("rm -r %s", dir))
 		}
@@ -381,9 +381,9 @@ func hasLeaf(dir LeafDir) bool {
 // Verify checks a whole PKI directory, or the tls directory of one node. inv may be
 // nil. With an inventory, the certificates must have the addresses that it gives to
 // their nodes.
-func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
+func Verify(dir Dir, inv *inventory.Inventory, now time.Time) Report {
 	check := &checker{dir: dir, now: now, onNode: hasLeaf(LeafDir(dir)), warnsOfCAExpiry: true}
-	var known []nodes.Node
+	var known []inventory.Node
 	if inv != nil {
 		check.inventory = inv.Path
 		known = inv.Nodes
@@ -403,7 +403,7 @@ func VerifyCAs(dir Dir, inventory string, now time.Time) term.Findings {
 // VerifyNode checks the tls directory of the node n. inventory is the file with the
 // addresses of n, or "". If n has no name, VerifyNode takes the name from the
 // certificates.
-func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
+func VerifyNode(dir Dir, n inventory.Node, inventory string, now time.Time) Report {
 	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true, warnsOfCAExpiry: true}
 	if n.Name == "" {
 		n = check.localNode(nil)
@@ -416,7 +416,7 @@ func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
 // checkAllLeaves checks the leaves of all nodes, or of one node if dir is its tls
 // directory. Without an inventory the nodes' addresses are not known, so it checks
 // only their names.
-func (c *checker) checkAllLeaves(known []nodes.Node) {
+func (c *checker) checkAllLeaves(known []inventory.Node) {
 	switch {
 	case c.onNode:
 		c.checkLeaves(LeafDir(c.dir), c.localNode(known))
@@ -427,26 +427,26 @@ func (c *checker) checkAllLeaves(known []nodes.Node) {
 		c.checkUnknownNodes(known)
 	default:
 		for _, name := range c.dir.Nodes() {
-			c.checkLeaves(c.dir.Node(name), nodes.Node{Name: name})
+			c.checkLeaves(c.dir.Node(name), inventory.Node{Name: name})
 		}
 	}
 }
 
 // localNode returns the node that the server certificate in a tls directory names.
-func (c *checker) localNode(known []nodes.Node) nodes.Node {
+func (c *checker) localNode(known []inventory.Node) inventory.Node {
 	cert, err := ReadCert(LeafDir(c.dir).Cert(ServerLeaf))
 	if err != nil {
-		return nodes.Node{Name: "this node"} // the check of the certificate reports this
+		return inventory.Node{Name: "this node"} // the check of the certificate reports this
 	}
 	name := cert.Subject.CommonName
-	if i := slices.IndexFunc(known, func(n nodes.Node) bool { return n.Name == name }); i >= 0 {
+	if i := slices.IndexFunc(known, func(n inventory.Node) bool { return n.Name == name }); i >= 0 {
 		return known[i]
 	}
 	if c.inventory != "" {
 		c.addCritical(LeafDir(c.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
 			c.inventory), c.issueHint(name, true))
 	}
-	return nodes.Node{Name: name}
+	return inventory.Node{Name: name}
 }
 
 func usageNames(usages []x509.ExtKeyUsage) string {

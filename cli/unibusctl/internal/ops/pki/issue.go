@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -139,7 +139,7 @@ type IssueResult struct {
 // Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any
 // warnings about them. If an existing certificate is incorrect, it returns an error before writing any file. With force it
 // replaces all certificates.
-func (d Dir) Issue(issuer Issuer, inventory string, to []nodes.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
+func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
 	cas, err := d.Signers(issuer.Now)
 	if err != nil {
 		return nil, nil, err
@@ -189,7 +189,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, to []nodes.Node, force bool)
 }
 
 // issueLeaf makes one certificate and writes it.
-func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n nodes.Node, role LeafRole, force bool) (*x509.Certificate, error) {
+func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n inventory.Node, role LeafRole, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
@@ -203,7 +203,7 @@ func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n nodes.Node, role Le
 
 // CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
-func (i Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role LeafRole) error {
+func (i Issuer) CheckCanIssue(ca *KeyPair, n inventory.Node, role LeafRole) error {
 	leaf, err := i.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err

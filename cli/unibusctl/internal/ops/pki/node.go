@@ -9,14 +9,15 @@ import (
 	"path/filepath"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // NodeFiles returns the certificates and keys to install on a node, named relative to its etc directory. It never includes the
 // CAs' private keys. inventory is the name of the inventory file, for use in error hints.
-func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
-	var out []nodes.File
+func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
+	var out []remote.File
 	for _, ca := range CAs() {
 		data, err := bus.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -26,7 +27,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read a certificate: %w", err)
 		}
-		out = append(out, nodes.File{Name: caFile(ca), Mode: 0o644, Data: data})
+		out = append(out, remote.File{Name: caFile(ca), Mode: 0o644, Data: data})
 	}
 	dir := d.Node(node)
 	for _, leaf := range LeafRoles() {
@@ -43,26 +44,26 @@ func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 			return nil, err
 		}
 		out = append(out,
-			nodes.File{Name: leafFile(leaf), Mode: 0o644, Data: certificate},
-			nodes.File{Name: leafKeyFile(leaf), Mode: 0o600, Data: key})
+			remote.File{Name: leafFile(leaf), Mode: 0o644, Data: certificate},
+			remote.File{Name: leafKeyFile(leaf), Mode: 0o600, Data: key})
 	}
 	return out, nil
 }
 
 // Ensure issues the certificates of a node if they are missing, have other names than its row, or expire soon. It reports whether
 // it has replaced any.
-func (d Dir) Ensure(issuer Issuer, inv *nodes.Inventory, n nodes.Node) (replaced bool, err error) {
-	_, warnings, err := d.Issue(issuer, inv.Path, []nodes.Node{n}, false)
+func (d Dir) Ensure(issuer Issuer, inv *inventory.Inventory, n inventory.Node) (replaced bool, err error) {
+	_, warnings, err := d.Issue(issuer, inv.Path, []inventory.Node{n}, false)
 	if err == nil && len(warnings) == 0 {
 		return false, nil
 	}
-	_, _, err = d.Issue(issuer, inv.Path, []nodes.Node{n}, true)
+	_, _, err = d.Issue(issuer, inv.Path, []inventory.Node{n}, true)
 	return err == nil, err
 }
 
 // Draft fills another directory with the certificates that the nodes of inv need, and leaves d as it is. It copies those that
 // are right, and issues the others: a server certificate may name every node, so a new node outdates them all.
-func (d Dir) Draft(issuer Issuer, inv *nodes.Inventory, draft Dir) error {
+func (d Dir) Draft(issuer Issuer, inv *inventory.Inventory, draft Dir) error {
 	check := &checker{dir: d, now: issuer.Now, inventory: inv.Path, trustedCAs: map[CA][]*x509.Certificate{}}
 	for _, ca := range CAs() {
 		if err := copyFile(d.CACert(ca), draft.CACert(ca), 0o644); err != nil {
@@ -88,7 +89,7 @@ func (d Dir) Draft(issuer Issuer, inv *nodes.Inventory, draft Dir) error {
 	return nil
 }
 
-func (d Dir) issueInto(draft Dir, issuer Issuer, n nodes.Node, role LeafRole) error {
+func (d Dir) issueInto(draft Dir, issuer Issuer, n inventory.Node, role LeafRole) error {
 	cas, err := d.Signers(issuer.Now)
 	if err != nil {
 		return err
@@ -101,7 +102,7 @@ func (d Dir) issueInto(draft Dir, issuer Issuer, n nodes.Node, role LeafRole) er
 }
 
 // Accept takes the certificates of a Draft into d.
-func (d Dir) Accept(inv *nodes.Inventory, draft Dir) error {
+func (d Dir) Accept(inv *inventory.Inventory, draft Dir) error {
 	for _, n := range inv.Nodes {
 		for _, role := range LeafRoles() {
 			if err := copyLeaf(draft.Node(n.Name), d.Node(n.Name), role); err != nil {

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -62,13 +62,13 @@ func (f *fixture) init(force bool) error { return f.dir.Init(f.issuer(), nil, fo
 // issue makes the certificates of all nodes, or of the named ones.
 func (f *fixture) issue(force bool, only ...string) ([]IssueResult, error) {
 	f.t.Helper()
-	to := slices.DeleteFunc(f.nodes(), func(n nodes.Node) bool { return len(only) > 0 && !slices.Contains(only, n.Name) })
+	to := slices.DeleteFunc(f.nodes(), func(n inventory.Node) bool { return len(only) > 0 && !slices.Contains(only, n.Name) })
 	done, _, err := f.dir.Issue(f.issuer(), f.inventory, to, force)
 	return done, err
 }
 
 // verifyDir returns the severity and the report on dir. inv may be nil.
-func (f *fixture) verifyDir(dir string, inv *nodes.Inventory) (int, string) {
+func (f *fixture) verifyDir(dir string, inv *inventory.Inventory) (int, string) {
 	r := Verify(Dir(dir), inv, f.now)
 	var out strings.Builder
 	for _, finding := range r.Findings {
@@ -80,7 +80,7 @@ func (f *fixture) verifyDir(dir string, inv *nodes.Inventory) (int, string) {
 
 func (f *fixture) verify() (int, string) {
 	f.t.Helper()
-	return f.verifyDir(string(f.dir), must(nodes.ReadInventory(f.inventory))(f.t))
+	return f.verifyDir(string(f.dir), must(inventory.Read(f.inventory))(f.t))
 }
 
 // requireNoFindings fails the test if the directory has findings.
@@ -541,7 +541,7 @@ func TestVerifyOnANode(t *testing.T) {
 		f.copy(f.dir.Node("n1").Key(role), LeafDir(dir).Key(role))
 		f.requireNoError(os.Chmod(LeafDir(dir).Key(role), 0o640))
 	}
-	for _, inv := range []*nodes.Inventory{nil, must(nodes.ReadInventory(f.inventory))(t)} {
+	for _, inv := range []*inventory.Inventory{nil, must(inventory.Read(f.inventory))(t)} {
 		if code, out := f.verifyDir(dir, inv); code != 0 {
 			t.Errorf("with inventory %v: %s", inv != nil, out)
 		}

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -194,7 +194,7 @@ func IsReadByServer(name string) bool {
 }
 
 // ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
-func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
+func (d Dir) ApplyStage(issuer Issuer, known []inventory.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
 		if rotation.stage != "" {
@@ -211,7 +211,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []nodes.Node, rotation Rotation, st
 				return err
 			}
 		}
-		return d.IssueAll(issuer, known, cas, func(n nodes.Node, role LeafRole, cert *x509.Certificate) bool {
+		return d.IssueAll(issuer, known, cas, func(n inventory.Node, role LeafRole, cert *x509.Certificate) bool {
 			return role.authority() == rotation.Role && rotation.isFromOldCA(cert)
 		})
 	}
@@ -257,7 +257,7 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll issues each node certificate that is missing from the PKI directory, and reissues each one for which due returns
 // true.
-func (d Dir) IssueAll(issuer Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, LeafRole, *x509.Certificate) bool) error {
+func (d Dir) IssueAll(issuer Issuer, known []inventory.Node, cas map[CA]*KeyPair, due func(inventory.Node, LeafRole, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {
 			if _, err := d.issueLeaf(issuer, cas, n, role, true); err != nil {
@@ -269,7 +269,7 @@ func (d Dir) IssueAll(issuer Issuer, known []nodes.Node, cas map[CA]*KeyPair, du
 }
 
 // dueLeaves returns the certificates that IssueAll replaces for one node.
-func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
+func (d Dir) dueLeaves(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) []LeafRole {
 	return slices.DeleteFunc(LeafRoles(), func(role LeafRole) bool {
 		cert, err := ReadCert(d.Node(n.Name).Cert(role))
 		return err == nil && !due(n, role, cert)
@@ -277,7 +277,7 @@ func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certif
 }
 
 // DueFiles returns the names of the files that IssueAll would replace for one node.
-func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certificate) bool) (out []string) {
+func (d Dir) DueFiles(n inventory.Node, due func(inventory.Node, LeafRole, *x509.Certificate) bool) (out []string) {
 	for _, role := range d.dueLeaves(n, due) {
 		out = append(out, leafFile(role), leafKeyFile(role))
 	}
@@ -286,7 +286,7 @@ func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, LeafRole, *x509.Certifi
 
 // NeedsRenewal reports whether a certificate expires soon, or differs from the one that would
 // be issued now.
-func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role LeafRole, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
+func (d Dir) NeedsRenewal(now time.Time, inventory string, n inventory.Node, role LeafRole, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
 	s, _ := validityStatus(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))

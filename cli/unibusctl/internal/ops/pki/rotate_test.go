@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -17,9 +17,9 @@ func (f *fixture) advanceRotation(role CA, stage string) {
 	f.requireNoError(f.dir.ApplyStage(f.issuer(), f.nodes(), f.rotation(role), stage, must(f.dir.Signers(f.now))(f.t)))
 }
 
-func (f *fixture) nodes() []nodes.Node {
+func (f *fixture) nodes() []inventory.Node {
 	f.t.Helper()
-	return must(nodes.ReadInventory(f.inventory))(f.t).Nodes
+	return must(inventory.Read(f.inventory))(f.t).Nodes
 }
 
 func (f *fixture) rotation(role CA) Rotation {

@@ -12,7 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -55,7 +56,7 @@ func (c *CertStatus) addProblem(s term.Severity, note string) {
 }
 
 // CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
-func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []CertStatus {
+func CertStatuses(dir Dir, known []inventory.Node, now time.Time) []CertStatus {
 	var paths []string
 	for _, role := range CAs() {
 		paths = append(paths, dir.CACert(role))
@@ -111,7 +112,7 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 
 // PortCertStatus returns the status of the certificate that a TLS port presented, including any problems with its dates, names
 // and role.
-func PortCertStatus(shown *nodes.Handshake, now time.Time) CertStatus {
+func PortCertStatus(shown *remote.Handshake, now time.Time) CertStatus {
 	row := newCertStatus(shown.Address, shown.Cert, now)
 	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(shown.Address)

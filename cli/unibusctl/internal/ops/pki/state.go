@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -78,7 +78,7 @@ func (s *State) UntrustedCAs(dir Dir) ([]string, error) {
 }
 
 // SetServedCerts records the certificates and accepted CAs that the node's TLS ports present.
-func (s *State) SetServedCerts(ports []*nodes.Handshake) {
+func (s *State) SetServedCerts(ports []*remote.Handshake) {
 	s.servedCerts = map[LeafRole]*x509.Certificate{}
 	for _, p := range ports {
 		s.servedCerts[LeafRole(p.CertRole)] = p.Cert

@@ -5,7 +5,7 @@ import (
 	"crypto/x509"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // IsExternal reports whether unibus has not made the current CA.
@@ -16,7 +16,7 @@ func (r Rotation) IsUnderWay() bool { return r.stage != "" }
 
 // WithSuccessor returns the rotation in which an existing CA, from [ReadExternalCA], follows the current client CA. If successor
 // is nil, it returns r. At the stage trust, successor takes the place of a new CA that has signed nothing yet.
-func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer, known []nodes.Node, cas map[CA]*KeyPair) (Rotation, error) {
+func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer, known []inventory.Node, cas map[CA]*KeyPair) (Rotation, error) {
 	if successor == nil || successor.Cert.Equal(r.next) {
 		return r, nil
 	}

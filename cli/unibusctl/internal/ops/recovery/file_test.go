@@ -12,8 +12,8 @@ import (
 
 	"filippo.io/age"
 
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 )
 
@@ -46,7 +46,7 @@ func wantError(t *testing.T, err error, text string) {
 
 // directory is a cluster directory.
 type directory struct {
-	inventory *nodes.Inventory
+	inventory *inventory.Inventory
 	secrets   string
 	cas       pki.Dir
 	backupKey *age.HybridIdentity
@@ -58,7 +58,7 @@ func newDirectory(t *testing.T) directory {
 	root := t.TempDir()
 	d := directory{secrets: filepath.Join(root, "secrets"), cas: pki.Dir(filepath.Join(root, "pki")), backupKey: must(age.GenerateHybridIdentity())}
 	check(os.WriteFile(filepath.Join(root, InventoryName), []byte(inventoryText), 0o644))
-	d.inventory = must(nodes.ReadInventory(filepath.Join(root, InventoryName)))
+	d.inventory = must(inventory.Read(filepath.Join(root, InventoryName)))
 	must(nodeconf.Init(d.secrets, rand.Reader, false))
 	check(Keys{"backup.key": []byte(d.backupKey.String()), "offsite/rclone.conf": []byte("pass")}.write(d.secrets))
 	check(d.cas.Init(issuer, nil, false))

@@ -7,12 +7,12 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // MoveNode returns the row of a lost node on the machine found. Behind the same login it keeps its public address. Otherwise a
 // DNS name stays in its certificates, so that clients follow when the name is moved.
-func MoveNode(lost, found nodes.Node) nodes.Node {
+func MoveNode(lost, found inventory.Node) inventory.Node {
 	moved := lost
 	moved.SSH = found.SSH
 	moved.Private = found.Private

@@ -15,8 +15,8 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -140,8 +140,8 @@ func (k Keys) write(dir string) error {
 }
 
 // Collect reads a cluster directory. It fails if a key is missing or damaged, which must not come to light only after a loss.
-func Collect(inventory, secrets string, cas pki.Dir, now time.Time) (*File, error) {
-	if _, err := nodes.ReadInventory(inventory); err != nil {
+func Collect(inventoryPath, secrets string, cas pki.Dir, now time.Time) (*File, error) {
+	if _, err := inventory.Read(inventoryPath); err != nil {
 		return nil, err
 	}
 	if err := nodeconf.Check(secrets); err != nil {
@@ -160,10 +160,10 @@ func Collect(inventory, secrets string, cas pki.Dir, now time.Time) (*File, erro
 	if f.CAs, err = ReadKeys(string(cas)); err != nil {
 		return nil, err
 	}
-	if f.Inventory, err = bus.ReadText(inventory); err != nil {
+	if f.Inventory, err = bus.ReadText(inventoryPath); err != nil {
 		return nil, err
 	}
-	if settings := filepath.Join(filepath.Dir(inventory), SettingsName); term.Exists(settings) {
+	if settings := filepath.Join(filepath.Dir(inventoryPath), SettingsName); term.Exists(settings) {
 		f.Settings, err = bus.ReadText(settings)
 	}
 	return f, err
@@ -181,7 +181,7 @@ func (k Keys) BackupKeys() []age.Identity {
 }
 
 // BackupKeyOf returns the name of a key that reads the backups that inv declares, or "" if the file has none.
-func (f *File) BackupKeyOf(inv *nodes.Inventory) string {
+func (f *File) BackupKeyOf(inv *inventory.Inventory) string {
 	//nolint:staticcheck // operators may have X25519 keys of age
 	recipients, _ := age.ParseRecipients(strings.NewReader(strings.Join(inv.Backup.Recipients, "\n"))) // it fails if there are none
 	for _, name := range slices.Sorted(maps.Keys(f.Secrets)) {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -17,11 +18,11 @@ import (
 type NodeFiles map[string]map[string][]byte
 
 // ReadNodes reads the keys and certificates of the nodes. It warns of those that do not answer, and fails if none does.
-func ReadNodes(ctx context.Context, c *term.Console, hosts []*nodes.Host) (NodeFiles, error) {
+func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (NodeFiles, error) {
 	names := slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles(), pki.LeafFiles(), []string{nodeconf.AccountsConf})
 	slices.Sort(names)
 	names = slices.Compact(names)
-	answers, _ := nodes.MapConcurrently(hosts, func(h *nodes.Host) (map[string][]byte, error) {
+	answers, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (map[string][]byte, error) {
 		files, err := h.Read(ctx, names...)
 		if err != nil {
 			c.Warn(err)

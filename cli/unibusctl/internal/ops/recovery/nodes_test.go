@@ -7,15 +7,16 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // render returns the files that a node gets from the directory.
 func (d directory) render() map[string][]byte {
 	files := map[string][]byte{}
-	node := nodeconf.Node{Inventory: d.inventory, Secrets: d.secrets, PKI: d.cas, Name: "n1", Etc: nodes.EtcDir, State: nodes.State}
+	node := nodeconf.Node{Inventory: d.inventory, Secrets: d.secrets, PKI: d.cas, Name: "n1", Etc: remote.EtcDir, State: remote.State}
 	for _, f := range must(node.Files()) {
 		files[f.Name] = f.Data
 	}
@@ -96,8 +97,8 @@ func TestRestorePlanNamesAdmins(t *testing.T) {
 }
 
 func TestMoveNode(t *testing.T) {
-	found := nodes.Node{SSH: "root@new", Public: "198.18.0.9", Private: "10.0.0.9"}
-	for lost, want := range map[nodes.Node][]string{
+	found := inventory.Node{SSH: "root@new", Public: "198.18.0.9", Private: "10.0.0.9"}
+	for lost, want := range map[inventory.Node][]string{
 		{SSH: "root@old", Public: "198.18.0.1", Private: "10.0.0.1"}: {"198.18.0.9", "10.0.0.9"},
 		{SSH: "root@old", Public: "bus1.test", AltNames: "bus.test"}: {"198.18.0.9", "10.0.0.9", "bus.test", "bus1.test"},
 		{SSH: "root@new", Public: "bus1.test", Private: "10.0.0.1"}:  {"bus1.test", "10.0.0.9"},

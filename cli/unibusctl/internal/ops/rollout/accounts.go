@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -67,7 +68,7 @@ func appFaults(ctx context.Context, reach nodes.Reach, servers int) (map[string]
 }
 
 // checkAccountsKept returns an error if the configuration on the disk of a node lacks an account that has streams, on any node.
-func checkAccountsKept(ctx context.Context, h *nodes.Host, running bus.AppAccountList) error {
+func checkAccountsKept(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
 	if len(running.Accounts) == 0 {
 		return nil
 	}
@@ -84,7 +85,7 @@ func checkRemovable(node string, kept []bus.AppAccount, running bus.AppAccountLi
 		if slices.Contains(kept, a.Name) || slices.Contains(a.MissingOn, node) {
 			continue
 		}
-		if err := nodes.CheckAccountsKept(kept, a.Streams); err != nil {
+		if err := remote.CheckAccountsKept(kept, a.Streams); err != nil {
 			return err
 		}
 		if len(running.Missing) > 0 {
@@ -171,7 +172,7 @@ func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 
 // findLastCopies returns the streams of application accounts that a node holds, and of which no other node is known to have a
 // replica that works.
-func (g *healthGate) findLastCopies(ctx context.Context, h *nodes.Host) ([]bus.AppStream, error) {
+func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.AppStream, error) {
 	stored, err := h.StoredAppStreams(ctx) // also those that its server cannot load
 	if err != nil {
 		return nil, err
@@ -214,7 +215,7 @@ func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, fa
 
 // checkLastCopies returns an error if emptying a node would destroy the last copy of a stream, unless the operator has asked for
 // that.
-func (g *healthGate) checkLastCopies(ctx context.Context, h *nodes.Host) error {
+func (g *healthGate) checkLastCopies(ctx context.Context, h *remote.Host) error {
 	last, err := g.findLastCopies(ctx, h)
 	if err != nil {
 		return err

@@ -12,7 +12,8 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -21,7 +22,7 @@ type ApplyOptions struct {
 	Options
 	Files   deploy.Options
 	Sources deploy.Sources
-	Lost    nodes.Node // the node that Files.Successor replaces
+	Lost    inventory.Node // the node that Files.Successor replaces
 }
 
 // Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.
@@ -35,7 +36,7 @@ type Application struct {
 	facts   clusterFacts
 }
 
-// PlanApply compares the cluster with the files, and changes no node. To carry out the plan, the caller must have held nodes.Lock
+// PlanApply compares the cluster with the files, and changes no node. To carry out the plan, the caller must have held remote.Lock
 // since before this call. Call Close afterwards.
 func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Application, error) {
 	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
@@ -90,7 +91,7 @@ func (a *Application) WarnOfAccess(ctx context.Context) {
 	}
 	WarnOfLeftovers(ctx, a.Console, a.Live, a.endpoints, changes)
 	added := a.facts.addedShares()
-	nodes.WarnOfIndirectShares(a.Console, nodes.SharesNotIn(added, a.inventory.Shares), added)
+	inventory.WarnOfIndirectShares(a.Console, inventory.SharesNotIn(added, a.inventory.Shares), added)
 	WarnOfDeletions(ctx, a.Console, a.endpoints, a.nodeNames(), added)
 }
 
@@ -182,7 +183,7 @@ func (a *Application) runRound(ctx context.Context, steps []Step) error {
 }
 
 // waitForCertificates waits for the membership service, which neither a reload nor a signal reaches: it polls its certificate's file.
-func (a *Application) waitForCertificates(ctx context.Context, h *nodes.Host) error {
+func (a *Application) waitForCertificates(ctx context.Context, h *remote.Host) error {
 	onDisk, err := readDiskCerts(ctx, h)
 	if err != nil {
 		return err
@@ -238,7 +239,7 @@ func (a *Application) changes(kind applied.Kind, effect applied.Effect) bool {
 }
 
 // loadFiles reloads a server, and waits until it reports the configuration on its disk.
-func (a *Application) loadFiles(ctx context.Context, h *nodes.Host) error {
+func (a *Application) loadFiles(ctx context.Context, h *remote.Host) error {
 	reach := a.endpoints
 	reach.NATS = []string{h.NATSURL()}
 	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
@@ -279,7 +280,7 @@ func (a *Application) loadFiles(ctx context.Context, h *nodes.Host) error {
 
 // refusedReload makes the next plan restart the server. This plan could not foresee that, because the setting was on the disk
 // already, and nobody has agreed to a restart yet.
-func refusedReload(ctx context.Context, h *nodes.Host) error {
+func refusedReload(ctx context.Context, h *remote.Host) error {
 	if _, err := h.Run(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // gatherFacts asks the running cluster what a plan needs to know. It changes nothing.
@@ -104,7 +105,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 }
 
 // whyNotReady returns "" if the node serves.
-func (g *healthGate) whyNotReady(ctx context.Context, h *nodes.Host) string {
+func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 	reach := g.endpoints
 	reach.API = []string{h.APIURL()}
 	health, err := reach.Health(ctx)
@@ -126,7 +127,7 @@ func (a *Application) compareWithMachines(ctx context.Context, all []nodeFacts) 
 		if err != nil {
 			return []string{"the limits were not compared with the machine: " + err.Error()}, err
 		}
-		return a.inventory.SpaceWarnings(machine), nil
+		return remote.SpaceWarnings(a.inventory, machine), nil
 	})
 	for i := range all {
 		all[i].warnings = warnings[i]

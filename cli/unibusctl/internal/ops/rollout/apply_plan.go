@@ -10,14 +10,16 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterFacts is all that a plan is made from. The functions of this file do no I/O.
 type clusterFacts struct {
-	inventory        *nodes.Inventory
+	inventory        *inventory.Inventory
 	changes          []applied.Change
 	installsPrograms bool
 
@@ -38,7 +40,7 @@ type nodeFacts struct {
 	clients       int
 	hasStaleCerts bool
 
-	units    []nodes.Unit
+	units    []remote.Unit
 	due      []string // the marks of earlier runs
 	replaced []string // the units whose program on disk is not the one that runs
 	warnings []string
@@ -149,7 +151,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 }
 
 func (f clusterFacts) addedShares() []bus.AppShare {
-	return nodes.SharesNotIn(sharesAnywhere(f.accounts), f.inventory.Shares)
+	return inventory.SharesNotIn(sharesAnywhere(f.accounts), f.inventory.Shares)
 }
 
 func (f clusterFacts) planNode(n nodeFacts) Step {
@@ -162,7 +164,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	if account := f.missedAccount(n.Host.Name); account != "" {
 		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
 	}
-	isDue := func(u nodes.Unit) bool {
+	isDue := func(u remote.Unit) bool {
 		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
 		return isStale || slices.Contains(marks, u.Name) || (u.Name == natsUnit && step.Why != "")
 	}
@@ -244,7 +246,7 @@ func (f clusterFacts) checkMembers() error {
 		}
 	}
 	for _, name := range known {
-		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n nodes.Node) bool { return isMember(name, n.Name) })
+		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
 		isReplaced := f.join != nil && f.join.lost != "" && isMember(name, f.join.lost)
 		if !hasRow && !isReplaced {
 			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in %s", name, f.inventory.Path).

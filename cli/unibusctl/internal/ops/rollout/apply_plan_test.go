@@ -11,24 +11,25 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // matchingCluster returns three nodes that run what the files say.
 func matchingCluster() *clusterFacts {
 	f := &clusterFacts{
-		inventory: &nodes.Inventory{Accounts: []nodes.Account{{Name: "shop"}}},
+		inventory: &inventory.Inventory{Accounts: []inventory.Account{{Name: "shop"}}},
 		level:     stream.NewestLevel,
 		members:   []string{"n1", "n2", "n3"},
 		accounts:  bus.AppAccountList{Accounts: []bus.AppAccountInfo{{Name: "shop"}}},
 	}
 	for _, name := range f.members {
-		h := &nodes.Host{Node: nodes.Node{Name: name}}
+		h := &remote.Host{Node: inventory.Node{Name: name}}
 		f.inventory.Nodes = append(f.inventory.Nodes, h.Node)
 		f.nodes = append(f.nodes, nodeFacts{
 			NodeState:    deploy.NodeState{Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"}},
 			loadedDigest: "old",
-			units:        []nodes.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
+			units:        []remote.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
 		})
 	}
 	return f
@@ -143,7 +144,7 @@ func TestEndOfAccessIsNotDoneWithANodeDown(t *testing.T) {
 
 func TestPlanLoadsAnAccountBeforeItsShare(t *testing.T) {
 	f := matchingCluster().with(addAccountWithShare)
-	f.inventory.Accounts = append(f.inventory.Accounts, nodes.Account{Name: "stats"})
+	f.inventory.Accounts = append(f.inventory.Accounts, inventory.Account{Name: "stats"})
 	for _, want := range []int{1, 0} {
 		if p, err := makePlan(*f); err != nil || len(p.lateShares) != want {
 			t.Errorf("%d shares wait, want %d: %v", len(p.lateShares), want, err)

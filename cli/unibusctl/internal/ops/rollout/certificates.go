@@ -15,8 +15,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -39,7 +41,7 @@ type certDeployer struct {
 	*healthGate
 	dir    pki.Dir
 	issuer pki.Issuer
-	hosts  []*nodes.Host
+	hosts  []*remote.Host
 }
 
 func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
@@ -48,7 +50,7 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 		return nil, err
 	}
 	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
-	hosts, err := g.inventory.Hosts(o.Access)
+	hosts, err := remote.Hosts(g.inventory, o.Access)
 	return &certDeployer{g, o.Dir, pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts}, err
 }
 
@@ -83,7 +85,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 			return err
 		}
 	}
-	due := func(n nodes.Node, role pki.LeafRole, cert *x509.Certificate) bool {
+	due := func(n inventory.Node, role pki.LeafRole, cert *x509.Certificate) bool {
 		if len(only) > 0 && !slices.Contains(only, n.Name) {
 			return false
 		}
@@ -126,7 +128,7 @@ func (d *certDeployer) applyChange(
 // it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
 // either.
 func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
-	id := nodes.BackupID(d.Now())
+	id := remote.BackupID(d.Now())
 	for i, h := range d.hosts {
 		changes, err := d.diffFiles(ctx, h)
 		if err == nil && len(changes) == 0 && !states[i].Expired(d.Now()) {
@@ -211,21 +213,21 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 // readStates reads the certificates that each node stores and serves. It returns an error if any node does not respond,
 // because changing certificates could then cut that node off.
 func (d *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
-	return nodes.MapConcurrently(d.hosts, func(h *nodes.Host) (*pki.State, error) {
+	return nodes.MapConcurrently(d.hosts, func(h *remote.Host) (*pki.State, error) {
 		changes, err := d.diffFiles(ctx, h)
 		if err != nil {
 			return nil, err
 		}
 		s, err := readCertState(ctx, d.inventory, h)
 		if err == nil {
-			s.Changes = nodes.Names(changes)
+			s.Changes = remote.Names(changes)
 		}
 		return s, err
 	})
 }
 
 // diffFiles returns the files in which a node differs from the PKI directory.
-func (d *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
+func (d *certDeployer) diffFiles(ctx context.Context, h *remote.Host) ([]remote.Change, error) {
 	files, err := d.dir.NodeFiles(d.inventory.Path, h.Name)
 	if err != nil {
 		return nil, err
@@ -234,12 +236,12 @@ func (d *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Ch
 }
 
 // readCertState reads the certificates on a node's disk and on its ports.
-func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*pki.State, error) {
+func readCertState(ctx context.Context, inv *inventory.Inventory, h *remote.Host) (*pki.State, error) {
 	s, err := readDiskCerts(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
+	ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access())
 	if err != nil {
 		return nil, err
 	}
@@ -247,7 +249,7 @@ func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*p
 	return s, nil
 }
 
-func readDiskCerts(ctx context.Context, h *nodes.Host) (*pki.State, error) {
+func readDiskCerts(ctx context.Context, h *remote.Host) (*pki.State, error) {
 	files, err := h.Read(ctx, pki.CertificateFiles()...)
 	if err != nil {
 		return nil, err
@@ -357,7 +359,7 @@ func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
 // the PKI directory. It stops at the first node that fails. A new run continues
 // there, because it compares the nodes with the PKI directory again.
 func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
-	id := nodes.BackupID(d.Now())
+	id := remote.BackupID(d.Now())
 	var out []nodeCertResult
 	for _, h := range d.hosts {
 		result, err := d.updateNode(ctx, h, id)
@@ -370,14 +372,14 @@ func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 	return out, nil
 }
 
-func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
+func (d *certDeployer) updateNode(ctx context.Context, h *remote.Host, id string) (nodeCertResult, error) {
 	result := nodeCertResult{Node: h.Name, Files: []string{}}
 	changes, err := d.diffFiles(ctx, h)
 	if err != nil {
 		return result, err
 	}
 	if len(changes) > 0 {
-		result.Files = nodes.Names(changes)
+		result.Files = remote.Names(changes)
 		if err := d.endpoints.AllReady(ctx); err != nil {
 			return result, err
 		}
@@ -414,7 +416,7 @@ func (d *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 }
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.
-func (d *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
+func (d *certDeployer) waitForServedCerts(ctx context.Context, h *remote.Host, s *pki.State) error {
 	return waitForCertLoad(ctx, func(ctx context.Context) error {
 		if err := checkServedCerts(ctx, d.inventory, h, s); err != nil {
 			return err
@@ -435,8 +437,8 @@ func waitForCertLoad(ctx context.Context, check func(context.Context) error) err
 }
 
 // checkServedCerts returns an error unless the node's ports use the certificates that s has read from its disk.
-func checkServedCerts(ctx context.Context, inv *nodes.Inventory, h *nodes.Host, s *pki.State) error {
-	ports, err := inv.ProbePorts(ctx, h.Node, h.Access())
+func checkServedCerts(ctx context.Context, inv *inventory.Inventory, h *remote.Host, s *pki.State) error {
+	ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access())
 	if err != nil {
 		return err
 	}

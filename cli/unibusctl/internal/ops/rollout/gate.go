@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -26,7 +27,7 @@ const gatePollInterval = 500 * time.Millisecond
 type healthGate struct {
 	*term.Console
 	Options
-	inventory *nodes.Inventory
+	inventory *inventory.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
 	isRepair    bool   // if set, damage on other nodes does not fail the health check
@@ -137,7 +138,7 @@ func (g *healthGate) storeFaults(ctx context.Context) (map[string][]sys.StoreFau
 
 // describeIncompleteStore describes the first node, other than except, whose store may lack data, including rooms and
 // files. It returns "" if there is none.
-func describeIncompleteStore(inv *nodes.Inventory, stores map[string][]sys.StoreFault, except string) string {
+func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.StoreFault, except string) string {
 	for _, n := range inv.Nodes {
 		faults, answered := stores[n.Name]
 		switch {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/internal/copying"
 )
 
@@ -157,7 +157,7 @@ func TestRestartIsNoStalledCopy(t *testing.T) {
 // A server whose positions are unknown keeps the gate closed, and no stream counts as leaderless meanwhile.
 func TestSilentServerProvesNothing(t *testing.T) {
 	survey := surveyOf("", streamAt{"shop/A", 10, 100, false})
-	inv := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}}}
+	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}}}
 	if why := survey.describeSilent(inv, ""); why != "" {
 		t.Error(why)
 	}

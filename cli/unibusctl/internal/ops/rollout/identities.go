@@ -6,7 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/internal/appstream"
 )
 
@@ -25,7 +25,7 @@ func (g *healthGate) warnOfDuplicates(ctx context.Context, running bus.AppAccoun
 		found, _ := appstream.SplitIdentities(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.nodeNames()}, a.Name)
 		for _, s := range found {
 			if len(s.Endangered) > 0 {
-				g.WarnAlways("%s", nodes.DescribeSplitIdentity(s))
+				g.WarnAlways("%s", compare.DescribeSplitIdentity(s))
 			}
 		}
 	}

@@ -13,7 +13,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
@@ -36,7 +37,7 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(nodes.ReportMachines(a.Console, machine.Check(a.inventory)), a.checkRoutes(ctx, j.host)); err != nil {
+	if err := cmp.Or(remote.ReportMachines(a.Console, machine.Check(a.inventory)), a.checkRoutes(ctx, j.host)); err != nil {
 		return nil, err
 	}
 	if j.lost != "" {
@@ -51,7 +52,7 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 // without returns a gate that knows only the other nodes.
 func (g *healthGate) without(node string) *healthGate {
 	others := *g.inventory
-	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n nodes.Node) bool { return n.Name == node })
+	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n inventory.Node) bool { return n.Name == node })
 	return &healthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
 }
 
@@ -83,7 +84,7 @@ func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string,
 		_ = conn.Close() // nothing was written
 		return "it accepts connections at " + old.NATSAddress(), nil
 	}
-	if hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{old}}).Hosts(a.Access); err == nil && old.SSH != j.host.SSH {
+	if hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{old}}, a.Access); err == nil && old.SSH != j.host.SSH {
 		if state, _ := hosts[0].JoinState(ctx); state.StartsAtBoot {
 			return old.SSH + " would start it at its next boot", nil
 		}
@@ -115,12 +116,12 @@ func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error
 }
 
 // checkRoutes returns an error unless a new machine and the nodes reach each other's route ports.
-func (a *Application) checkRoutes(ctx context.Context, joining *nodes.Host) error {
+func (a *Application) checkRoutes(ctx context.Context, joining *remote.Host) error {
 	for _, n := range a.staging.Nodes() {
 		if n.Joins {
 			continue
 		}
-		for _, link := range []struct{ from, to *nodes.Host }{{joining, n.Host}, {n.Host, joining}} {
+		for _, link := range []struct{ from, to *remote.Host }{{joining, n.Host}, {n.Host, joining}} {
 			blocked, err := link.from.Unreachable(ctx, []string{a.inventory.RouteAddress(link.to.Node)})
 			if err != nil {
 				return err
@@ -189,7 +190,7 @@ func (a *Application) prepareJoin(ctx context.Context) error {
 }
 
 // join starts the new node, and waits until it has copied the data of the others.
-func (a *Application) join(ctx context.Context, h *nodes.Host) error {
+func (a *Application) join(ctx context.Context, h *remote.Host) error {
 	a.Infof("%s: start, and copy the data. Restart no other node meanwhile", h.Name)
 	if _, err := h.Run(ctx, "start"); err != nil {
 		return err

@@ -10,15 +10,16 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // This file decides whether a machine may join the cluster, as a further node or in place of a lost one. It does no I/O.
 
 // joinFacts is what a plan knows about the machine that joins.
 type joinFacts struct {
-	nodes.JoinState
-	host *nodes.Host
+	remote.JoinState
+	host *remote.Host
 	lost string // the node that the operator gives up in this run; empty for cluster apply
 
 	signOfLife string   // why the node whose place it takes is not dead, or ""
@@ -38,7 +39,7 @@ func (j *joinFacts) renames() bool { return j.predecessor() != j.host.Name }
 // isMember reports whether member, as the servers list it, is this node. They describe a node that has been dead since their
 // start by its ID.
 func isMember(member, node string) bool {
-	return member == node || (!nodes.IsName(member) && strings.Contains(member, sys.PeerID(node)))
+	return member == node || (!inventory.IsName(member) && strings.Contains(member, sys.PeerID(node)))
 }
 
 func (f clusterFacts) hasMember(node string) bool {

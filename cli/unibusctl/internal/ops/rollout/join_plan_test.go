@@ -8,15 +8,16 @@ import (
 
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-func hostNamed(name string) *nodes.Host { return &nodes.Host{Node: nodes.Node{Name: name}} }
+func hostNamed(name string) *remote.Host { return &remote.Host{Node: inventory.Node{Name: name}} }
 
 // The last of rows joins the cluster of n1, n2 and n3.
 func TestWhoMayJoin(t *testing.T) {
 	const allowed = "<nil>"
-	started := nodes.JoinState{HasStore: true, Replaces: "n3"}
+	started := remote.JoinState{HasStore: true, Replaces: "n3"}
 	solo := []string{"shop/SOLO"}
 	for name, c := range map[string]struct {
 		rows string
@@ -31,17 +32,17 @@ func TestWhoMayJoin(t *testing.T) {
 		"copies given up":        {"n1 n2 n3", joinFacts{lost: "n3", lostCopies: solo, mayLose: true}, allowed},
 		"last copies":            {"n1 n2 n3", joinFacts{lost: "n3", lostCopies: solo}, "only copy of shop/SOLO"},
 		"a living node":          {"n1 n2 n4", joinFacts{lost: "n3", signOfLife: "it runs"}, "n3 still answers"},
-		"a machine with data":    {"n1 n2 n3", joinFacts{lost: "n3", JoinState: nodes.JoinState{HasStore: true}}, "has the data of a node"},
+		"a machine with data":    {"n1 n2 n3", joinFacts{lost: "n3", JoinState: remote.JoinState{HasStore: true}}, "has the data of a node"},
 		"apply refills a node":   {"n1 n2 n3", joinFacts{}, "n3 is an empty machine"},
 		"apply renames a node":   {"n1 n2 n4", joinFacts{}, "has no row"},
-		"apply forgets a node":   {"n1 n2 n4", joinFacts{JoinState: nodes.JoinState{Replaces: "n3"}}, "was interrupted"},
+		"apply forgets a node":   {"n1 n2 n4", joinFacts{JoinState: remote.JoinState{Replaces: "n3"}}, "was interrupted"},
 		"the name of a member":   {"n1 n2 n3", joinFacts{lost: "n9"}, "has a node n3 already"},
 		"a second row is absent": {"n1 n4", joinFacts{lost: "n3"}, "n2 is a node of the cluster"},
 	} {
 		for _, third := range []string{"n3", "Server name unknown at this time (peerID: " + sys.PeerID("n3") + ")"} {
-			f := clusterFacts{inventory: &nodes.Inventory{}, members: []string{"n1", "n2", third}, join: &c.join}
+			f := clusterFacts{inventory: &inventory.Inventory{}, members: []string{"n1", "n2", third}, join: &c.join}
 			for row := range strings.FieldsSeq(c.rows) {
-				f.inventory.Nodes = append(f.inventory.Nodes, nodes.Node{Name: row})
+				f.inventory.Nodes = append(f.inventory.Nodes, inventory.Node{Name: row})
 				f.join.host = hostNamed(row)
 			}
 			if err := cmp.Or(f.checkJoin(), f.checkMembers()); !strings.Contains(fmt.Sprint(err), c.want) {

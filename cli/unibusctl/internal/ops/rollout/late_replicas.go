@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/copying"
 )
@@ -85,7 +86,7 @@ func (s replicaSurvey) faultsOf(node string) []sys.StoreFault {
 }
 
 // describeSilent names the first server, other than except, that has not answered in full. It returns "" if there is none.
-func (s replicaSurvey) describeSilent(inv *nodes.Inventory, except string) string {
+func (s replicaSurvey) describeSilent(inv *inventory.Inventory, except string) string {
 	for _, n := range inv.Nodes {
 		_, hasFaults := s.accounts[n.Name]
 		_, hasPositions := s.positions[n.Name]

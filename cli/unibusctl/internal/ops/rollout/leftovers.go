@@ -8,6 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -126,7 +127,7 @@ func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {
 }
 
 // noteChangesOn adds what the configuration on the disk of a node changes about the running accounts.
-func (changes *AccountChanges) noteChangesOn(ctx context.Context, h *nodes.Host, running bus.AppAccountList) error {
+func (changes *AccountChanges) noteChangesOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
 	files, err := h.Read(ctx, nodeconf.AccountsConf)
 	if err != nil {
 		return err

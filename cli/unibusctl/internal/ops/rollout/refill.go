@@ -12,7 +12,9 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -25,13 +27,13 @@ type refillResult struct {
 	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
 	ElapsedMS   int64                `json:"elapsed_ms"`
 	// Unjudged has the streams of application accounts that could not be compared message by message.
-	Unjudged []nodes.AppComparison `json:"app_replicas,omitempty"`
+	Unjudged []compare.AppComparison `json:"app_replicas,omitempty"`
 
 	holders []string // the nodes that have a replica of the one stream of an account
 }
 
 // Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,
-// and done reports whether the store was rebuilt. busSeed is passed to nodes.Reach.CompareReplicas.
+// and done reports whether the store was rebuilt. busSeed is passed to compare.Replicas.
 //
 // A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
 // are ready and hold the same messages in every stream, also in those of application accounts. When the node's server stops, another node becomes the leader of its
@@ -78,18 +80,18 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		}
 		accounts, _ := g.surveyAccounts(ctx) // only for a warning
 		g.warnOfLosses(ctx, accounts, result)
-		if leftOut := nodes.DescribeUnjudged(result.Unjudged); leftOut != "" {
+		if leftOut := compare.DescribeUnjudged(result.Unjudged); leftOut != "" {
 			c.Infof("%s", leftOut)
 		}
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
 		}
-		hosts, err := g.inventory.Hosts(g.Access)
+		hosts, err := remote.Hosts(g.inventory, g.Access)
 		if err != nil {
 			return false, err
 		}
 		var unlock func()
-		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+		if ctx, unlock, err = remote.Lock(ctx, c, hosts); err != nil {
 			return false, err
 		}
 		defer unlock()
@@ -135,18 +137,18 @@ func (r refillResult) caveat() string {
 	if len(r.Unjudged) == 0 {
 		return ""
 	}
-	return "; " + nodes.DescribeUnjudged(r.Unjudged)
+	return "; " + compare.DescribeUnjudged(r.Unjudged)
 }
 
-func (g *healthGate) host(node string) (*nodes.Host, error) {
+func (g *healthGate) host(node string) (*remote.Host, error) {
 	if _, err := g.inventory.Node(node); err != nil {
 		return nil, err
 	}
-	hosts, err := g.inventory.Hosts(g.Access)
+	hosts, err := remote.Hosts(g.inventory, g.Access)
 	if err != nil {
 		return nil, err
 	}
-	return hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })], nil
+	return hosts[slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })], nil
 }
 
 // requireOthersReady returns an error unless every node other than the named one is ready.
@@ -178,7 +180,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	defer progress.Clear()
 	reach := g.endpoints
 	reach.OnCompared = progress.Add
-	compared, err := reach.CompareReplicas(ctx, busSeed)
+	compared, err := compare.Replicas(ctx, reach, busSeed)
 	if err != nil {
 		return refillResult{}, err
 	}
@@ -186,11 +188,11 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	if err != nil {
 		return result, err
 	}
-	apps := reach.CompareAppReplicas(ctx)
+	apps := compare.AppReplicas(ctx, reach)
 	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
 	result.Differences = append(result.Differences, own...)
 	// Leave out streams with one replica. Such a stream is either not on this node, or is a last copy, of which the operator is told anyway.
-	result.Unjudged = slices.DeleteFunc(nodes.Unjudged(apps), func(c nodes.AppComparison) bool { return c.Replicas == 1 })
+	result.Unjudged = slices.DeleteFunc(compare.Unjudged(apps), func(c compare.AppComparison) bool { return c.Replicas == 1 })
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
 	}

@@ -10,13 +10,14 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/copying"
 )
 
 // appLosses returns how a node's replica of a stream of an application account differs from the others. It returns an error if
 // replacing that replica could copy a loss, or destroy messages that no other replica has. mayDiscard allows the latter.
-func appLosses(node string, c nodes.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
+func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
 	for _, d := range c.Differences {
 		lacksInPair := c.Replicas == 2 && d.Holder != "" && d.Holder != node
 		// If a replica is missing from the comparison, it may have the same messages as the holder, which is
@@ -28,7 +29,7 @@ func appLosses(node string, c nodes.AppComparison, mayDiscard bool) (own []repli
 			own = append(own, d)
 		case isSurplus:
 			return nil, bus.E(bus.Conflict, "%s has messages of %s that no other node has, which a refill would destroy: %s", node, c.Stream, d.Found).
-				WithHint("%s. To give them up, repeat the command with --discard-last-copies", bus.ShellLiteral(nodes.DescribeRescue(d)))
+				WithHint("%s. To give them up, repeat the command with --discard-last-copies", bus.ShellLiteral(compare.DescribeRescue(d)))
 		case d.Lags && (hasOneHolder || mayDiscard): // a server that was killed may keep an expired message for ever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
@@ -43,7 +44,7 @@ func appLosses(node string, c nodes.AppComparison, mayDiscard bool) (own []repli
 
 // collectAppLosses is appLosses for all streams of which the node has, or should have, a replica. It returns only certain damage:
 // a program that scales a stream makes a replica lag, and that is no reason to empty a node.
-func collectAppLosses(node string, compared []nodes.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
+func collectAppLosses(node string, compared []compare.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
 	for _, c := range compared {
 		if c.Replicas == 0 {
 			return nil, bus.E(bus.Unavailable, "%s cannot be compared: %s", c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
@@ -66,14 +67,14 @@ func collectAppLosses(node string, compared []nodes.AppComparison, mayDiscard bo
 }
 
 // hasComparedOthers reports whether the replicas on two other nodes were compared.
-func hasComparedOthers(node string, c nodes.AppComparison) bool {
+func hasComparedOthers(node string, c compare.AppComparison) bool {
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n string) bool { return n == node })
-	return c.Compared != nodes.NotCompared && !c.ReadFailed && len(others) >= stream.Replicas-1
+	return c.Compared != compare.NotCompared && !c.ReadFailed && len(others) >= stream.Replicas-1
 }
 
 // requireAllRead returns an error if a stream of which the node has, or should have, a replica is unread. The node can then not be
 // said to have the same data as the others.
-func requireAllRead(node string, compared []nodes.AppComparison) error {
+func requireAllRead(node string, compared []compare.AppComparison) error {
 	for _, c := range compared {
 		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
 		if concernsNode && c.IsUnread() {
@@ -110,12 +111,12 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 		return result, err
 	}
 	g.Infof("comparing the replicas of %s", s.FullName())
-	compared := g.endpoints.CompareAppStream(ctx, s)
+	compared := compare.AppStream(ctx, g.endpoints, s)
 	if len(compared) == 0 {
 		return result, bus.E(bus.NotFound, "stream %s does not exist", s.FullName())
 	}
 	c := compared[0]
-	if i := slices.IndexFunc(compared, func(c nodes.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
+	if i := slices.IndexFunc(compared, func(c compare.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
 		c = compared[i] // some streams could not be listed, and the silent server may hold this one
 	}
 	result.holders = c.Nodes
@@ -127,19 +128,19 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	if !slices.Contains(c.Nodes, node) {
 		result.Missing = []string{c.Stream}
 	}
-	if c.Compared == nodes.ByCounts {
-		result.Unjudged = []nodes.AppComparison{c}
+	if c.Compared == compare.ByCounts {
+		result.Unjudged = []compare.AppComparison{c}
 	}
 	return result, err
 }
 
 // checkComparedWithOthers returns an error unless the replicas of two other nodes were compared, and the node's own too. The
 // node's own replica may be absent if its server says that it is stuck.
-func checkComparedWithOthers(node string, s bus.AppStream, c nodes.AppComparison, isStuck bool) error {
+func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparison, isStuck bool) error {
 	switch {
 	case c.Replicas > 0 && c.Replicas < stream.Replicas:
 		return errFewReplicas
-	case c.Compared == nodes.NotCompared, c.ReadFailed:
+	case c.Compared == compare.NotCompared, c.ReadFailed:
 		return bus.E(bus.Unavailable, "the replicas of %s cannot be compared, so none is replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedOthers(node, c):
@@ -180,7 +181,7 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID
 }
 
 // acceptLoss ends a node's warning about a stream that has too few replicas for a repair.
-func (g *healthGate) acceptLoss(ctx context.Context, h *nodes.Host, result refillResult) error {
+func (g *healthGate) acceptLoss(ctx context.Context, h *remote.Host, result refillResult) error {
 	g.Infof("%s has fewer than three replicas, so the nodes cannot repair it. Only a restore brings back what it has lost", result.Stream)
 	if err := g.Confirm(fmt.Sprintf("keep %s as it is, and end the warning of %s about it?", result.Stream, h.Name)); err != nil {
 		return err

@@ -6,26 +6,26 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 )
 
-func comparedOn(replicas int, on []string, differences ...replica.Difference) nodes.AppComparison {
-	return nodes.AppComparison{Stream: "shop/A", Replicas: replicas, Compared: nodes.ByMessages, Nodes: on, Differences: differences}
+func comparedOn(replicas int, on []string, differences ...replica.Difference) compare.AppComparison {
+	return compare.AppComparison{Stream: "shop/A", Replicas: replicas, Compared: compare.ByMessages, Nodes: on, Differences: differences}
 }
 
-func countedOnAll(readFailed bool) nodes.AppComparison {
-	return nodes.AppComparison{Replicas: 3, Compared: nodes.ByCounts, Nodes: []string{"n1", "n2", "n3"}, ReadFailed: readFailed}
+func countedOnAll(readFailed bool) compare.AppComparison {
+	return compare.AppComparison{Replicas: 3, Compared: compare.ByCounts, Nodes: []string{"n1", "n2", "n3"}, ReadFailed: readFailed}
 }
 
 // The refill of n3 copies no loss in an account, and destroys what only n3 has only if it is told to.
 func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 	type difference = replica.Difference
 	all, withN1, others := []string{"n1", "n2", "n3"}, []string{"n1", "n3"}, []string{"n1", "n2"}
-	unread := nodes.AppComparison{Replicas: 3, Compared: nodes.NotCompared, Nodes: all}
+	unread := compare.AppComparison{Replicas: 3, Compared: compare.NotCompared, Nodes: all}
 	dead := unread
 	dead.Leaderless = true
 	for name, c := range map[string]struct {
-		compared   nodes.AppComparison
+		compared   compare.AppComparison
 		mayDiscard bool
 		code       bus.Code
 		found      int
@@ -47,12 +47,12 @@ func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 		"counts after a failed read":  {countedOnAll(true), false, bus.Unavailable, 0},
 		"which is accepted":           {unread, true, "", 0},
 		"no leader":                   {dead, false, "", 0},
-		"not listed":                  {nodes.AppComparison{Stream: "shop/*"}, true, bus.Unavailable, 0},
+		"not listed":                  {compare.AppComparison{Stream: "shop/*"}, true, bus.Unavailable, 0},
 		"the worse of two":            {comparedOn(2, withN1, difference{Holder: "n1"}), false, "", 1},
 		"the better of two":           {comparedOn(2, withN1, difference{Holder: "n3"}), false, bus.Conflict, 0},
 		"two on other nodes, unequal": {comparedOn(2, others, difference{Holder: "n1"}), false, "", 0},
 	} {
-		own, err := collectAppLosses("n3", []nodes.AppComparison{c.compared}, c.mayDiscard)
+		own, err := collectAppLosses("n3", []compare.AppComparison{c.compared}, c.mayDiscard)
 		if bus.CodeOf(err) != c.code || len(own) != c.found {
 			t.Errorf("%s: %+v, %v", name, own, err)
 		}
@@ -62,7 +62,7 @@ func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 // A single replica is replaced only after a comparison with two other replicas, and never just because it was slow.
 func TestReplicaNeedsTwoOthers(t *testing.T) {
 	for name, c := range map[string]struct {
-		compared nodes.AppComparison
+		compared compare.AppComparison
 		isStuck  bool
 		code     bus.Code
 	}{
@@ -70,8 +70,8 @@ func TestReplicaNeedsTwoOthers(t *testing.T) {
 		"one other":        {comparedOn(3, []string{"n1", "n3"}), true, bus.Unavailable},
 		"its own is slow":  {comparedOn(3, []string{"n1", "n2"}), false, bus.Unavailable},
 		"its own is stuck": {comparedOn(3, []string{"n1", "n2"}), true, ""},
-		"no leader":        {nodes.AppComparison{Replicas: 3, Compared: nodes.NotCompared, Nodes: []string{"n1", "n2", "n3"}}, true, bus.Unavailable},
-		"not listed":       {nodes.AppComparison{Compared: nodes.NotCompared}, true, bus.Unavailable},
+		"no leader":        {compare.AppComparison{Replicas: 3, Compared: compare.NotCompared, Nodes: []string{"n1", "n2", "n3"}}, true, bus.Unavailable},
+		"not listed":       {compare.AppComparison{Compared: compare.NotCompared}, true, bus.Unavailable},
 		"a work queue":     {countedOnAll(false), false, ""},
 		"a failed read":    {countedOnAll(true), false, bus.Unavailable},
 		"two replicas":     {comparedOn(2, []string{"n1", "n3"}), false, bus.Conflict},
@@ -86,7 +86,7 @@ func TestReplicaNeedsTwoOthers(t *testing.T) {
 // A refill does not say that n3 has the same data as the others while its replica of a stream is unread.
 func TestRefillNeedsItsOwnReplicasRead(t *testing.T) {
 	for name, c := range map[string]struct {
-		compared nodes.AppComparison
+		compared compare.AppComparison
 		code     bus.Code
 	}{
 		"a work queue":       {countedOnAll(false), ""},
@@ -94,7 +94,7 @@ func TestRefillNeedsItsOwnReplicasRead(t *testing.T) {
 		"its own is slow":    {comparedOn(3, []string{"n1", "n2"}), bus.Unavailable},
 		"two on other nodes": {comparedOn(2, []string{"n1"}), ""},
 	} {
-		if err := requireAllRead("n3", []nodes.AppComparison{c.compared}); bus.CodeOf(err) != c.code {
+		if err := requireAllRead("n3", []compare.AppComparison{c.compared}); bus.CodeOf(err) != c.code {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -8,7 +8,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 const (
@@ -21,7 +23,7 @@ const (
 // refillDoubted makes a node copy again, in one restart, all replicas that it cannot show to be whole. The node itself compares them,
 // and refuses if that would lose messages. With no such replica, it ends the node's warnings about consumers that may have skipped
 // messages. name is streamsInDoubt or interestStreams.
-func (g *healthGate) refillDoubted(ctx context.Context, h *nodes.Host, name string) error {
+func (g *healthGate) refillDoubted(ctx context.Context, h *remote.Host, name string) error {
 	started := g.Now()
 	if err := g.requireOthersReady(ctx, h.Name); err != nil {
 		return err
@@ -64,7 +66,7 @@ func (g *healthGate) refillDoubted(ctx context.Context, h *nodes.Host, name stri
 }
 
 // endSkipWarnings does nothing for the released name, whose command says that it has changed nothing.
-func endSkipWarnings(ctx context.Context, h *nodes.Host, name string) error {
+func endSkipWarnings(ctx context.Context, h *remote.Host, name string) error {
 	if name == interestStreams {
 		return nil
 	}
@@ -77,7 +79,7 @@ func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, e
 	if err != nil {
 		return nodes.Health{}, err
 	}
-	return health[slices.IndexFunc(g.inventory.Nodes, func(n nodes.Node) bool { return n.Name == node })], nil
+	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
 }
 
 func (g *healthGate) waitForEndOfDoubts(ctx context.Context, node string) error {

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/appstream"
 )
@@ -19,7 +20,7 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 	g.warnOfDuplicates(ctx, running)
 	for _, d := range r.Differences {
 		if d.Holder == r.Node && !d.Lags {
-			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, nodes.DescribeRescue(d))
+			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, compare.DescribeRescue(d))
 		}
 	}
 	nc, err := g.endpoints.DialSys(ctx)

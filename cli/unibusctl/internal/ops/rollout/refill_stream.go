@@ -12,7 +12,8 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -29,7 +30,7 @@ const refillStreamTimeout = time.Hour
 //
 // name may be ACCOUNT/STREAM. If that stream has fewer than three replicas, RefillStream only ends the warning.
 //
-// Repeating the command resumes after an interruption. busSeed is passed to nodes.Reach.CompareReplicas.
+// Repeating the command resumes after an interruption. busSeed is passed to compare.Replicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -44,7 +45,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	if name == streamsInDoubt || name == interestStreams {
 		return g.refillDoubted(ctx, h, name)
 	}
-	if _, isApp := nodes.ParseAppStream(name); isApp {
+	if _, isApp := compare.ParseAppStream(name); isApp {
 		if err := g.requireAppNotices(ctx); err != nil {
 			return err
 		}
@@ -95,7 +96,7 @@ func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) 
 
 // clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
 // the stream may have been lost and these files may be its last copy.
-func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result refillResult) error {
+func (g *healthGate) clearDeleted(ctx context.Context, h *remote.Host, result refillResult) error {
 	if !strings.Contains(result.Stream, "/") && !strings.HasPrefix(result.Stream, bus.RoomStream("")) {
 		g.Infof("a stream of an application account is named ACCOUNT/STREAM")
 	}
@@ -111,7 +112,7 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, result ref
 
 // verifyReplaced waits until the restarted node h is ready and its replica of the named stream matches the others. It then
 // clears the node's damage warning, and returns the stream if only its counts were compared.
-func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) ([]nodes.AppComparison, error) {
+func (g *healthGate) verifyReplaced(ctx context.Context, h *remote.Host, name, busSeed string) ([]compare.AppComparison, error) {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, gatePollInterval) != nil {
 			return nil, bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
@@ -143,7 +144,7 @@ func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed s
 	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return result, err
 	}
-	if s, isApp := nodes.ParseAppStream(name); isApp {
+	if s, isApp := compare.ParseAppStream(name); isApp {
 		return g.findAppDamage(ctx, node, s)
 	}
 	if name == metaGroup {
@@ -154,7 +155,7 @@ func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed s
 		return result, err
 	}
 	g.Infof("comparing the replicas of %s", name)
-	compared, err := g.endpoints.CompareStream(ctx, busSeed, name)
+	compared, err := compare.Stream(ctx, g.endpoints, busSeed, name)
 	if err != nil {
 		return result, err
 	}

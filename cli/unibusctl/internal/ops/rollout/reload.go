@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -112,8 +113,8 @@ func reloadWithAccounts(
 	changes.note(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
-	nodes.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
-	WarnOfDeletions(ctx, c, reach, all, nodes.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
+	inventory.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
+	WarnOfDeletions(ctx, c, reach, all, inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
 	return r, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
 }
 

@@ -13,7 +13,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -28,9 +30,9 @@ type nodeRolloutResult struct {
 // Options selects the nodes of a rollout, and sets how to connect to them and how long to wait for the cluster to be
 // healthy.
 type Options struct {
-	Inventory string       // path of the inventory file
-	Access    nodes.Access // must use ssh, because units are restarted
-	From      string       // name of the first node; empty: the first of the inventory
+	Inventory string        // path of the inventory file
+	Access    remote.Access // must use ssh, because units are restarted
+	From      string        // name of the first node; empty: the first of the inventory
 
 	Endpoints    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
 	GateTimeout  time.Duration // if set, it limits each wait for a healthy cluster, also while a copy advances
@@ -42,7 +44,7 @@ type Options struct {
 }
 
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
-	inv, err := nodes.ReadInventory(o.Inventory)
+	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return nil, err
 	}
@@ -80,13 +82,13 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	if err != nil {
 		return err
 	}
-	hosts, err := g.inventory.Hosts(o.Access)
+	hosts, err := remote.Hosts(g.inventory, o.Access)
 	if err != nil {
 		return err
 	}
 	if c.Yes {
 		var unlock func()
-		if ctx, unlock, err = nodes.Lock(ctx, c, hosts); err != nil {
+		if ctx, unlock, err = remote.Lock(ctx, c, hosts); err != nil {
 			return err
 		}
 		defer unlock()
@@ -95,7 +97,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 		if _, err := g.inventory.Node(o.From); err != nil {
 			return err
 		}
-		hosts = hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == o.From }):]
+		hosts = hosts[slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == o.From }):]
 	}
 	rolled := make([]nodeRolloutResult, len(hosts))
 	for i, h := range hosts { // query all nodes before changing any
@@ -163,7 +165,7 @@ func (r nodeRolloutResult) describeState() string {
 // checkPlan refuses a rollout that would remove an application account with streams, or add a share too early, before it
 // changes any node. It also names the streams that the restarts affect, and what added and removed accounts inherit and leave. It
 // returns the accounts of the running servers, if it had to ask for them.
-func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
+func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
 	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
 		return bus.AppAccountList{}, nil
 	}
@@ -184,7 +186,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 		if err != nil {
 			return running, err
 		}
-		addedShares = append(addedShares, nodes.SharesNotIn(addedShares, added)...)
+		addedShares = append(addedShares, inventory.SharesNotIn(addedShares, added)...)
 		if verb != "reload" {
 			warnOfRestart(g.Console, running, h.Name)
 		}
@@ -199,7 +201,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*nodes.Host, rolled 
 	for _, s := range addedShares {
 		g.Infof("The rollout adds the share %q.", s)
 	}
-	nodes.WarnOfIndirectShares(g.Console, nodes.SharesNotIn(addedShares, sharesAnywhere(running)), addedShares)
+	inventory.WarnOfIndirectShares(g.Console, inventory.SharesNotIn(addedShares, sharesAnywhere(running)), addedShares)
 	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
 	return running, nil
 }
@@ -235,7 +237,7 @@ func withResumeHint(err error, node, verb string, o Options) error {
 
 // pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. systemd restarts
 // them in the right order.
-func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb string) ([]string, error) {
+func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
 	current := false // the server runs the configuration on its disk
 	if verb != "restart" {
 		output, err := h.Run(ctx, "digest")
@@ -278,7 +280,7 @@ func configDigest(varz sys.Varz) string { return strings.TrimPrefix(varz.ConfigD
 
 // describeStaleCerts says how the certificates of a running server differ from the
 // files on its disk. It returns "" if they are the same.
-func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (string, error) {
+func (g *healthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (string, error) {
 	s, err := readCertState(ctx, g.inventory, h)
 	if err != nil {
 		return "", err
@@ -289,7 +291,7 @@ func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (str
 const natsUnit = "unibus-nats"
 
 // checkConfigOf returns the accounts of the running servers, or an error if verb may not give a node the configuration on its disk.
-func (g *healthGate) checkConfigOf(ctx context.Context, h *nodes.Host, verb string) (bus.AppAccountList, error) {
+func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb string) (bus.AppAccountList, error) {
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
 		return running, err
@@ -303,7 +305,7 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *nodes.Host, verb stri
 
 // rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
 // nodes are.
-func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, units []string) error {
+func (g *healthGate) rollNode(ctx context.Context, h *remote.Host, verb string, units []string) error {
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}

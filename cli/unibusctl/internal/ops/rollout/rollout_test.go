@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -59,7 +60,7 @@ func TestRolloutStopsAtTheFirst(t *testing.T) {
 // The gate stays closed while a server still fills any store, that of a room too. Only
 // the node that is changed next may be incomplete or silent.
 func TestGateNeedsCompleteStores(t *testing.T) {
-	inv := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
+	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
 	filling := []sys.StoreFault{{Stream: "ROOM_ops", Detail: "JetStream stream 'BUS > ROOM_ops' is not current: stream catching up"}}
 	for name, c := range map[string]struct {
 		stores       map[string][]sys.StoreFault

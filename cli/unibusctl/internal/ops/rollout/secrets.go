@@ -10,13 +10,14 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // CheckDeployed returns a bus.Conflict error unless every node runs with the keys and configuration that want describes. A
 // node's files must match, its server must report their digest, and its services must have started after the files were
 // written. The last check needs ssh. want's Name, Etc and State are filled in for each node.
-func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, want nodeconf.Node) error {
-	hosts, err := want.Inventory.Hosts(access)
+func CheckDeployed(ctx context.Context, reach nodes.Reach, access remote.Access, want nodeconf.Node) error {
+	hosts, err := remote.Hosts(want.Inventory, access)
 	if err != nil {
 		return err
 	}
@@ -32,12 +33,12 @@ func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, 
 	return nil
 }
 
-func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, want nodeconf.Node) error {
+func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, want nodeconf.Node) error {
 	files, err := want.Files()
 	if err != nil {
 		return err
 	}
-	files = slices.DeleteFunc(files, func(f nodes.File) bool {
+	files = slices.DeleteFunc(files, func(f remote.File) bool {
 		return !strings.HasPrefix(f.Name, "nats/") && !strings.HasPrefix(f.Name, "creds/")
 	})
 	changes, err := h.Compare(ctx, files)
@@ -47,13 +48,13 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, wan
 	const hint = "unibusctl cluster apply"
 	if len(changes) > 0 {
 		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
-			strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
+			strings.Join(remote.Names(changes), ", ")).WithHint(hint)
 	}
 	varz, err := reach.VarzOf(ctx, h.Node)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(files, func(f nodes.File) bool { return f.Name == nodeconf.NodeConf })
+	i := slices.IndexFunc(files, func(f remote.File) bool { return f.Name == nodeconf.NodeConf })
 	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
 		return bus.E(bus.Conflict, "the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
 	}

@@ -9,8 +9,10 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/appstream"
 )
@@ -44,9 +46,9 @@ func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
 	return shares
 }
 
-// checkShareOrder is nodes.CheckShareOrder for the accounts of the running servers.
+// checkShareOrder is inventory.CheckShareOrder for the accounts of the running servers.
 func checkShareOrder(added []bus.AppShare, running bus.AppAccountList) error {
-	return nodes.CheckShareOrder(added, func(name bus.AppAccount) bool {
+	return inventory.CheckShareOrder(added, func(name bus.AppAccount) bool {
 		return slices.ContainsFunc(running.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == name && len(a.MissingOn) == 0 })
 	})
 }
@@ -72,12 +74,12 @@ func CheckLiveShareLevel(ctx context.Context, open doctor.OpenLiveFunc, reach no
 }
 
 // checkShares returns the shares that verb would give to a node, or an error if it may not.
-func (g *healthGate) checkShares(ctx context.Context, h *nodes.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
+func (g *healthGate) checkShares(ctx context.Context, h *remote.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
 	files, err := h.Read(ctx, nodeconf.NodeConf)
 	if err != nil {
 		return nil, err
 	}
-	added := nodes.SharesNotIn(sharesOn(running, h.Name), nodeconf.DeclaredShares(files[nodeconf.NodeConf]))
+	added := inventory.SharesNotIn(sharesOn(running, h.Name), nodeconf.DeclaredShares(files[nodeconf.NodeConf]))
 	if len(added) == 0 {
 		return nil, nil
 	}
@@ -93,7 +95,7 @@ func (g *healthGate) checkShares(ctx context.Context, h *nodes.Host, verb string
 func checkLoadedShares(
 	ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach, node string, before, after bus.AppAccountList,
 ) error {
-	added := nodes.SharesNotIn(sharesOn(before, node), sharesOn(after, node))
+	added := inventory.SharesNotIn(sharesOn(before, node), sharesOn(after, node))
 	if len(added) == 0 {
 		return nil
 	}

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 const (
@@ -34,7 +34,7 @@ type Report struct {
 
 // Read reads the logs of all hosts at once, from since on. A log that it cannot read is named in the error, and the report has the
 // others.
-func Read(ctx context.Context, hosts []*nodes.Host, since time.Time) (Report, error) {
+func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, error) {
 	logs := make([]nodeLog, len(hosts))
 	var reading sync.WaitGroup
 	for i, h := range hosts {
@@ -136,13 +136,13 @@ func (l *nodeLog) addLine(line string, at time.Time) {
 	}
 }
 
-func (l *nodeLog) readJournal(ctx context.Context, h *nodes.Host) error {
+func (l *nodeLog) readJournal(ctx context.Context, h *remote.Host) error {
 	output, err := h.Run(ctx, "violations", strconv.FormatInt(max(0, l.since.Unix()), 10), strconv.Itoa(maxJournalBytes))
 	l.addJournal(output)
 	return err
 }
 
-func (l *nodeLog) addJournal(output nodes.ScriptOutput) {
+func (l *nodeLog) addJournal(output remote.ScriptOutput) {
 	size := 0
 	for _, text := range output {
 		line, isLog := strings.CutPrefix(text, "log ")

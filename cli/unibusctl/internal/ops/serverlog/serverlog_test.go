@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 var (
@@ -64,7 +65,7 @@ func TestJournalIsCounted(t *testing.T) {
 		return "log " + at + " n1 sh[17]: " + logLine("job", "Publish Violation - Subject %q", "a")
 	}
 	l := nodeLog{node: "n1", since: time.Unix(1_800_000_001, 0), entries: tally{}}
-	l.addJournal(nodes.ScriptOutput{"log lation - cut", line("1800000000.000000"), line("1800000001.500000"), line("1800000002.000000")})
+	l.addJournal(remote.ScriptOutput{"log lation - cut", line("1800000000.000000"), line("1800000001.500000"), line("1800000002.000000")})
 	for _, e := range l.entries {
 		if e.Count != 2 || e.Last.Sub(e.First) != 500*time.Millisecond || e.Node != "n1" {
 			t.Errorf("%+v", e)
@@ -98,7 +99,7 @@ func TestDropIsCountedOnce(t *testing.T) {
 // A node without a log is named, and the logs of the other nodes are read, including what a rotation has moved.
 func TestReadFiles(t *testing.T) {
 	dir := t.TempDir()
-	inventory := &nodes.Inventory{Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2"}}}
+	inventory := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}}}
 	for _, sub := range []string{"n1/etc/tls", "n1/log", "n2/etc/tls"} {
 		if err := os.MkdirAll(filepath.Join(dir, sub), 0o700); err != nil {
 			t.Fatal(err)
@@ -110,7 +111,7 @@ func TestReadFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	hosts, err := inventory.Hosts(nodes.Access{Local: dir})
+	hosts, err := remote.Hosts(inventory, remote.Access{Local: dir})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +150,7 @@ func TestReadJournal(t *testing.T) {
 		}
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
-	hosts, err := (&nodes.Inventory{Nodes: []nodes.Node{{Name: "n1", SSH: "n1.invalid"}}}).Hosts(nodes.Access{})
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{{Name: "n1", SSH: "n1.invalid"}}}, remote.Access{})
 	if err != nil {
 		t.Fatal(err)
 	}

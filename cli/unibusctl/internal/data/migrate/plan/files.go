@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -31,10 +31,10 @@ type File struct {
 
 // Files returns the files that make a cluster match the plan.
 func (p *Plan) Files() ([]File, error) {
-	rows := nodes.AccountRows{Shares: p.Shares}
+	rows := inventory.AccountRows{Shares: p.Shares}
 	var names []bus.AppAccount
 	for _, a := range p.Accounts {
-		rows.Accounts = append(rows.Accounts, nodes.Account{Name: a.Name, Limits: a.Limits})
+		rows.Accounts = append(rows.Accounts, inventory.Account{Name: a.Name, Limits: a.Limits})
 		names = append(names, a.Name)
 	}
 	var machines []access.Machine

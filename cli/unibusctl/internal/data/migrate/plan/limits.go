@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 const (
@@ -42,11 +42,11 @@ func (p *planner) planLimits(a *Account) {
 		old.Disk = cmp.Or(old.Disk, p.old.Server.Disk)
 		old.Memory = cmp.Or(old.Memory, p.old.Server.Memory)
 	}
-	limits := nodes.NewAccountLimits()
+	limits := inventory.NewAccountLimits()
 	switch {
 	case len(a.streams) > 0:
 		limits.Disk = max(limits.Disk, p.spaceFor(a, "file"))
-		limits.Memory = max(nodes.DefaultAccountLimits().Memory, p.spaceFor(a, "memory"))
+		limits.Memory = max(inventory.DefaultAccountLimits().Memory, p.spaceFor(a, "memory"))
 	case !a.old.HasJetStream && a.OldName != oldconf.GlobalAccount: // the global account may have it by the flag -js
 		limits = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
 	case a.Usage == nil:
@@ -58,7 +58,7 @@ func (p *planner) planLimits(a *Account) {
 		consumers = max(consumers, s.State.Consumers)
 	}
 	// All accounts together may have half of a server's connections.
-	connections := min(nodes.DefaultAccountLimits().Connections, defaultMaxConnections/2/len(p.Accounts))
+	connections := min(inventory.DefaultAccountLimits().Connections, defaultMaxConnections/2/len(p.Accounts))
 	connections = countFor(len(a.programs), 0, connections) // also for those that are not connected now
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
@@ -121,7 +121,7 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 		p.add(Finding{
 			Kind: Note, At: at, Instead: "If the nodes have that much, raise them in accounts.env.",
 			What: fmt.Sprintf("Account %s would need disk=%s memory=%s, and gets lower limits.",
-				a.Name, nodes.FormatAccountSize(wanted.Disk), nodes.FormatAccountSize(wanted.Memory)),
+				a.Name, inventory.FormatAccountSize(wanted.Disk), inventory.FormatAccountSize(wanted.Memory)),
 		})
 	}
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true, "$JS.API.>") })

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -17,7 +17,7 @@ func (p *planner) explainLoweredLimits(a *Account) {
 	server := p.old.Server
 	var lowered []string
 	compareSize := func(name string, now, ofAccount, ofServer int64) {
-		text := name + "=" + nodes.FormatAccountSize(now)
+		text := name + "=" + inventory.FormatAccountSize(now)
 		switch old := cmp.Or(ofAccount, ofServer); {
 		case old == 0:
 			lowered = append(lowered, text+" (was not set)")

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // Plan is an installation as unibus will have it.
@@ -166,8 +166,8 @@ func (p *planner) planAccounts() error {
 	case len(p.Accounts) == 0:
 		return bus.E(bus.Invalid, "nothing can move: the installation has no account besides the system account").
 			WithHint("add the files or the directory with the other accounts")
-	case len(p.Accounts) > nodes.MaxAccounts:
-		return bus.E(bus.Invalid, "the installation has %d accounts, and a cluster of unibus can have %d", len(p.Accounts), nodes.MaxAccounts).
+	case len(p.Accounts) > inventory.MaxAccounts:
+		return bus.E(bus.Invalid, "the installation has %d accounts, and a cluster of unibus can have %d", len(p.Accounts), inventory.MaxAccounts).
 			WithHint("plan a part of them for each cluster")
 	}
 	names, err := assignNames(wishes, func(string) bool { return true })

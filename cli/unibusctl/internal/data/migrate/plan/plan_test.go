@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -51,7 +51,7 @@ func describe(t *testing.T, p *Plan) string {
 			t.Errorf("%v:\n%s", err, text)
 		}
 	}
-	if _, err := nodes.ReadAccountRows(filepath.Join(dir, AccountsFile)); err != nil {
+	if _, err := inventory.ReadAccountRows(filepath.Join(dir, AccountsFile)); err != nil {
 		t.Error(err)
 	}
 	for _, program := range p.Programs {

@@ -10,7 +10,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -93,7 +93,7 @@ func (p *printer) writeWrapped(prefix, text string) {
 func (p *printer) writeAccounts(plan *Plan) {
 	p.writeHeading("Accounts")
 	for _, a := range plan.Accounts {
-		p.writeWrapped("  ", nodes.Account{Name: a.Name, Limits: a.Limits}.Row())
+		p.writeWrapped("  ", inventory.Account{Name: a.Name, Limits: a.Limits}.Row())
 		was := "was " + a.OldName
 		if a.OldName == oldconf.GlobalAccount {
 			was = "was the global account"

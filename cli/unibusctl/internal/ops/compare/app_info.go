@@ -1,0 +1,62 @@
+package compare
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/internal/jsapi"
+)
+
+// The retention policies with which a consumer's acknowledgement removes a message.
+const (
+	workQueueRetention = "workqueue"
+	interestRetention  = "interest"
+)
+
+// appStreamInfo is a leader's report about a stream of an application account.
+type appStreamInfo struct {
+	jsapi.StreamInfo
+	Error *jsapi.Error `json:"error"`
+}
+
+// currentNodes returns the leader, and the followers that have applied all of its log.
+func (i *appStreamInfo) currentNodes() []string {
+	nodes := []string{i.Cluster.Leader}
+	for _, f := range i.Cluster.Replicas {
+		if f.Current && !f.Offline {
+			nodes = append(nodes, f.Node)
+		}
+	}
+	return nodes
+}
+
+// accountLogin is a connection to an account, or the reason why there is none.
+type accountLogin struct {
+	nc  *nats.Conn
+	err error
+}
+
+// streamInfo asks a stream's leader about it.
+func (l accountLogin) streamInfo(ctx context.Context, name string) (*appStreamInfo, error) {
+	if l.err != nil {
+		return nil, l.err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+	defer cancel()
+	var info appStreamInfo
+	response, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.INFO."+name, nil)
+	if err == nil {
+		err = json.Unmarshal(response.Data, &info)
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("its settings cannot be read: %w", err)
+	case info.Error != nil:
+		return nil, fmt.Errorf("its settings cannot be read: %s", info.Error.Description)
+	}
+	return &info, nil
+}

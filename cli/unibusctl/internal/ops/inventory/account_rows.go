@@ -1,0 +1,92 @@
+package inventory
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+// AccountRows are application accounts and their shares, as a part of an inventory.
+type AccountRows struct {
+	Accounts []Account
+	Shares   []bus.AppShare
+}
+
+// Names returns the names of the accounts.
+func (r AccountRows) Names() []bus.AppAccount {
+	return (&Inventory{Accounts: r.Accounts}).AccountNames()
+}
+
+// Has reports whether there is an account with this name.
+func (r AccountRows) Has(name bus.AppAccount) bool { return slices.Contains(r.Names(), name) }
+
+// AddLoaded adds what a running server has, according to its metadata.
+func (r *AccountRows) AddLoaded(metadata map[string]string) {
+	for name, limits := range sys.AppAccountsIn(metadata) {
+		if !r.Has(name) {
+			r.Accounts = append(r.Accounts, Account{Name: name, Limits: limits})
+		}
+	}
+	r.Shares = append(r.Shares, SharesNotIn(r.Shares, sys.AppSharesIn(metadata))...)
+}
+
+// Bytes returns the rows as lines of an inventory.
+func (r AccountRows) Bytes() []byte {
+	var b bytes.Buffer
+	for i, a := range r.Accounts {
+		fmt.Fprintf(&b, "ACCOUNT_%d=%q\n", i+1, a.Row())
+	}
+	for i, s := range r.Shares {
+		fmt.Fprintf(&b, "SHARE_%d=%q\n", i+1, s)
+	}
+	return b.Bytes()
+}
+
+// ReadAccountRows reads what [AccountRows.Bytes] writes. It ignores the sums, which earlier releases wrote. A share may name
+// an account that the file lacks.
+func ReadAccountRows(path string) (AccountRows, error) {
+	rows := AccountRows{Shares: []bus.AppShare{}}
+	data, err := bus.ReadText(path)
+	if err != nil {
+		return rows, bus.E(bus.Invalid, "%w", err)
+	}
+	for i, line := range strings.Split(string(data), "\n") {
+		assignments, err := splitAssignments(line)
+		if err != nil { // its text quotes the line, and this may be the old configuration with its passwords
+			return rows, bus.E(bus.Invalid, `%s:%d: expected a row such as ACCOUNT_1="shop disk=1GB"`, path, i+1).
+				WithHint("give the file accounts.env, which unibusctl migrate plan --out writes")
+		}
+		for _, a := range assignments {
+			if err := rows.add(a); err != nil {
+				return rows, bus.E(bus.Invalid, "%s:%d: %w", path, i+1, err)
+			}
+		}
+	}
+	if len(rows.Accounts)+len(rows.Shares) == 0 {
+		return rows, bus.E(bus.Invalid, "%s has no ACCOUNT or SHARE row", path)
+	}
+	return rows, nil
+}
+
+func (r *AccountRows) add(a assignment) error {
+	switch {
+	case accountKeyPattern.MatchString(a.key):
+		account, err := parseAccount(a.value)
+		if err == nil && r.Has(account.Name) {
+			return fmt.Errorf("account %s is listed twice", account.Name)
+		}
+		r.Accounts = append(r.Accounts, account)
+		return err
+	case shareKeyPattern.MatchString(a.key):
+		share, err := bus.ParseShare(a.value)
+		r.Shares = append(r.Shares, share)
+		return err
+	case a.key == AccountsDiskKey || a.key == AccountsMemoryKey:
+		return nil
+	}
+	return fmt.Errorf("%s is not an ACCOUNT or SHARE row", a.key)
+}

@@ -1,0 +1,203 @@
+package inventory
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// Account is an application account of the inventory:
+//
+//	ACCOUNT_1="shop disk=3GB memory=128MB streams=20 consumers=250 connections=500"
+type Account struct {
+	Name   bus.AppAccount
+	Limits bus.AppAccountLimits
+	Line   int // line of the account's row, for error messages
+}
+
+// The inventory's keys for what each node sets aside for all application accounts. The servers' own limits follow from these.
+// They are computed unless they are set; see also nodeconf.KeepSpace.
+const (
+	AccountsDiskKey   = "ACCOUNTS_DISK_GB"
+	AccountsMemoryKey = "ACCOUNTS_MEMORY_MB"
+)
+
+const (
+	defaultAccountsMemoryMB = 128
+	// maxAccountNumber bounds counts, and sizes in their unit. It keeps every sum far from an overflow, and a number of connections
+	// within nats-server's 32 bits.
+	maxAccountNumber = 1_000_000
+	// MaxAccounts bounds the list of accounts, which each server repeats in every event of a connection.
+	MaxAccounts = 100
+)
+
+// DefaultAccountLimits returns the limits of an account whose row names none. The defaults for disk and memory must never be
+// raised: an inventory that has set aside just enough for its accounts would become invalid. Streams times consumers must fit the
+// smallest node, also if each consumer has three replicas: see BenchmarkFullAccount.
+func DefaultAccountLimits() bus.AppAccountLimits {
+	return bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}
+}
+
+// NewAccountLimits returns the limits for a row that a command writes. They can be higher than the defaults, because the command
+// also sets aside the space for them.
+func NewAccountLimits() bus.AppAccountLimits {
+	limits := DefaultAccountLimits()
+	limits.Memory = 128 << 20
+	return limits
+}
+
+var (
+	accountKeyPattern  = regexp.MustCompile(`^ACCOUNT_([1-9][0-9]{0,8})$`)
+	accountSizePattern = regexp.MustCompile(`^([0-9]{1,7})([MG])i?B$`)
+)
+
+// Account finds an application account by name.
+func (inv *Inventory) Account(name bus.AppAccount) (Account, bool) {
+	i := slices.IndexFunc(inv.Accounts, func(a Account) bool { return a.Name == name })
+	if i < 0 {
+		return Account{}, false
+	}
+	return inv.Accounts[i], true
+}
+
+// AccountsSpace returns what each node must set aside for the accounts. That is the sum of their whole limits, because streams
+// with one replica can all be on one node.
+func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
+	var disk, memory int64
+	for _, a := range accounts {
+		disk += a.Limits.Disk
+		memory += a.Limits.Memory
+	}
+	return int((disk + 1<<30 - 1) >> 30), int(memory >> 20)
+}
+
+// SetLimit sets the limit that a row calls key, such as disk, from its text.
+func (a *Account) SetLimit(key, value string) error {
+	l := &a.Limits
+	switch key {
+	case "disk":
+		return setAccountSize(&l.Disk, key, value)
+	case "memory":
+		return setAccountSize(&l.Memory, key, value)
+	}
+	count := map[string]*int{"streams": &l.Streams, "consumers": &l.Consumers, "connections": &l.Connections}[key]
+	if count == nil {
+		return fmt.Errorf("unknown key %q: expected disk, memory, streams, consumers or connections", key)
+	}
+	// To nats-server, 0 streams or consumers means any number.
+	return intSetter(count, 1, maxAccountNumber, fmt.Sprintf("%s must be a number from 1 to %d, not %%q", key, maxAccountNumber))(value)
+}
+
+func setAccountSize(to *int64, key, value string) error {
+	m := accountSizePattern.FindStringSubmatch(value)
+	if m == nil {
+		return fmt.Errorf("%s must be a size such as 500MB or 3GB, not %q", key, value)
+	}
+	n, _ := strconv.ParseInt(m[1], 10, 64)
+	if n < 1 || n > maxAccountNumber {
+		return fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
+	}
+	*to = n << 20
+	if m[2] == "G" {
+		*to = n << 30
+	}
+	return nil
+}
+
+// FormatAccountSize writes a limit as the inventory and nats-server do, to both of which a GB is 2^30 bytes.
+func FormatAccountSize(bytes int64) string {
+	if bytes%(1<<30) == 0 {
+		return fmt.Sprintf("%dGB", bytes>>30)
+	}
+	return fmt.Sprintf("%dMB", bytes>>20)
+}
+
+// Row returns the account as the value of ACCOUNT_<number>.
+func (a Account) Row() string {
+	l := a.Limits
+	return fmt.Sprintf("%s disk=%s memory=%s streams=%d consumers=%d connections=%d",
+		a.Name, FormatAccountSize(l.Disk), FormatAccountSize(l.Memory), l.Streams, l.Consumers, l.Connections)
+}
+
+// parseAccount parses a row "name key=value ...".
+func parseAccount(row string) (Account, error) {
+	a := Account{Limits: DefaultAccountLimits()}
+	words := strings.Fields(row)
+	if len(words) == 0 {
+		return a, errors.New(`the row is empty; expected "NAME disk=1GB"`)
+	}
+	var err error
+	if a.Name, err = bus.ParseAppAccount(words[0]); err != nil {
+		return a, err
+	}
+	given := map[string]bool{}
+	for _, word := range words[1:] {
+		key, value, ok := strings.Cut(word, "=")
+		if !ok {
+			return a, fmt.Errorf("%s: expected key=value, found %q", a.Name, word)
+		}
+		if given[key] {
+			return a, fmt.Errorf("%s: %s is given twice", a.Name, key)
+		}
+		given[key] = true
+		if err := a.SetLimit(key, value); err != nil {
+			return a, fmt.Errorf("%s: %w", a.Name, err)
+		}
+	}
+	return a, nil
+}
+
+// finishAccounts parses the rows of the accounts, and checks that the nodes have space for them.
+func (p *inventoryParser) finishAccounts() error {
+	last := 0
+	for _, number := range slices.Sorted(maps.Keys(p.accountRows)) {
+		row := p.accountRows[number]
+		a, err := parseAccount(row.value)
+		if err != nil {
+			return p.errorf(row.line, "%w", err)
+		}
+		if before, ok := p.inv.Account(a.Name); ok {
+			return p.errorf(row.line, "account %s is already listed on line %d", a.Name, before.Line)
+		}
+		a.Line = row.line
+		p.inv.Accounts = append(p.inv.Accounts, a)
+		last = row.line
+	}
+	// The order of the rows must not change the rendered files.
+	slices.SortFunc(p.inv.Accounts, func(a, b Account) int { return cmp.Compare(a.Name, b.Name) })
+	diskGB, memoryMB := AccountsSpace(p.inv.Accounts)
+	if p.inv.SetsAccountsDisk = p.seen[AccountsDiskKey] > 0; !p.inv.SetsAccountsDisk {
+		p.inv.AccountsDiskGB = diskGB
+	}
+	if p.inv.SetsAccountsMemory = p.seen[AccountsMemoryKey] > 0; !p.inv.SetsAccountsMemory {
+		p.inv.AccountsMemoryMB = max(memoryMB, defaultAccountsMemoryMB)
+	}
+	switch {
+	case len(p.inv.Accounts) > MaxAccounts:
+		return p.errorf(last, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
+	case diskGB > p.inv.AccountsDiskGB:
+		return p.errorf(p.seen[AccountsDiskKey],
+			"the accounts can put %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, or delete it to have it computed",
+			diskGB, AccountsDiskKey)
+	case memoryMB > p.inv.AccountsMemoryMB:
+		return p.errorf(p.seen[AccountsMemoryKey],
+			"the memory streams of the accounts can take %d MB of one node: set %s=%[1]d or more, or delete it to have it computed",
+			memoryMB, AccountsMemoryKey)
+	}
+	return nil
+}
+
+// AccountNames returns the names of the inventory's application accounts.
+func (inv *Inventory) AccountNames() (names []bus.AppAccount) {
+	for _, a := range inv.Accounts {
+		names = append(names, a.Name)
+	}
+	return names
+}

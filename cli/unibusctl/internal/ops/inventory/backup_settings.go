@@ -1,0 +1,245 @@
+package inventory
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"filippo.io/age"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// BackupSettings are the backups that the inventory declares:
+//
+//	BACKUP_RECIPIENTS=age1...      # declares them; a comma list
+//	BACKUP_EVERY=24h BACKUP_AT=02:00 BACKUP_KEEP=2   # optional; these are the defaults
+//	BACKUP_NODES=n1,n2             # optional; the default is all
+//	BACKUP_COMMAND='rclone --config rclone.conf rcat offsite:unibus/$UNIBUS_BACKUP_NAME'
+//	BACKUP_SECRETS=rclone.conf     # files in secrets/offsite that the command needs
+type BackupSettings struct {
+	Recipients []string
+	Every      time.Duration
+	At         time.Duration // after midnight, UTC
+	Keep       int
+	Nodes      []string // empty: all
+	Command    string
+	Secrets    []string
+
+	IsOff bool // BACKUP_EVERY=never: the operator wants none. All other fields are empty.
+}
+
+// DefaultBackupKeep is the number of full backups that a node keeps.
+const DefaultBackupKeep = 2
+
+const (
+	backupCommandKey = "BACKUP_COMMAND"
+	defaultBackupAt  = 2 * time.Hour
+	oneDay           = 24 * time.Hour
+	maxBackupDays    = 7
+	maxBackupKeep    = 10_000
+)
+
+// IsDeclared reports whether the nodes make backups.
+func (b BackupSettings) IsDeclared() bool { return len(b.Recipients) > 0 }
+
+// KeptOn returns the number of full backups that a node keeps, which is 0 if it makes none.
+func (b BackupSettings) KeptOn(node string) int {
+	if len(b.Nodes) > 0 && !slices.Contains(b.Nodes, node) {
+		return 0
+	}
+	return b.Keep
+}
+
+// BackupDiskNeed returns the bytes that a node needs to keep so many backups of data that do not compress. A new backup is
+// finished before the oldest is deleted, and base64 adds a third.
+func BackupDiskNeed(keep int, storedBytes int64) int64 {
+	if keep == 0 {
+		return 0
+	}
+	return int64(keep+1) * storedBytes * 4 / 3
+}
+
+func (p *inventoryParser) backupSetters() map[string]func(string) error {
+	b := &p.inv.Backup
+	return map[string]func(string) error{
+		"BACKUP_RECIPIENTS": b.setRecipients,
+		"BACKUP_EVERY":      b.setEvery,
+		"BACKUP_AT":         b.setAt,
+		"BACKUP_KEEP":       intSetter(&b.Keep, 1, maxBackupKeep, "BACKUP_KEEP must be a number from 1 to 10000, not %q"),
+		"BACKUP_NODES": func(list string) error {
+			b.Nodes = splitSet(list)
+			return nil
+		},
+		backupCommandKey: func(command string) error {
+			b.Command = command
+			return CheckBackupCommand(command)
+		},
+		"BACKUP_SECRETS": func(list string) (err error) {
+			b.Secrets = splitSet(list)
+			for _, name := range b.Secrets {
+				err = cmp.Or(err, CheckBackupSecretName(name))
+			}
+			return err
+		},
+	}
+}
+
+// splitSet returns the different words of a comma list, sorted.
+func splitSet(list string) []string {
+	words := strings.Fields(strings.ReplaceAll(list, ",", " "))
+	slices.Sort(words)
+	return slices.Compact(words)
+}
+
+// CheckBackupCommand returns an error unless a command fits between single quotes on one line, and a plan can show all of it.
+func CheckBackupCommand(command string) error {
+	switch {
+	case strings.TrimSpace(command) == "" || IsPlaceholder(command):
+		return errors.New("the backup command is empty, or has a placeholder: write the real one")
+	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"):
+		return errors.New(`the backup command may contain only " for quotes`)
+	case strings.ContainsFunc(command, func(r rune) bool { return !unicode.IsPrint(r) }):
+		return errors.New("the backup command must be one line of printable characters")
+	case !strings.Contains(command, "UNIBUS_BACKUP_NAME"): // within double quotes, the operator's shell has removed it
+		return errors.New("the backup command must use $UNIBUS_BACKUP_NAME, or each backup would overwrite the last; put single quotes around the command")
+	}
+	return nil
+}
+
+// CheckBackupSecretName returns an error unless name is a plain file name. A path could send a key of the operator to the nodes.
+func CheckBackupSecretName(name string) error {
+	if !wordPattern.MatchString(name) {
+		return fmt.Errorf("%q cannot name a file of secrets/offsite: begin with a letter or digit, and use only those, dots, dashes and underscores", name)
+	}
+	return nil
+}
+
+// setRecipients never repeats the value in an error, because it may be the secret key.
+func (b *BackupSettings) setRecipients(list string) error {
+	b.Recipients = splitSet(list)
+	isForeign := func(word string) bool { return !strings.HasPrefix(word, "age1") }
+	recipients, err := age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n"))) //nolint:staticcheck // operators may have X25519 keys
+	if err != nil || slices.ContainsFunc(b.Recipients, isForeign) {
+		return errors.New("BACKUP_RECIPIENTS must be public keys of age (age1...), such as the FILE.pub of unibusctl backup key")
+	}
+	if _, err := age.Encrypt(io.Discard, recipients...); err != nil {
+		return fmt.Errorf("BACKUP_RECIPIENTS: %w", err)
+	}
+	return nil
+}
+
+func (b *BackupSettings) setEvery(value string) error {
+	if value == "never" {
+		b.IsOff = true
+		return nil
+	}
+	b.Every, _ = time.ParseDuration(value)
+	if number, isDays := strings.CutSuffix(value, "d"); isDays {
+		days, _ := strconv.ParseUint(number, 10, 8)
+		b.Every = time.Duration(days) * oneDay
+	}
+	isInRange := b.Every > 0 && b.Every <= maxBackupDays*oneDay && b.Every%time.Minute == 0
+	if !isInRange || (oneDay%b.Every != 0 && b.Every%oneDay != 0) {
+		return fmt.Errorf("BACKUP_EVERY must divide a day, as 30m, 6h and 24h do, or be up to 7d or never, not %q", value)
+	}
+	return nil
+}
+
+func (b *BackupSettings) setAt(value string) error {
+	at, err := time.Parse("15:04", value)
+	if err != nil {
+		return fmt.Errorf("BACKUP_AT must be a time of day in UTC, such as 02:00, not %q", value)
+	}
+	b.At = at.Sub(at.Truncate(oneDay))
+	return nil
+}
+
+func (p *inventoryParser) finishBackup() error {
+	b := &p.inv.Backup
+	if b.IsOff {
+		*b = BackupSettings{IsOff: true}
+		return nil
+	}
+	if !b.IsDeclared() {
+		for _, key := range slices.Sorted(maps.Keys(p.backupSetters())) {
+			if line, isSet := p.seen[key]; isSet {
+				return p.errorf(line, "%s needs BACKUP_RECIPIENTS, the public key for which backups are encrypted", key)
+			}
+		}
+		return nil
+	}
+	for _, name := range b.Nodes {
+		if _, err := p.inv.Node(name); err != nil {
+			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES names %q, which is not a node in this file", name)
+		}
+	}
+	if len(b.Secrets) > 0 && b.Command == "" {
+		return p.errorf(p.seen["BACKUP_SECRETS"], "BACKUP_SECRETS needs BACKUP_COMMAND")
+	}
+	b.Every = cmp.Or(b.Every, oneDay)
+	b.Keep = cmp.Or(b.Keep, DefaultBackupKeep)
+	if _, isSet := p.seen["BACKUP_AT"]; !isSet {
+		b.At = defaultBackupAt
+	}
+	return nil
+}
+
+// BackupChange is one line of a plan.
+type BackupChange struct {
+	Text string
+	// IsAccess is set if it changes who gets or can read the backups, and with them all messages. Never shorten such a line.
+	IsAccess bool
+}
+
+// BackupChanges describes how two declarations differ.
+func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
+	add := func(isAccess bool, format string, args ...any) {
+		changes = append(changes, BackupChange{"backups: " + fmt.Sprintf(format, args...), isAccess})
+	}
+	switch {
+	case !after.IsDeclared() && before.IsDeclared():
+		add(true, "no more are made or copied, and no alert watches them; existing ones stay")
+		return changes
+	case before.schedule() == after.schedule():
+	case before.IsDeclared():
+		add(false, "%s (was: %s)", after.schedule(), before.schedule())
+	default:
+		add(false, "%s", after.schedule())
+	}
+	if after.Keep < before.Keep {
+		add(false, "the next one deletes all but the newest %d on its node", after.Keep)
+	}
+	if before.Command != after.Command && before.Command != "" {
+		add(true, "no longer copied off the site by: %s", before.Command)
+	}
+	if before.Command != after.Command && after.Command != "" {
+		add(true, "copied off the site by: %s", after.Command)
+	}
+	if !slices.Equal(before.Secrets, after.Secrets) && after.Command != "" {
+		add(true, "the command gets from secrets/offsite: %s", cmp.Or(strings.Join(after.Secrets, ", "), "nothing"))
+	}
+	for _, r := range before.Recipients {
+		if !slices.Contains(after.Recipients, r) {
+			add(true, "new ones can no longer be read by: %s", r)
+		}
+	}
+	for _, r := range after.Recipients {
+		if !slices.Contains(before.Recipients, r) {
+			add(true, "new ones can be read by: %s", r)
+		}
+	}
+	return changes
+}
+
+func (b BackupSettings) schedule() string {
+	return fmt.Sprintf("every %s from %s UTC on %s, keeping %d", term.FormatDuration(b.Every),
+		time.Time{}.Add(b.At).Format("15:04"), cmp.Or(strings.Join(b.Nodes, ", "), "each node"), b.Keep)
+}

@@ -1,0 +1,25 @@
+package inventory
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// MetricsHashesKey is the inventory's key for Inventory.MetricsHashes.
+const MetricsHashesKey = "METRICS_SECRET_SHA256"
+
+var metricsHashPattern = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// setMetricsHashes parses a comma list of hashes. Its error omits the value, which may be the secret itself.
+func (p *inventoryParser) setMetricsHashes(list string) error {
+	for hash := range strings.SplitSeq(strings.ToLower(list), ",") {
+		hash = strings.TrimSpace(hash)
+		if !metricsHashPattern.MatchString(hash) {
+			return fmt.Errorf("%s takes hashes of 64 hexadecimal digits, separated by commas, and never the secret itself: "+
+				"delete the line, and run unibusctl monitoring config", MetricsHashesKey)
+		}
+		p.inv.MetricsHashes = append(p.inv.MetricsHashes, hash)
+	}
+	return nil
+}

@@ -1,0 +1,165 @@
+package remote
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// File is a file that a node should have.
+type File struct {
+	Name       string // slash-separated path, relative to the node's etc directory or absolute
+	Mode       fs.FileMode
+	Data       []byte
+	CreateOnly bool // belongs to the operator: created if it is missing, never changed
+
+	ReplaceOnly bool // written only where it exists: it empties the file of a feature that was switched off
+}
+
+func (f File) checksum() string {
+	sum := sha256.Sum256(f.Data)
+	return hex.EncodeToString(sum[:])
+}
+
+// Names lists the names of the changed files.
+func Names(changes []Change) []string {
+	out := []string{}
+	for _, c := range changes {
+		out = append(out, c.Name)
+	}
+	return out
+}
+
+// Install writes the files that differ into the directory etc of this machine,
+// each atomically. It returns them sorted by name. It never removes a file. With
+// dryRun it writes nothing.
+func Install(files []File, etc string, dryRun bool) ([]Change, error) {
+	var changes []Change
+	for _, f := range slices.SortedFunc(slices.Values(files), func(a, b File) int { return strings.Compare(a.Name, b.Name) }) {
+		target := filepath.Join(etc, filepath.FromSlash(f.Name))
+		what, err := f.compare(target)
+		if err != nil {
+			return nil, err
+		}
+		if what == "" {
+			continue
+		}
+		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, Action: what})
+		if dryRun {
+			continue
+		}
+		if err := f.write(etc, target); err != nil {
+			return nil, err
+		}
+	}
+	return changes, nil
+}
+
+// compare returns the action needed to make the file at target match f: "create", "owner" or "replace". It returns "" if the
+// file already matches.
+func (f File) compare(target string) (what string, err error) {
+	info, err := os.Stat(target)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && f.ReplaceOnly:
+		return "", nil
+	case errors.Is(err, fs.ErrNotExist):
+		return "create", nil
+	case err != nil:
+		return "", fmt.Errorf("compare with the rendered file: %w", err)
+	case f.CreateOnly:
+		return "", nil
+	}
+	// If others can read a secret, a render has to correct the mode. Other modes
+	// and all owners are the operator's choice.
+	if f.Mode&0o077 == 0 && info.Mode().Perm()&0o007 != 0 {
+		return "owner", nil
+	}
+	data, err := os.ReadFile(target)
+	if err != nil {
+		return "", fmt.Errorf("compare with the rendered file: %w", err)
+	}
+	if !bytes.Equal(data, f.Data) {
+		return "replace", nil
+	}
+	return "", nil
+}
+
+func (f File) write(etc, target string) error {
+	mode := fs.FileMode(0o755)
+	if path.Dir(f.Name) == "creds" {
+		mode = 0o700
+	}
+	if err := os.MkdirAll(etc, 0o755); err != nil {
+		return fmt.Errorf("write the configuration: %w", err)
+	}
+	if err := os.MkdirAll(filepath.Dir(target), mode); err != nil {
+		return fmt.Errorf("write the configuration: %w", err)
+	}
+	return term.WriteFile(target, f.Data, f.Mode, true)
+}
+
+// EtcDir and State are the directories for configuration and data on a node that is
+// reached by ssh. The systemd units and the owners of files must match them; the
+// fleet test checks that.
+const (
+	EtcDir = "/etc/unibus"
+	State  = "/var/lib/unibus"
+)
+
+// Target is the path of a file on a node, with its mode and owner.
+type Target struct {
+	Path   string
+	Mode   fs.FileMode
+	Owner  string // USER:GROUP
+	Secret bool   // its content is never shown
+}
+
+// etcOwners maps patterns of files under EtcDir to their mode and group; the first match wins. A file that matches no pattern
+// is a secret that only root may read. tmpfiles.d has the same list, for operators who copy files by hand.
+var etcOwners = []struct {
+	pattern string
+	mode    fs.FileMode
+	group   string
+	secret  bool
+}{
+	{"nats/conf.d/secrets.conf", 0o640, "unibus-nats", true},
+	{"nats/*.conf", 0o640, "unibus-nats", false},
+	{"nats/conf.d/*.conf", 0o640, "unibus-nats", false},
+	{"backup.json", 0o640, "unibus-membership", false},
+	{"tls/*.crt", 0o644, "root", false},
+	{"tls/metrics-access.json", 0o644, "root", false},
+	{"tls/server.key", 0o640, "unibus-nats", true},
+	{"tls/route.key", 0o640, "unibus-nats", true},
+	{"tls/api.key", 0o640, "unibus-membership", true},
+	{"node.env", 0o644, "root", false},
+	{"*.env", 0o640, "root", false},
+}
+
+// Target returns the path, mode and owner of f on a node that is reached by ssh.
+// Files outside of Etc are programs and units. They belong to root and keep the
+// mode of f.
+func (f File) Target() Target {
+	if path.IsAbs(f.Name) {
+		return Target{Path: f.Name, Mode: f.Mode, Owner: "root:root"}
+	}
+	t := Target{Path: path.Join(EtcDir, f.Name), Mode: 0o600, Owner: "root:root", Secret: true}
+	for _, o := range etcOwners {
+		if ok, _ := path.Match(o.pattern, f.Name); ok {
+			t.Mode = o.mode
+			t.Owner = "root:" + o.group
+			t.Secret = o.secret
+			break
+		}
+	}
+	return t
+}

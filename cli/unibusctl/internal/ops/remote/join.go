@@ -1,0 +1,92 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// JoinState tells a machine that can become a node from one that is or was a node.
+type JoinState struct {
+	HasStore     bool
+	StartsAtBoot bool
+	// Replaces is set from BeginJoin to EndJoin. It is the node's own name, unless it replaces one with another.
+	Replaces string
+}
+
+// JoinState asks the node's machine for its state.
+func (h *Host) JoinState(ctx context.Context) (JoinState, error) {
+	output, err := h.Run(ctx, "join_state")
+	return output.JoinState(), err
+}
+
+// JoinState returns what the script's function join_state has printed.
+func (o ScriptOutput) JoinState() JoinState {
+	return JoinState{HasStore: o.Get("store") != "", StartsAtBoot: o.Get("enabled") != "", Replaces: o.Get("joining")}
+}
+
+// StoreInUseError refuses a machine as a new node, because its store is not empty.
+func (h *Host) StoreInUseError() error {
+	return bus.E(bus.Conflict, "%s has the data of a node in %s, which this command does not delete", h.SSH, h.State).
+		WithHint("name an empty machine. To repair that node instead: unibusctl cluster status")
+}
+
+// BeginJoin marks the machine as the new one, so that an interrupted run can go on.
+func (h *Host) BeginJoin(ctx context.Context, replaces string) error {
+	_, err := h.Run(ctx, "join_begin", replaces)
+	return err
+}
+
+// EndJoin makes the machine a node like the others.
+func (h *Host) EndJoin(ctx context.Context) error {
+	_, err := h.Run(ctx, "join_end")
+	return err
+}
+
+// ListedFile is a file on a node.
+type ListedFile struct {
+	Path, SHA256 string
+	Size         int
+}
+
+// ListFiles returns the node's files that match patterns of the shell.
+func (h *Host) ListFiles(ctx context.Context, patterns []string) (files []ListedFile, err error) {
+	output, err := h.Run(ctx, append([]string{"join_list"}, patterns...)...)
+	for _, line := range output {
+		var f ListedFile
+		if _, err := fmt.Sscanf(line, "listed %s %d %s", &f.SHA256, &f.Size, &f.Path); err == nil && f.Size >= 0 {
+			files = append(files, f)
+		}
+	}
+	return files, err
+}
+
+// Download returns files of the node, and checks that they are as listed. Unlike Read, it takes large ones, and has no time limit.
+func (h *Host) Download(ctx context.Context, listed []ListedFile) (files []File, err error) {
+	var paths []string
+	var stdout limitedBuffer
+	for _, f := range listed {
+		paths = append(paths, f.Path)
+		stdout.limit += f.Size
+	}
+	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
+	cmd := h.sshCommand(ctx, rootShellCommand)
+	cmd.Stdin = strings.NewReader(bus.Command("exec cat -- %s", paths) + "\n")
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	if err := cmd.Run(); err != nil {
+		return nil, h.commandError(ctx, "ssh", err, stderr.String())
+	}
+	rest := stdout.String()
+	for _, want := range listed {
+		f := File{Name: want.Path, Data: []byte(rest[:min(want.Size, len(rest))])}
+		if f.checksum() != want.SHA256 {
+			return nil, bus.E(bus.Unavailable, "%s has sent a copy of %s that does not match its checksum", h.Name, want.Path).WithHint("repeat the command")
+		}
+		rest = rest[len(f.Data):]
+		files = append(files, f)
+	}
+	return files, nil
+}

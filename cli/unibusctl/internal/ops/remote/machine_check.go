@@ -1,0 +1,158 @@
+package remote
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// What docs/operate/requirements.md asks of a machine.
+const (
+	oldestSystemd      = 252
+	maxClockOffset     = 2 * time.Second
+	nodeMemoryBytes    = 2 << 30
+	kernelMemoryBytes  = 384 << 20 // what a machine of 2 GiB may not report as its own
+	minNodeMemoryBytes = 768 << 20
+)
+
+// Check compares the machine with what its node of inv needs: system, clock, memory, disk and ports. With a critical finding
+// the node would not work. The File of a finding is the node's name.
+func (m *Machine) Check(inv *inventory.Inventory) term.Findings {
+	if m.isAnotherNode() {
+		return m.finding(term.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
+	}
+	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv), m.checkAccounts(inv), m.checkPorts())
+}
+
+func (m *Machine) finding(s term.Severity, fix, format string, args ...any) term.Findings {
+	return term.Findings{{Severity: s, File: m.Host.Name, Problem: fmt.Sprintf(format, args...), Fix: fix}}
+}
+
+func (m *Machine) checkSystem() term.Findings {
+	const newerSystem = "use Debian 12, or another Linux that is at least as new"
+	switch {
+	case m.Systemd == 0:
+		return m.finding(term.Critical, newerSystem, "it does not run systemd")
+	case m.Systemd < oldestSystemd:
+		return m.finding(term.Critical, newerSystem, "it has systemd %d, and needs %d", m.Systemd, oldestSystemd)
+	case len(m.MissingPrograms) > 0:
+		return m.finding(term.Critical, "install that with its package manager", "it has no %s", strings.Join(m.MissingPrograms, ", "))
+	}
+	return nil
+}
+
+func (m *Machine) checkClock() term.Findings {
+	const fix = "run an NTP client, such as chrony, on the machine whose clock is wrong"
+	offset := m.ClockOffset.Abs().Round(time.Second)
+	switch {
+	case m.ClockOffset > maxClockOffset:
+		return m.finding(term.Critical, fix, "its clock is %s ahead of yours", offset)
+	case m.ClockOffset < -maxClockOffset:
+		return m.finding(term.Critical, fix, "its clock is %s behind yours", offset)
+	case m.IsUnsynchronized:
+		return m.finding(term.Warning, "run an NTP client, such as chrony", "its clock is not synchronized")
+	}
+	return nil
+}
+
+func (m *Machine) checkMemory() term.Findings {
+	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes {
+		return nil
+	}
+	severity := term.Warning
+	if m.MemoryBytes < minNodeMemoryBytes {
+		severity = term.Critical
+	}
+	return m.finding(severity, "use a larger machine", "it has %s of memory, and needs %s",
+		term.FormatSize(m.MemoryBytes), term.FormatSize(nodeMemoryBytes))
+}
+
+func (m *Machine) checkDisk(inv *inventory.Inventory) term.Findings {
+	store := int64(inv.StorageGB) << 30
+	if m.Store.UsableBytes() < store {
+		return m.finding(term.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
+			term.FormatSize(m.Store.UsableBytes()), m.Host.State, term.FormatSize(store))
+	}
+	return m.checkBackupDisk(inv)
+}
+
+// checkBackupDisk only warns: few stores are full, and a backup that does not fit fails without harm.
+func (m *Machine) checkBackupDisk(inv *inventory.Inventory) term.Findings {
+	const gib = 1 << 30
+	keep := inv.Backup.KeptOn(m.Host.Name)
+	if keep == 0 {
+		return nil
+	}
+	allowed := int64(inv.StorageGB) * gib
+	for _, account := range inv.Accounts {
+		allowed += account.Limits.Disk / stream.Replicas
+	}
+	space := m.Backups.UsableBytes()
+	needPerGiB := inventory.BackupDiskNeed(keep, gib)
+	if m.Backups.Device == m.Store.Device {
+		space += m.Store.HeldBytes
+		needPerGiB += gib
+	}
+	fittingGiB := space / needPerGiB
+	if fittingGiB >= allowed/gib {
+		return nil
+	}
+	return m.finding(term.Warning, "for more, mount a larger disk at "+machineBackupDir,
+		"keeping %s, its disk is enough for at most %d GiB of messages", term.Pluralize(keep, "backup"), fittingGiB)
+}
+
+func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Findings) {
+	for _, warning := range SpaceWarnings(inv, m) {
+		problem := "it" + strings.TrimPrefix(warning, m.Host.Name)
+		findings = append(findings, m.finding(term.Warning, "lower the limits, or use a larger machine", "%s", problem)...)
+	}
+	return findings
+}
+
+func (m *Machine) checkPorts() (findings term.Findings) {
+	if m.HasStore { // the node itself listens
+		return nil
+	}
+	ports := m.Host.Ports.ByName()
+	for _, name := range slices.Sorted(maps.Keys(ports)) {
+		if port := *ports[name]; slices.Contains(m.Listening, port) {
+			fix := fmt.Sprintf("stop that program, or set another %s_PORT in the inventory", strings.ToUpper(name))
+			findings = append(findings, m.finding(term.Critical, fix, "another program listens on port %d", port)...)
+		}
+	}
+	return findings
+}
+
+// ReportMachines prints findings about machines, and returns an error if one is critical. Nodes with the same problem share a line.
+func ReportMachines(c *term.Console, findings term.Findings) error {
+	var merged term.Findings
+	for _, f := range findings {
+		if i := slices.IndexFunc(merged, func(g term.Finding) bool { return g.Problem == f.Problem }); i >= 0 {
+			merged[i].File += ", " + f.File
+		} else {
+			merged = append(merged, f)
+		}
+	}
+	var problems, fixes []string
+	for _, f := range merged {
+		if f.Severity != term.Critical {
+			c.Infof("WARNING: %s: %s: %s", f.File, f.Problem, f.Fix)
+			continue
+		}
+		problems = append(problems, f.File+": "+f.Problem)
+		if !slices.Contains(fixes, f.Fix) {
+			fixes = append(fixes, f.Fix)
+		}
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "%s", strings.Join(problems, "; ")).WithHint("%s", bus.ShellLiteral(strings.Join(fixes, "; ")))
+}

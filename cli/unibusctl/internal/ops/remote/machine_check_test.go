@@ -1,0 +1,67 @@
+package remote
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// fitMachineFacts are those of a machine that is sold with 2 GiB and 100 GiB.
+const fitMachineFacts = `systemd 252
+memory 1900000
+disk 104857600 94371840 0 7
+backups 104857600 94371840 0 7
+listens 0016
+address eth0 10.0.0.1/24
+synchronized yes
+time 1001000`
+
+func TestMachineCheck(t *testing.T) {
+	inv := &inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}}
+	for _, c := range []struct {
+		facts    string // come first, and so count
+		severity term.Severity
+		want     string
+	}{
+		{"", term.OK, ""},
+		{"systemd 249", term.Critical, "systemd 249, and needs 252"},
+		{"systemd ", term.Critical, "does not run systemd"},
+		{"missing rsync", term.Critical, "has no rsync"},
+		{"time 1009000", term.OK, ""}, // a slow login explains it
+		{"time 1013000", term.Critical, "3s ahead"},
+		{"time 997000", term.Critical, "3s behind"},
+		{"synchronized no", term.Warning, "not synchronized"},
+		{"memory 1000000", term.Warning, "of memory"},
+		{"memory 500000", term.Critical, "of memory"},
+		{"disk 20971520 10485760 0 8", term.Critical, "10.0 GiB for /var/lib/unibus, and needs 16.0 GiB"},
+		{"disk 20971520 10485760 8388608 8", term.OK, ""},
+		{"backups 73400320 73400320 0 8", term.OK, ""},
+		{"backups 73400320 73400320 0 7\ndisk 73400320 73400320 0 7", term.Warning, "at most 14 GiB"},
+		{"backups 8388608 8388608 0 8", term.Warning, "at most 2 GiB"},
+		{"listens 109A", term.Critical, "port 4250"},
+		{"listens 109A\nstore /var/lib/unibus", term.OK, ""},
+	} {
+		m := &Machine{Host: &Host{Node: inventory.Node{Name: "n1", Ports: inventory.DefaultPorts()}, State: State}}
+		if err := m.readFacts(strings.Split(c.facts+"\n"+fitMachineFacts, "\n"), time.Unix(1000, 0), time.Unix(1010, 0)); err != nil {
+			t.Fatal(err)
+		}
+		got := m.Check(inv)
+		if got.Worst() != c.severity || (len(got) > 0 && !strings.Contains(got[0].Problem, c.want)) {
+			t.Errorf("%q: %v", c.facts, got)
+		}
+	}
+}
+
+func FuzzMachineFacts(f *testing.F) {
+	f.Add(fitMachineFacts)
+	f.Add("disk x\naddress eth0\nlistens")
+	f.Fuzz(func(_ *testing.T, facts string) {
+		m := &Machine{Host: &Host{}}
+		if m.readFacts(strings.Split(facts, "\n"), time.Time{}, time.Time{}) == nil {
+			m.Check(&inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}})
+		}
+	})
+}

@@ -1,0 +1,254 @@
+package remote
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// sshTimeout limits one ssh command. Installing all files takes about a second.
+const sshTimeout = 2 * time.Minute
+
+// exitSSHFailed is the exit code with which ssh reports its own failure, rather than that of the remote command.
+const exitSSHFailed = 255
+
+// rootShellCommand is the remote command that ssh runs to start a root shell. The shell reads the script from stdin, so that
+// none of it appears in the node's process list. The login shell may be fish or csh, so the command is only a program with a
+// single-quoted argument.
+const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
+
+// Limits on the output read from a node. They protect the operator's machine from a compromised node; legitimate output
+// contains at most configuration files.
+const (
+	maxStdoutBytes = 16 << 20 // bytes
+	maxStderrBytes = 64 << 10
+)
+
+// sshOptions returns the options for every call of ssh. ssh must not ask for
+// input and must not wait long. The operator's own configuration still decides
+// about keys and known hosts. But nothing is forwarded: over a forwarded agent,
+// display or port, root on one node could reach the others.
+func (h *Host) sshOptions() []string {
+	out := []string{
+		"-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3",
+		"-o", "ForwardAgent=no", "-o", "ForwardX11=no", "-o", "ClearAllForwardings=yes", "-o", "Tunnel=no", "-o", "PermitLocalCommand=no", "-o", "RequestTTY=no",
+	}
+	if h.transport.SSHConfig != "" {
+		out = append([]string{"-F", h.transport.SSHConfig}, out...)
+	}
+	return out
+}
+
+// Run calls a function of the script node.sh on the node, as root. words holds the function's name and arguments, which
+// reach it as they are. The script first checks that the machine has the node name from the inventory,
+// because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
+// returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
+func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
+	if h.IsLocal() {
+		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
+	defer cancel()
+	var in bytes.Buffer
+	stdout := limitedBuffer{limit: maxStdoutBytes}
+	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
+	in.WriteString(nodeScript)
+	fmt.Fprintf(&in, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
+	in.WriteString("main")
+	for _, w := range append([]string{h.Name}, words...) {
+		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
+	}
+	in.WriteString("\n")
+	cmd := h.sshCommand(ctx, rootShellCommand)
+	cmd.Stdin = &in
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	err := cmd.Run()
+	if errors.Is(err, exec.ErrWaitDelay) { // the output tells whether it is complete
+		err = nil
+	}
+	if stdout.overflowed {
+		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
+			maxStdoutBytes>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
+	}
+	preamble, text, begun := strings.Cut("\n"+stdout.String(), "\nbegin\n")
+	if !begun {
+		text = stdout.String()
+	}
+	output := ScriptOutput(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
+	if why := output.Get("fault"); why != "" {
+		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, why)
+	}
+	// A complete answer ends with "end".
+	if err != nil || output[len(output)-1] != "end" {
+		if begun {
+			preamble = ""
+		}
+		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String()) // cloud images print the permitted login user on stdout
+	}
+	return output[:len(output)-1], nil
+}
+
+// limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which ends the program;
+// with discardOverflow the excess is dropped instead.
+type limitedBuffer struct {
+	strings.Builder
+	limit                       int
+	discardOverflow, overflowed bool
+}
+
+var errOutputTooLarge = errors.New("too much output")
+
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	keep := min(len(p), b.limit-b.Len())
+	b.Builder.Write(p[:keep])
+	if keep == len(p) {
+		return keep, nil
+	}
+	b.overflowed = true
+	if b.discardOverflow {
+		return len(p), nil
+	}
+	return keep, errOutputTooLarge
+}
+
+// commandError returns an error with the node's name and the most useful line of the
+// program's output.
+func (h *Host) commandError(ctx context.Context, program string, err error, output string) error {
+	var exit *exec.ExitError
+	if ctx.Err() != nil {
+		err = ctx.Err()
+	}
+	lines := strings.Split(strings.TrimSpace(output), "\n")
+	detail := lines[len(lines)-1]
+	for _, l := range lines { // rsync prints the reason before its last line, and ssh may print a warning behind it
+		switch {
+		case strings.Contains(l, "lease login as"):
+			return bus.E(bus.Unavailable, "%s: %s", h.Name,
+				term.OneLine(l)).
+				WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
+		case strings.Contains(l, "is your shell clean"):
+			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which breaks rsync's protocol", h.Name).
+				WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
+		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
+			detail = l
+		}
+	}
+	if detail == "" && err != nil {
+		detail = err.Error()
+	}
+	if errors.As(err, &exit) && exit.ExitCode() == exitSSHFailed {
+		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, h.SSH, detail).WithHint("ssh %s true", h.SSH)
+	}
+	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,
+		detail).WithHint("correct that on %s, and repeat the command to continue", h.Name)
+}
+
+func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
+	out := map[string][]byte{}
+	called := map[string]string{}
+	if len(names) == 0 {
+		return out, nil
+	}
+	words := []string{"contents"}
+	for _, name := range names {
+		at := name
+		if !path.IsAbs(name) {
+			at = path.Join(EtcDir, name)
+		}
+		called[at] = name
+		words = append(words, at)
+	}
+	output, err := h.Run(ctx, words...)
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range output {
+		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
+			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
+			if err != nil {
+				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s that the node has sent", h.Name, f[1])
+			}
+			out[called[f[1]]] = data
+		}
+	}
+	return out, nil
+}
+
+// Send copies the changed files into the node's incoming directory, which no
+// program reads. After an interruption a new call continues the transfer. For a
+// directory of this machine Send does nothing.
+func (h *Host) Send(ctx context.Context, changes []Change) error {
+	if h.IsLocal() {
+		return nil
+	}
+	dir, err := os.MkdirTemp("", "unibus-send-")
+	if err != nil {
+		return fmt.Errorf("make a working directory: %w", err)
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // mode 0700, and the system cleans its temporary directory
+	var manifest strings.Builder
+	for _, c := range changes {
+		target := filepath.Join(dir, "tree", filepath.FromSlash(c.Target.Path))
+		if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
+			return fmt.Errorf("prepare the files to send: %w", err)
+		}
+		if err := os.WriteFile(target, c.Data, 0o600); err != nil {
+			return fmt.Errorf("prepare the files to send: %w", err)
+		}
+		fmt.Fprintf(&manifest, "%s %04o %s %s\n", c.checksum(), c.Target.Mode, c.Target.Owner, c.Target.Path)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "manifest"), []byte(manifest.String()), 0o600); err != nil {
+		return fmt.Errorf("prepare the files to send: %w", err)
+	}
+	output, err := h.Run(ctx, "prepare")
+	if err != nil {
+		return err
+	}
+	ssh := append([]string{"ssh"}, h.sharedOptions(ctx)...)
+	args := []string{"-rt", "-z", "--checksum", "--partial", "--delete", "--chmod=D700,F600", "--timeout=60", "-e", rsyncShell(ssh)}
+	if output.Get("uid") != "0" {
+		args = append(args, "--rsync-path", "sudo -n rsync")
+	}
+	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
+	cmd := exec.CommandContext(ctx, "rsync", append(args, dir+"/", rsyncHost(h.SSH)+":/var/lib/unibus-deploy/incoming/")...)
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = sshWaitDelay
+	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
+		return h.commandError(ctx, "rsync", err, stderr.String())
+	}
+	return nil
+}
+
+// rsyncShell joins words into a command for rsync's -e option, quoting each so that paths may contain spaces and quotes.
+// Inside quotes, rsync reads two single quotes as one.
+func rsyncShell(words []string) string {
+	quoted := make([]string, len(words))
+	for i, w := range words {
+		quoted[i] = "'" + strings.ReplaceAll(w, "'", "''") + "'"
+	}
+	return strings.Join(quoted, " ")
+}
+
+// rsyncHost converts an ssh destination to rsync's syntax by putting an IPv6 address in brackets, which ssh itself does not
+// accept.
+func rsyncHost(ssh string) string {
+	at := strings.LastIndexByte(ssh, '@') // a domain user's name contains an @ too
+	user := ssh[:at+1]
+	host := ssh[at+1:]
+	if strings.Contains(host, ":") {
+		host = "[" + host + "]"
+	}
+	return user + host
+}
