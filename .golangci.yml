@@ -75,17 +75,10 @@ linters:
             - pkg: github.com/danielgtaylor/huma
               desc: the HTTP API lives in services/membership
         cli:
-          files: ["!**/cli/unibusctl/*.go", "!**/cli/unibusctl/internal/term/*.go"]
+          files: ["!**/cli/unibusctl/*.go", "!**/cli/unibusctl/internal/cmd/**", "!**/cli/unibusctl/internal/term/*.go"]
           deny:
             - pkg: github.com/urfave/cli
-              desc: only package main and term parse command lines; the other packages take options
-        term:
-          files: ["**/cli/unibusctl/internal/term/*.go"]
-          deny:
-            - pkg: unibus.internal/cli
-              desc: term imports no other package of unibusctl
-            - pkg: unibus.internal/bus/
-              desc: term imports only the root package bus, for its errors
+              desc: only the commands and term parse command lines; the other packages take options
         # Access, audit and files build on bus/stream. If it imported them,
         # each would depend on all the others.
         stream:
@@ -165,191 +158,53 @@ linters:
           deny:
             - pkg: unibus.internal/bus/
               desc: bus/audit imports only bus, bus/stream and bus/replica
-        # The packages of unibusctl are layers, and each may import only those before it:
-        # term, nodes, pki, nodeconf, lint, deploy and doctor, rollout.
-        nodes:
-          files: ["**/cli/unibusctl/internal/ops/nodes/*.go"]
+        # The folders of unibusctl are layers: cmd, then ops and data, then the rest.
+        commands:
+          files: ["**/cli/unibusctl/internal/**", "!**/cli/unibusctl/internal/cmd/**"]
+          deny:
+            - pkg: unibus.internal/cli/unibusctl/internal/cmd
+              desc: the packages below the commands take options, and know no flags or settings
+        command-groups:
+          files: ["**/cli/unibusctl/internal/cmd/**"]
           list-mode: lax
           allow:
-            - unibus.internal/cli/unibusctl/internal/term
+            - unibus.internal/cli/unibusctl/internal/cmd/cmdutil
+            - unibus.internal/cli/unibusctl/internal/cmd/cmdtest
           deny:
-            - pkg: unibus.internal/cli
-              desc: nodes imports only term
-        pki:
-          files: ["**/cli/unibusctl/internal/ops/pki/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/ops/nodes
-          deny:
-            - pkg: unibus.internal/cli
-              desc: pki imports only term and nodes; deploy installs its files
-            - pkg: net/http
-              desc: pki opens no connections
-            - pkg: crypto/tls
-              desc: pki opens no connections
-        deploy:
-          files: ["**/cli/unibusctl/internal/ops/deploy/*.go"]
-          deny:
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/rollout
-              desc: deploy installs files and restarts nothing
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/doctor
-              desc: deploy must work while the cluster is down
-            - pkg: github.com/nats-io/nats.go
-              desc: deploy must work while the cluster is down
-        rollout:
-          files: ["**/cli/unibusctl/internal/ops/rollout/*.go"]
-          deny:
-            - pkg: unibus.internal/cli/unibusctl/internal/data/backup
-              desc: a rollout changes nodes, never records
-            - pkg: unibus.internal/bus/admin
-              desc: a rollout changes nodes, never records
-        nodeconf:
-          files: ["**/cli/unibusctl/internal/ops/nodeconf/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/ops/nodes
-            - unibus.internal/cli/unibusctl/internal/ops/pki
-          deny:
-            - pkg: unibus.internal/cli
-              desc: nodeconf imports only term, nodes and pki; deploy installs its files
-        lint:
-          files: ["**/cli/unibusctl/internal/ops/lint/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/ops/nodes
-            - unibus.internal/cli/unibusctl/internal/ops/pki
-            - unibus.internal/cli/unibusctl/internal/ops/nodeconf
-          deny:
-            - pkg: unibus.internal/cli
-              desc: lint checks files only, and imports only term, nodes, pki and nodeconf
-        doctor:
-          files: ["**/cli/unibusctl/internal/ops/doctor/*.go"]
-          deny:
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/deploy
-              desc: doctor changes no node
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/rollout
-              desc: rollout may use doctor, not the other way round
-        streamio:
-          files: ["**/cli/unibusctl/internal/data/streamio/*.go"]
-          deny:
-            - pkg: unibus.internal/cli
-              desc: backup and migrate build on streamio, which knows neither's files
-        backup:
-          files: ["**/cli/unibusctl/internal/data/backup/*.go"]
-          deny:
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/nodes
-              desc: a backup reads records and rooms, and needs no access to nodes
-            - pkg: unibus.internal/cli/unibusctl/internal/ops/pki
-              desc: a backup reads records and rooms, and needs no access to nodes
-        ui:
-          files: ["**/cli/unibusctl/internal/ui/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/consequence
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/rooms/alerts
-            - unibus.internal/cli/unibusctl/internal/rooms/messaging
-            - unibus.internal/cli/unibusctl/internal/ops/nodes
-            - unibus.internal/cli/unibusctl/internal/selftest
-          deny:
-            - pkg: unibus.internal/cli
-              desc: the web UI only reads the health of nodes, and imports only term, consequence, alerts, messaging, nodes and selftest
-            - pkg: unibus.internal/bus/lease
-              desc: the web UI acts as a user, through the API and the SDK
-            - pkg: unibus.internal/bus/stream
-              desc: the web UI acts as a user, through the API and the SDK
-        unibusctl:
-          files: ["**/cli/unibusctl/*.go", "!**/*_test.go"]
+            - pkg: unibus.internal/cli/unibusctl/internal/cmd/
+              desc: only package main imports groups of commands; what two of them share belongs in cmdutil
+        thin-commands:
+          files: ["**/cli/unibusctl/*.go", "**/cli/unibusctl/internal/cmd/**", "!**/*_test.go"]
           deny:
             - pkg: crypto/tls
-              desc: package main opens backends and no other connection
+              desc: commands open backends and no other connection
             - pkg: crypto/x509
-              desc: package main reads no certificate; pki and join do
+              desc: commands read no certificate; pki and join do
             - pkg: os/exec
-              desc: package main runs no program; supervisor, lint and nodes do
-        messaging:
-          files: ["**/cli/unibusctl/internal/rooms/messaging/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/rooms/alerts
-            - unibus.internal/cli/unibusctl/internal/rooms/forward
-            - unibus.internal/cli/unibusctl/internal/supervisor
-            - unibus.internal/bus/client$
-          deny:
-            - pkg: unibus.internal/cli
-              desc: messaging imports no package that administers nodes
-            - pkg: unibus.internal/bus/
-              desc: messaging acts as a user, through the SDK
-        pager:
-          files: ["**/cli/unibusctl/internal/rooms/pager/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/rooms/alerts
-            - unibus.internal/cli/unibusctl/internal/rooms/forward
-            - unibus.internal/cli/unibusctl/internal/rooms/messaging
-            - unibus.internal/cli/unibusctl/internal/rooms/ntfy
-            - unibus.internal/bus/client$
-          deny:
-            - pkg: unibus.internal/cli
-              desc: pager imports no package that administers nodes
-            - pkg: unibus.internal/bus/
-              desc: pager acts as a user, through the SDK
+              desc: commands run no program; supervisor, lint and remote do
         as-a-user:
-          files: ["**/cli/unibusctl/{alerts,join,messaging,pager,term,ui}/*.go"]
+          files: ["**/cli/unibusctl/internal/{rooms,join,term,ui}/**"]
           list-mode: lax
           allow:
+            - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health
             - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard
           deny:
+            - pkg: unibus.internal/cli/unibusctl/internal/ops
+              desc: these packages act as a user, through the API and the SDK
+            - pkg: unibus.internal/cli/unibusctl/internal/data
+              desc: these packages act as a user, through the API and the SDK
             - pkg: unibus.internal/internal
-              desc: these packages act as a user, and never ask nats-server with the keys of a node
-        join:
-          files: ["**/cli/unibusctl/internal/join/*.go"]
-          deny:
-            - pkg: unibus.internal/bus/admin
-              desc: a new user has only an invite, and uses the API
-            - pkg: unibus.internal/bus/stream
-              desc: a new user has only an invite, and uses the API
-        access-file:
-          files: ["**/cli/unibusctl/internal/access/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-            - unibus.internal/cli/unibusctl/internal/consequence
-          deny:
-            - pkg: unibus.internal/cli
-              desc: an access file is applied through admin.Admin, with or without --direct
-            - pkg: unibus.internal/bus/change
-              desc: an access file is applied through admin.Admin, with or without --direct
-        alerts:
-          files: ["**/cli/unibusctl/internal/rooms/alerts/*.go", "!**/*_test.go"]
-          deny:
-            - pkg: context
-              desc: alerts are computed from a room's messages alone, without I/O
-            - pkg: os
-              desc: alerts are computed from a room's messages alone, without I/O
-            - pkg: unibus.internal/cli
-              desc: alerts are computed from a room's messages alone, without I/O
-        migrate:
-          files: ["**/cli/unibusctl/internal/data/migrate/{oldconf,plan}/*.go"]
+              desc: these packages never ask nats-server with the keys of a node
+            - pkg: unibus.internal/bus/lease
+              desc: these packages never read the records
+        offline:
+          files: ["**/cli/unibusctl/internal/ops/{inventory,pki,nodeconf,deploy}/*.go", "**/cli/unibusctl/internal/data/migrate/{oldconf,plan}/*.go"]
           deny:
             - pkg: github.com/nats-io/nats.go
-              desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
+              desc: these packages work from files, also while the cluster is down
             - pkg: net/http
-              desc: a plan is made from files and from the usage that it is given, and connects to nothing that they name
-        importer:
-          files: ["**/cli/unibusctl/internal/data/importer/*.go"]
-          list-mode: lax
-          allow:
-            - unibus.internal/cli/unibusctl/internal/term
-          deny:
-            - pkg: unibus.internal/cli
-              desc: importer imports only term and the module bus
+              desc: these packages work from files, also while the cluster is down
     nolintlint:
       require-explanation: true
       require-specific: true
@@ -370,7 +225,7 @@ linters:
       - path: cluster/(binaries|network|stock)\.go$
         text: context\.Background
         linters: [forbidigo]
-      - path: cmd/.*\.go$
+      - path: (^|test/)cmd/.*\.go$
         text: fmt\.Print
         linters: [forbidigo]
       # Released backups have blocks in S2, and their operators may have X25519 keys of age.

@@ -3,87 +3,80 @@ package main
 import (
 	"context"
 	"errors"
-	"io"
 	"strings"
-	"sync"
-	"sync/atomic"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/accesscmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/cmd/migratecmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/opscmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
+	"unibus.internal/cli/unibusctl/internal/cmd/watchcmd"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// app is one run of unibusctl, with its streams and settings. Tests build their own.
-type app struct {
-	term.Console
-	rand         io.Reader
-	environ      []string // for the names of all variables; their values come from Getenv
-	settings     settings
-	clockWarning sync.Once    // limits the clock warning to one per run
-	clockOffset  atomic.Int64 // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
-}
-
 // allCommands returns all top-level commands.
-func allCommands(a *app) []*cli.Command {
+func allCommands(a *cmdutil.App) []*cli.Command {
 	return []*cli.Command{
-		bootstrapCommand(a),
-		importCommand(a),
-		migrateCommand(a),
-		joinCommand(a),
-		whoamiCommand(a),
-		userCommand(a),
-		inviteCommand(a),
-		accountCommand(a),
-		shareCommand(a),
-		proxyCommand(a),
-		tokenCommand(a),
-		workloadCommand(a),
-		issuerCommand(a),
-		credentialCommand(a),
-		roomCommand(a),
-		requestCommand(a),
-		replyCommand(a),
-		applyCommand(a),
-		accessCommand(a),
-		ssoCommand(a),
-		hookCommand(a),
-		queueCommand(a),
-		streamCommand(a),
-		consumerCommand(a),
-		alertCommand(a),
-		connCommand(a),
-		aclCommand(a),
-		auditCommand(a),
-		clusterCommand(a),
-		uiCommand(a),
-		doctorCommand(a),
-		checkCommand(a),
-		backupCommand(a),
-		restoreCommand(a),
-		recoveryCommand(a),
-		monitoringCommand(a),
-		identityCommand(a),
-		pkiCommand(a),
-		configCommand(a),
-		deployCommand(a),
-		localCommand(a),
-		profileCommand(a),
-		envCommand(a),
+		opscmd.BootstrapCommand(a),
+		migratecmd.ImportCommand(a),
+		migratecmd.MigrateCommand(a),
+		accesscmd.JoinCommand(a),
+		accesscmd.WhoamiCommand(a),
+		accesscmd.UserCommand(a),
+		accesscmd.InviteCommand(a),
+		accesscmd.AccountCommand(a, opscmd.AccountCommands(a)),
+		opscmd.ShareCommand(a),
+		migratecmd.ProxyCommand(a),
+		accesscmd.TokenCommand(a),
+		accesscmd.WorkloadCommand(a),
+		accesscmd.IssuerCommand(a),
+		accesscmd.CredentialCommand(a),
+		roomcmd.RoomCommand(a),
+		roomcmd.RequestCommand(a),
+		roomcmd.ReplyCommand(a),
+		accesscmd.ApplyCommand(a),
+		accesscmd.AccessCommand(a),
+		accesscmd.SSOCommand(a),
+		roomcmd.HookCommand(a),
+		roomcmd.QueueCommand(a),
+		watchcmd.StreamCommand(a),
+		watchcmd.ConsumerCommand(a),
+		roomcmd.AlertCommand(a),
+		watchcmd.ConnCommand(a),
+		accesscmd.ACLCommand(a),
+		accesscmd.AuditCommand(a),
+		opscmd.ClusterCommand(a, watchcmd.ClusterStatusCommand(a), watchcmd.ClusterCheckCommand(a), watchcmd.ClusterWaitCommand(a)),
+		watchcmd.UICommand(a),
+		watchcmd.DoctorCommand(a),
+		watchcmd.CheckCommand(a),
+		opscmd.BackupCommand(a),
+		opscmd.RestoreCommand(a),
+		opscmd.RecoveryCommand(a),
+		opscmd.MonitoringCommand(a),
+		accesscmd.IdentityCommand(a),
+		opscmd.PKICommand(a),
+		opscmd.ConfigCommand(a),
+		opscmd.DeployCommand(a),
+		opscmd.LocalCommand(a),
+		accesscmd.ProfileCommand(a),
+		accesscmd.EnvCommand(a),
 		versionCommand(a),
-		apiCommand(a),
+		accesscmd.APICommand(a),
 		a.CompletionCommand(),
-		a.ManualCommand(a.rootCommand),
+		a.ManualCommand(func() *cli.Command { return rootCommand(a) }),
 	}
 }
 
-// run executes one command line and returns the exit code, as listed in main.go.
-func (a *app) run(ctx context.Context, argv []string) int {
-	return a.runTree(ctx, a.rootCommand(), argv)
+// runCommandLine executes one command line and returns the exit code, as listed in main.go.
+func runCommandLine(ctx context.Context, a *cmdutil.App, argv []string) int {
+	return runTree(ctx, a, rootCommand(a), argv)
 }
 
-func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int {
+func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []string) int {
 	a.QuickStart = quickStartText
 	a.Guide = showGuide
 	a.Syntax = commandSyntax()
@@ -92,7 +85,7 @@ func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int
 		return completeNames(ctx, a, command, noun, before)
 	}
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
-		if err := a.configure(c); err != nil {
+		if err := a.Configure(c); err != nil {
 			return err
 		}
 		return configureOutput(a, c)
@@ -110,14 +103,14 @@ func (a *app) runTree(ctx context.Context, root *cli.Command, argv []string) int
 
 // rootCommand returns the whole command tree as one command, for the parser, help and
 // completion.
-func (a *app) rootCommand() *cli.Command { return a.newRootCommand(allCommands(a)) }
+func rootCommand(a *cmdutil.App) *cli.Command { return newRootCommand(a, allCommands(a)) }
 
-func (a *app) newRootCommand(commands []*cli.Command) *cli.Command {
-	installParsers(commands)
+func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
+	cmdutil.InstallParsers(commands)
 	return &cli.Command{
 		Name:        term.Program,
 		Usage:       "use and operate unibus, a NATS cluster with user management",
-		Flags:       append(outputFlags(), globalFlags(a)...),
+		Flags:       append(outputFlags(), cmdutil.GlobalFlags(a)...),
 		Subcommands: commands,
 		Description: "Guides work offline, as in unibusctl help webhooks: " + listGuides() + ".\n\n" +
 			"  unibusctl room create ops --durable\n  unibusctl invite create bob --room ops\n" +
@@ -126,27 +119,27 @@ func (a *app) newRootCommand(commands []*cli.Command) *cli.Command {
 }
 
 // completeHint adds this command line's settings, such as --identity and --direct, to the command that err's hint suggests.
-func completeHint(a *app, err error) error {
+func completeHint(a *cmdutil.App, err error) error {
 	var usage *term.UsageError
 	var e *bus.Error
 	if errors.As(err, &usage) || !errors.As(err, &e) {
 		return err
 	}
 	hint := e.Hint
-	if e.Code == bus.Unauthenticated && hint == "" && !a.settings.direct { // the API never gives the reason
-		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.settings.identity)
-		if a.usesCredentialKey() {
-			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.settings.credentialKey.Key().NKey())
+	if e.Code == bus.Unauthenticated && hint == "" && !a.Settings.Direct { // the API never gives the reason
+		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.Settings.Identity)
+		if a.UsesCredentialKey() {
+			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.Settings.CredentialKey.Key().NKey())
 		}
-		if term.Exists(a.settings.profile.SignIn()) && a.settingSource("identity") == "profile "+a.settings.profile.Name {
+		if term.Exists(a.Settings.Profile.SignIn()) && a.SettingSource("identity") == "profile "+a.Settings.Profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}
-	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.settings.direct && !strings.HasPrefix(rest, "--direct") {
+	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
-	if hint != "" && isAboutClusterInUse(a.Command) {
-		hint = newHintRewriter(a)("", hint)
+	if hint != "" && opscmd.IsAboutClusterInUse(a.Command) {
+		hint = cmdutil.NewHintRewriter(a)("", hint)
 	}
 	if e.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
 		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")

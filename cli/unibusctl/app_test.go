@@ -17,16 +17,16 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-func testApp() (a *app, out, errw *bytes.Buffer) {
-	out, errw = new(bytes.Buffer), new(bytes.Buffer)
-	return &app{Console: term.Console{
-		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw),
-		Getenv: func(string) string { return "" }, Syntax: commandSyntax(),
-	}}, out, errw
+func testApp() (a *cmdutil.App, out, errw *bytes.Buffer) {
+	a, out, errw = cmdtest.NewApp()
+	a.Syntax = commandSyntax()
+	return a, out, errw
 }
 
 // The help of every command has a usage line and an example, and the parser accepts
@@ -37,7 +37,7 @@ func TestHelpOfEveryCommand(t *testing.T) {
 	walk = func(path []string, c *cli.Command) {
 		name := strings.Join(path, " ")
 		out.Reset()
-		if code := a.run(context.Background(), append(slices.Clone(path), "--help")); code != term.ExitDone {
+		if code := runCommandLine(context.Background(), a, append(slices.Clone(path), "--help")); code != term.ExitDone {
 			t.Errorf("%s --help exits %d", name, code)
 		}
 		if c.Usage == "" || !strings.Contains(strings.Join(strings.Fields(out.String()), " "), c.Usage) {
@@ -60,7 +60,7 @@ func TestHelpOfEveryCommand(t *testing.T) {
 			walk(append(slices.Clone(path), s.Name), s)
 		}
 	}
-	walk(nil, a.rootCommand())
+	walk(nil, rootCommand(a))
 }
 
 // Command names, flag names and other words that are special to a parser are passed on unchanged as positional
@@ -91,11 +91,11 @@ func TestCommandNamesAreValidArguments(t *testing.T) {
 			walk(append(slices.Clone(path), s.Name), s)
 		}
 	}
-	walk(nil, a.rootCommand())
+	walk(nil, rootCommand(a))
 	slices.Sort(words)
 	words = slices.Compact(words)
 	for i, path := range leaves {
-		root, got := a.rootCommand(), []string(nil)
+		root, got := rootCommand(a), []string(nil)
 		at := root
 		for _, name := range path {
 			at = at.Command(name)
@@ -140,7 +140,7 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 			tried++
 			a, _, _ := testApp()
 			a.In = strings.NewReader("what is piped")
-			root, line := a.rootCommand(), slices.Clone(path)
+			root, line := rootCommand(a), slices.Clone(path)
 			at := root
 			for _, name := range path {
 				at = at.Command(name)
@@ -168,7 +168,7 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 		}
 	}
 	a, _, _ := testApp()
-	walk(nil, a.rootCommand())
+	walk(nil, rootCommand(a))
 	if tried < 20 {
 		t.Errorf("only %d flags were tried", tried)
 	}
@@ -185,7 +185,7 @@ func TestInterruptedExits130(t *testing.T) {
 	a, _, errw := testApp()
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	if code := a.run(ctx, []string{"identity", "convert", "no-key"}); code != term.ExitInterrupted {
+	if code := runCommandLine(ctx, a, []string{"identity", "convert", "no-key"}); code != term.ExitInterrupted {
 		t.Errorf("exit %d, want %d; %s", code, term.ExitInterrupted, errw)
 	}
 }
@@ -223,13 +223,13 @@ func TestCompletionDoesNotWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	a, out, errw := testApp()
-	a.rand, a.Now = rand.Reader, time.Now
-	if code := a.run(t.Context(), []string{"identity", "new", "--out", seed}); code != term.ExitDone {
+	a.Rand, a.Now = rand.Reader, time.Now
+	if code := runCommandLine(t.Context(), a, []string{"identity", "new", "--out", seed}); code != term.ExitDone {
 		t.Fatalf("identity new: exit %d: %s", code, errw)
 	}
 	out.Reset()
 	began := time.Now()
-	code := a.run(t.Context(),
+	code := runCommandLine(t.Context(), a,
 		[]string{"--api-url", hangs.URL, "--ca", ca, "--identity", seed, "room", "add", "", "--generate-bash-completion"})
 	took := time.Since(began)
 	isLate := took >= term.ReadTimeout

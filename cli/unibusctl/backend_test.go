@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
@@ -19,122 +18,10 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
-	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/wildcard"
 )
-
-// A rule covers a subject with wildcards only if it allows everything that the subject
-// matches, as in nats-server.
-func TestRuleCoversSubject(t *testing.T) {
-	for _, tt := range []struct {
-		rule, subject string
-		want          bool
-	}{
-		{"room.ops.UA.>", "room.ops.UA.x", true},
-		{"room.ops.UA.>", "room.ops.UA.x.y", true},
-		{"room.ops.UA.>", "room.ops.UA", false},
-		{"room.ops.UA.>", "room.ops.UB.x", false},
-		{"room.ops.UA.>", "room.opsx.UA.x", false},
-		{"room.ops.>", "room.ops.>", true},
-		{"room.ops.>", "room.ops.*.x", true},
-		{"room.ops.>", "room.*.>", false},
-		{"room.ops.>", "room.>", false},
-		{"room.ops.>", ">", false},
-		{"room.ops.>", "*.ops.x", false},
-		{"a.*.c", "a.b.c", true},
-		{"a.*.c", "a.*.c", true},
-		{"a.*.c", "a.>", false},
-		{"a.*", "a.>", false},
-		{"a.*", ">", false},
-		{"a.*.c", "a.b.c.d", false},
-		{"a.*.c", "a.b", false},
-		{"a.b", "a.*", false},
-	} {
-		if got := wildcard.Covers(tt.rule, tt.subject); got != tt.want {
-			t.Errorf("%s covers %s: %t", tt.rule, tt.subject, got)
-		}
-	}
-	for s, want := range map[string][2]bool{ // whether the subject is valid to publish, and to subscribe
-		"a": {true, true}, "a.b": {true, true}, "a.*": {false, true}, "a.>": {false, true}, ">": {false, true}, "a*": {true, true},
-		"": {}, ".": {}, "a.": {}, ".a": {}, "a..b": {}, "a b": {}, "a.>.b": {}, "a.b\n": {},
-	} {
-		if isValidSubject(s, false) != want[0] || isValidSubject(s, true) != want[1] {
-			t.Errorf("%q is valid to publish %t, to subscribe %t", s, isValidSubject(s, false), isValidSubject(s, true))
-		}
-	}
-}
-
-func TestParseTimeOrDuration(t *testing.T) {
-	a, _, _ := testApp()
-	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
-	for _, tt := range []struct {
-		s    string
-		sign int
-		want time.Time
-	}{
-		{"2027-02-01", 1, time.Date(2027, 2, 1, 0, 0, 0, 0, time.UTC)},
-		{"2027-02-01T10:00:00+02:00", 1, time.Date(2027, 2, 1, 8, 0, 0, 0, time.UTC)},
-		{"36h", 1, now.Add(36 * time.Hour)},
-		{"30d", 1, now.Add(30 * 24 * time.Hour)},
-		{"7d", -1, now.Add(-7 * 24 * time.Hour)},
-		{"", 1, time.Time{}},
-		{"-1h", 1, time.Time{}},
-		{"0", 1, time.Time{}},
-		{"+3d", 1, time.Time{}},
-		{"3d4h", 1, time.Time{}},
-		{"99999999d", 1, time.Time{}},
-		{"tomorrow", 1, time.Time{}},
-	} {
-		got, err := a.parseTimeOrDuration(tt.s, tt.sign)
-		if !got.Equal(tt.want) || (err != nil) != tt.want.IsZero() {
-			t.Errorf("%q: %s, %v", tt.s, got, err)
-		}
-	}
-}
-
-// slowClockBackend is a fake backend whose clock is an hour behind the local clock.
-type slowClockBackend struct {
-	backend
-	*app
-}
-
-func (b slowClockBackend) Me(context.Context) (bus.UserDetail, error) {
-	b.recordClockOffset(-time.Hour)
-	return bus.UserDetail{}, nil
-}
-
-// A ten-minute membership lasts ten minutes even if the local clock is wrong. An absolute time is kept, and a
-// secret's lifetime is computed from the cluster's clock.
-func TestDeadlinesOnAWrongClock(t *testing.T) {
-	a, _, _ := testApp()
-	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
-	a.Now = func() time.Time { return now }
-	for spec, want := range map[string]struct {
-		end  time.Time
-		left time.Duration
-	}{
-		"10m":               {now.Add(-50 * time.Minute), 10 * time.Minute},
-		"2027-01-10T13:00Z": {now.Add(time.Hour), 2 * time.Hour},
-	} {
-		a.clockOffset.Store(0)
-		d, err := a.parseDeadline(spec)
-		if err != nil {
-			t.Fatal(err)
-		}
-		left, err := d.remaining(t.Context(), a, slowClockBackend{app: a})
-		if err != nil || left != want.left {
-			t.Errorf("a secret for %s lives for %s, %v, want %s", spec, left, err, want.left)
-		}
-		at, err := d.resolveTime(t.Context(), a, slowClockBackend{app: a})
-		if err != nil || !at.Equal(want.end) {
-			t.Errorf("%s ends at %s, %v, want %s", spec, at, err, want.end)
-		}
-	}
-}
 
 // The default NATS servers are on the hosts of the API. Their port follows from that
 // of the API: 4250 for 8470, and otherwise the same distance from it.
@@ -148,47 +35,6 @@ func TestNATSURLsDeriveFromAPIURLs(t *testing.T) {
 	} {
 		if got := nodes.DeriveNATSURLs(api); got != want {
 			t.Errorf("%s: %s, want %s", api, got, want)
-		}
-	}
-}
-
-// While the client CA is being replaced, the file has both CAs. An invite names the one
-// that the API shows to the newcomer.
-func TestInviteNamesTheCAInUse(t *testing.T) {
-	a, _, _ := testApp()
-	a.Now, a.rand = time.Now, rand.Reader
-	var pairs []*pki.KeyPair
-	var both []byte
-	for range 2 {
-		ca, err := newMinter(a).NewCA(pki.ClientCA)
-		if err != nil {
-			t.Fatal(err)
-		}
-		pairs = append(pairs, ca)
-		both = append(both, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Cert.Raw})...)
-	}
-	a.settings.ca = filepath.Join(t.TempDir(), "client-ca.crt")
-	if err := os.WriteFile(a.settings.ca, both, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for i, ca := range pairs {
-		leaf, err := newMinter(a).NewLeaf(ca, pki.APILeaf, "n1", []string{"127.0.0.1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			_,
-				_ = io.WriteString(w, "{}")
-		}))
-		srv.TLS = &tls.Config{Certificates: []tls.Certificate{{
-			Certificate: [][]byte{leaf.Cert.Raw, ca.Cert.Raw},
-			PrivateKey:  leaf.Key,
-		}}, MinVersion: tls.VersionTLS12}
-		srv.StartTLS()
-		t.Cleanup(srv.Close)
-		a.settings.apiURL = srv.URL
-		if pin, err := caPin(t.Context(), a); err != nil || pin != join.Fingerprint(ca.Cert) {
-			t.Errorf("CA %d: %q, %v", i, pin, err)
 		}
 	}
 }
@@ -224,13 +70,13 @@ func newInterruptibleAPIRunner(
 	}
 	return func(args ...string) (int, string, string) {
 		a, out, errw := testApp()
-		a.Now, a.rand = time.Now, rand.Reader
+		a.Now, a.Rand = time.Now, rand.Reader
 		if !term.Exists(seed) {
-			if _, err := makeIdentity(a, seed, false); err != nil {
+			if _, err := cmdutil.MakeIdentity(a, seed, false); err != nil {
 				t.Fatal(err)
 			}
 		}
-		code := a.run(ctx, append(args, "--api-url", srv.URL, "--ca", ca, "--identity", seed))
+		code := runCommandLine(ctx, a, append(args, "--api-url", srv.URL, "--ca", ca, "--identity", seed))
 		return code, out.String(), errw.String()
 	}
 }
@@ -525,37 +371,5 @@ func TestAPIExitCodes(t *testing.T) {
 		if code != tt.code || out != tt.body+"\n" || errw != tt.wantOutput {
 			t.Errorf("%d: exit %d, %q, %q", tt.status, code, out, errw)
 		}
-	}
-}
-
-func TestDescribePatchListsChanges(t *testing.T) {
-	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	admin, handle := bus.Admin, bus.Handle("b")
-	u := bus.UserInfo{Handle: "a", Role: bus.Admin}
-	got := describePatch(u, bus.UserPatch{Role: &admin, Handle: &handle, Expires: true, ExpiresAt: &at})
-	if strings.Join(got, "; ") != "handle: a becomes b; expires: never becomes 2027-01-01T00:00:00Z" {
-		t.Errorf("%q", got)
-	}
-}
-
-// Repeating `room add` keeps the expiry of a temporary membership, also for a user who is only invited.
-func TestFindMemberHasRoleAndExpiry(t *testing.T) {
-	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	members := []bus.MemberInfo{
-		{Handle: "bob", SignPub: bus.UserKey{1}, Role: bus.Owner, Status: bus.Removed},
-		{Handle: "bob", SignPub: bus.UserKey{4}, Role: bus.Owner, Status: bus.Invited, UserStatus: bus.Revoked},
-		{Handle: "bob", SignPub: bus.UserKey{2}, Role: bus.Writer, Status: bus.Present, ExpiresAt: &at},
-		{Handle: "eve", SignPub: bus.UserKey{3}, Role: bus.Reader, Status: bus.Invited, ExpiresAt: &at},
-	}
-	for user, role := range map[string]bus.RoomRole{
-		"bob": bus.Writer, (bus.UserKey{2}).NKey(): bus.Writer,
-		(bus.UserKey{2}).Hex(): bus.Writer, "eve": bus.Reader,
-	} {
-		if g := findMember(members, user); g.Role != role || g.ExpiresAt != &at {
-			t.Errorf("%s: %+v", user, g)
-		}
-	}
-	if g := findMember(members, "zoe"); g.Role != "" {
-		t.Errorf("a stranger: %+v", g)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes/nodestest"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -19,14 +21,14 @@ func TestOneVerdict(t *testing.T) {
 	nodestest.Run(t, func(t *testing.T, c nodestest.Case) {
 		env := map[string]string{"UNIBUS_API_URL": strings.Join(c.Reach.API, ","), "UNIBUS_CA": c.Reach.CA, "UNIBUS_IDENTITY": c.SeedFile}
 		env["UNIBUS_TIMEOUT"] = c.Reach.Timeout.String()
-		run := func(a *app, want int, args ...string) {
-			a.Getenv, a.Now, a.rand = func(name string) string { return env[name] }, time.Now, rand.Reader
-			if code := a.run(t.Context(), args); code != want {
+		run := func(a *cmdutil.App, want int, args ...string) {
+			a.Getenv, a.Now, a.Rand = func(name string) string { return env[name] }, time.Now, rand.Reader
+			if code := runCommandLine(t.Context(), a, args); code != want {
 				t.Errorf("%s exits with %d, want %d", args, code, want)
 			}
 		}
 
-		a, screen := terminalApp()
+		a, screen := cmdtest.NewTerminalApp()
 		a.Err = term.NewScreen(io.Discard)
 		run(a, c.StatusCode, "status")
 		shown := strings.Join(strings.Fields(screen.String()), " ")

@@ -10,6 +10,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
@@ -22,15 +24,15 @@ const completionTimeout = time.Second
 
 // completeNames returns shell completions for the names of what the caller may see. On error it returns none, because a shell
 // cannot display the error.
-func completeNames(ctx context.Context, a *app, command, noun string, before []string) []string {
+func completeNames(ctx context.Context, a *cmdutil.App, command, noun string, before []string) []string {
 	timeout := completionTimeout
-	if a.settingSource("timeout") == "flag --timeout" {
+	if a.SettingSource("timeout") == "flag --timeout" {
 		timeout = a.Timeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	room, _ := bus.ParseRoomID(strings.Join(before, " "))
-	var query func(ctx context.Context, b backend) ([]string, error)
+	var query func(ctx context.Context, b cmdutil.Backend) ([]string, error)
 	group, verb, _ := strings.Cut(strings.TrimPrefix(command, term.Program+" "), " ")
 	switch {
 	case noun == "NODE":
@@ -45,53 +47,53 @@ func completeNames(ctx context.Context, a *app, command, noun string, before []s
 	case noun == "NAME" && room != "" && group == "consumer":
 		return consumerNames(ctx, a, room)
 	case noun == "ACCOUNT":
-		query = func(ctx context.Context, b backend) ([]string, error) {
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
 			return collectNames(list.Accounts, func(x bus.AppAccountInfo) (bus.AppAccount, bool) { return x.Name, true }), err
 		}
 	case noun == "ISSUER" && verb != "add":
-		query = func(ctx context.Context, b backend) ([]string, error) {
-			if me, _ := b.Me(ctx); !a.settings.direct && !me.Role.MayInspect() { // the audit log would record a denial
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
+			if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // the audit log would record a denial
 				return nil, nil
 			}
 			issuers, err := b.Issuers(ctx)
 			return collectNames(issuers, func(i bus.IssuerInfo) (bus.IssuerName, bool) { return i.Name, true }), err
 		}
 	case noun == "NAME" && group == "workload" && verb != "create":
-		query = func(ctx context.Context, b backend) ([]string, error) {
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			logins, err := b.WorkloadLogins(ctx, "")
 			return collectNames(logins, func(w bus.WorkloadInfo) (string, bool) { return w.Name, slices.Contains(before, string(w.Handle)) }), err
 		}
 	case noun == "ID" && group == "invite":
-		query = func(ctx context.Context, b backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return inviteIDs(ctx, a, b, verb) }
 	case noun == "ID" && group == "token":
-		query = func(ctx context.Context, b backend) ([]string, error) {
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			tokens, err := b.LoginTokens(ctx, "")
 			return collectNames(tokens, func(t bus.LoginTokenInfo) (string, bool) { return t.ID, t.Ended == "" }), err
 		}
 	case noun == "ROOM":
-		query = func(ctx context.Context, b backend) ([]string, error) {
-			rooms, _, err := visibleRooms(ctx, a, b)
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
+			rooms, _, err := roomcmd.VisibleRooms(ctx, a, b)
 			return collectNames(rooms, func(r bus.RoomInfo) (bus.RoomID, bool) { return r.Room, r.Status == bus.RoomActive }), err
 		}
 	case noun == "USER":
-		query = func(ctx context.Context, b backend) ([]string, error) { return userNames(ctx, a, b, room) }
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) { return userNames(ctx, a, b, room) }
 	case noun == "NAME" && room != "" && group == "hook" && verb != "create":
-		query = func(ctx context.Context, b backend) ([]string, error) {
+		query = func(ctx context.Context, b cmdutil.Backend) ([]string, error) {
 			hooks, err := b.Hooks(ctx, bus.HookQuery{Room: room})
 			return collectNames(hooks, func(h bus.HookInfo) (bus.HookName, bool) { return h.Name, true }), err
 		}
 	default:
 		return nil
 	}
-	names, _ := queryBackend(ctx, a, query)
+	names, _ := cmdutil.QueryBackend(ctx, a, query)
 	return names
 }
 
 // userNames returns user handles for shell completion: all unrevoked users for an admin, and the members of room for anyone
 // else. If a non-admin listed all users, the audit log would record a denial.
-func userNames(ctx context.Context, a *app, b backend, room bus.RoomID) ([]string, error) {
-	if me, _ := b.Me(ctx); a.settings.direct || me.Role.MayInspect() {
+func userNames(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, room bus.RoomID) ([]string, error) {
+	if me, _ := b.Me(ctx); a.Settings.Direct || me.Role.MayInspect() {
 		users, err := b.AllUsers(ctx, bus.UserQuery{})
 		return collectNames(users, func(u bus.UserInfo) (bus.Handle, bool) { return u.Handle, u.Status != bus.Revoked }), err
 	}
@@ -103,8 +105,8 @@ func userNames(ctx context.Context, a *app, b backend, room bus.RoomID) ([]strin
 }
 
 // inviteIDs returns the invites that the command verb can take.
-func inviteIDs(ctx context.Context, a *app, b backend, verb string) ([]string, error) {
-	if me, _ := b.Me(ctx); !a.settings.direct && !me.Role.MayInspect() { // the audit log would record a denial
+func inviteIDs(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, verb string) ([]string, error) {
+	if me, _ := b.Me(ctx); !a.Settings.Direct && !me.Role.MayInspect() { // the audit log would record a denial
 		return nil, nil
 	}
 	invites, err := b.Invites(ctx)
@@ -115,8 +117,8 @@ func inviteIDs(ctx context.Context, a *app, b backend, verb string) ([]string, e
 }
 
 // withOwnRoom calls do if the caller is a member of the room, so that a mistyped name leaves no denial in the audit log.
-func withOwnRoom(ctx context.Context, a *app, room bus.RoomID, do func(*messaging.Session, bus.RoomGrant) error) {
-	_ = withMessagingSession(a, func(session *messaging.Session) error {
+func withOwnRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID, do func(*messaging.Session, bus.RoomGrant) error) {
+	_ = roomcmd.WithMessagingSession(a, func(session *messaging.Session) error {
 		me, err := session.API.Me(ctx)
 		if i := slices.IndexFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && g.Durable }); i >= 0 {
 			return do(session, me.Rooms[i])
@@ -125,7 +127,7 @@ func withOwnRoom(ctx context.Context, a *app, room bus.RoomID, do func(*messagin
 	})
 }
 
-func queueNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
+func queueNames(ctx context.Context, a *cmdutil.App, room bus.RoomID) (names []string) {
 	withOwnRoom(ctx, a, room, func(session *messaging.Session, _ bus.RoomGrant) error {
 		return session.WatchQueues(ctx, room, func(all []client.QueueInfo) error {
 			names = collectNames(all, func(q client.QueueInfo) (string, bool) { return q.Name, true })
@@ -135,7 +137,7 @@ func queueNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
 	return names
 }
 
-func consumerNames(ctx context.Context, a *app, room bus.RoomID) (names []string) {
+func consumerNames(ctx context.Context, a *cmdutil.App, room bus.RoomID) (names []string) {
 	withOwnRoom(ctx, a, room, func(session *messaging.Session, g bus.RoomGrant) error {
 		if g.Role != bus.Owner {
 			return nil
@@ -152,9 +154,9 @@ func consumerNames(ctx context.Context, a *app, room bus.RoomID) (names []string
 var plainNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // alertNames returns the names of a room's open alerts, or their IDs where a name needs quotes.
-func alertNames(ctx context.Context, a *app, room string) (names []string) {
+func alertNames(ctx context.Context, a *cmdutil.App, room string) (names []string) {
 	withOwnRoom(ctx, a, bus.RoomID(room), func(session *messaging.Session, g bus.RoomGrant) error {
-		open, err := session.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return clusterNow(a) })
+		open, err := session.ListAlerts(ctx, []bus.RoomID{g.Room}, func() time.Time { return cmdutil.ClusterNow(a) })
 		names = collectNames(open[g.Room], func(one alerts.Alert) (string, bool) {
 			if plainNamePattern.MatchString(one.Name) {
 				return one.Name, true
@@ -169,11 +171,11 @@ func alertNames(ctx context.Context, a *app, room string) (names []string) {
 
 // nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are
 // down or not yet installed. Without an inventory it queries the cluster, which requires an admin.
-func nodeNames(ctx context.Context, a *app) []string {
-	if inv, err := inventory.Read(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), defaultInventory(a))); err == nil {
+func nodeNames(ctx context.Context, a *cmdutil.App) []string {
+	if inv, err := inventory.Read(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), cmdutil.DefaultInventory(a))); err == nil {
 		return collectNames(inv.Nodes, func(n inventory.Node) (string, bool) { return n.Name, true })
 	}
-	api, err := a.openAPI()
+	api, err := a.OpenAPI()
 	if err != nil {
 		return nil
 	}

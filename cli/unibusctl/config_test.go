@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -62,13 +63,13 @@ func (f *configFixture) write(name, text string) {
 func (f *configFixture) mustRun(code int, args ...string) string {
 	f.t.Helper()
 	var stdout, stderr bytes.Buffer
-	a := &app{
+	a := &cmdutil.App{
 		Console: term.Console{
 			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
 			Getenv: func(string) string { return "" }, Now: time.Now,
-		}, rand: rand.Reader,
+		}, Rand: rand.Reader,
 	}
-	if got := a.run(f.t.Context(), args); got != code {
+	if got := runCommandLine(f.t.Context(), a, args); got != code {
 		f.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)
 	}
 	return stdout.String() + stderr.String()

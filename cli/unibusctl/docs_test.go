@@ -119,7 +119,7 @@ func parseErrorFor(words []string, partial bool) (why string) {
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "..." })
 	a, _, _ := testApp()
 	a.Guide = showGuide
-	root := a.rootCommand()
+	root := rootCommand(a)
 	var disarm func([]*cli.Command)
 	disarm = func(commands []*cli.Command) {
 		for _, c := range commands {
@@ -246,7 +246,7 @@ func checkGuide(t *testing.T, name, file string) {
 	page, err := docs.Guides.ReadFile(file)
 	title, _, _ := strings.Cut(strings.TrimPrefix(string(page), "# "), "\n")
 	a, out, errw := testApp()
-	if code := a.run(t.Context(), []string{"help", name}); err != nil || code != term.ExitDone || !strings.HasPrefix(out.String(), title+"\n=") {
+	if code := runCommandLine(t.Context(), a, []string{"help", name}); err != nil || code != term.ExitDone || !strings.HasPrefix(out.String(), title+"\n=") {
 		t.Errorf("help %s does not print %s (%v), but: %.60s%s", name, file, err, out, errw)
 	}
 }

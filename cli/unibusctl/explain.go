@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -22,7 +23,7 @@ var roomSubjectPattern = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
 
 // explainError replaces a vague server error, or a hint that does not fit the command, with a more specific one. The
 // exit code stays the same. If no cause is found, it returns err.
-func explainError(ctx context.Context, a *app, err error) error {
+func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	if usage := new(term.UsageError); errors.As(err, &usage) {
 		return explainUsage(a, usage, err)
 	}
@@ -30,7 +31,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 	if !errors.As(err, &e) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.endpoints().StepTimeout(explainTimeout))
+	ctx, cancel := context.WithTimeout(ctx, a.Endpoints().StepTimeout(explainTimeout))
 	defer cancel()
 	var better *bus.Error
 	switch reason, room := bus.ReasonOf(e); {
@@ -68,20 +69,20 @@ func explainError(ctx context.Context, a *app, err error) error {
 }
 
 // isSubjectOfAccount reports whether a command that the nats CLI has too was given a NATS subject in place of its room.
-func isSubjectOfAccount(a *app) bool {
+func isSubjectOfAccount(a *cmdutil.App) bool {
 	command := strings.TrimPrefix(a.Command, term.Program+" ")
 	return slices.Contains([]string{"room pub", "room sub", "request", "reply"}, command) && len(a.Args) > 0 && strings.ContainsAny(a.Args[0], ".*>")
 }
 
 // explainUsage improves the usage error of a command line that would be valid for nats or kubectl.
-func explainUsage(a *app, usage *term.UsageError, err error) error {
+func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 	with := func(why, next string) error {
 		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
 	}
 	lacks := func(name string) bool { return usage.Kind == term.MissingArgument && usage.Name == name }
 	switch command := strings.TrimPrefix(a.Command, term.Program+" "); {
-	case usage.Kind == term.MissingProfile && a.settings.profile.Name == "" && !a.hasIdentity() && a.settings.opsSeed == "":
-		return explainMissingProfile(a, usage)
+	case usage.Kind == term.MissingProfile && a.Settings.Profile.Name == "" && !a.HasIdentity() && a.Settings.OpsSeed == "":
+		return cmdutil.ExplainMissingProfile(a, usage)
 	case command == "room pub" && len(a.Args) == 3 && isTopic(a.Args[1]) && usage.Kind == term.UnquotedText:
 		return &term.UsageError{
 			Problem: usage.Problem + ", or name a topic with --topic",
@@ -113,14 +114,6 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	return err
 }
 
-// suggestInstead adds to err that another command is for the file which the user has named. The exit code stays the same.
-func suggestInstead(err error, why, command string) error {
-	if usage := new(term.UsageError); errors.As(err, &usage) {
-		return &term.UsageError{Problem: usage.Problem + "; " + why, Next: command}
-	}
-	return bus.E(bus.CodeOf(err), "%w; %s", err, why).WithHint("%s", bus.ShellLiteral(command))
-}
-
 func isTopic(s string) bool {
 	_, err := bus.ParseTopic(s)
 	return err == nil
@@ -128,19 +121,19 @@ func isTopic(s string) bool {
 
 // explainRefusedKey returns a more specific error for a key that the cluster has rejected, if possible. The API never says why
 // it rejects a key, but connecting to the NATS servers reveals whether the user is suspended.
-func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
+func explainRefusedKey(ctx context.Context, a *cmdutil.App) *bus.Error {
 	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
-	id, err := a.signer()
+	id, err := a.Signer()
 	if err != nil || !a.IsStderrBrief() { // a script that retries should not fill the audit log with connections
 		return refused
 	}
-	api, err := a.openAPI() // for its addresses, if the NATS port cannot be reached
+	api, err := a.OpenAPI() // for its addresses, if the NATS port cannot be reached
 	if err != nil {
 		return refused
 	}
 	defer api.Close()
 	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: nodes.SplitURLs(a.settings.natsURL), CAFile: a.settings.ca, Identity: id, Name: term.Program, API: api, Once: true,
+		URLs: nodes.SplitURLs(a.Settings.NATSURL), CAFile: a.Settings.CA, Identity: id, Name: term.Program, API: api, Once: true,
 	})
 	if err == nil {
 		conn.Close()
@@ -151,11 +144,11 @@ func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 }
 
 // explainMissingRoom returns a specific error if the user is invited to the room but has not accepted yet.
-func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error {
-	if a.settings.direct {
+func explainMissingRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID) *bus.Error {
+	if a.Settings.Direct {
 		return nil
 	}
-	me, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err != nil || !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == room }) {
 		return nil
 	}
@@ -164,8 +157,8 @@ func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error
 
 // explainUnreachable returns a specific error if the servers are running but refuse connections
 // because they have no quorum.
-func explainUnreachable(ctx context.Context, a *app) *bus.Error {
-	health, err := a.endpoints().Health(ctx)
+func explainUnreachable(ctx context.Context, a *cmdutil.App) *bus.Error {
+	health, err := a.Endpoints().Health(ctx)
 	verdict := nodes.Assess(nodes.Evidence{Health: health}, a.Now())
 	if err != nil || !verdict.TooFewRun() {
 		return nil
@@ -179,14 +172,16 @@ func quorumError(v nodes.Verdict) *bus.Error {
 
 // durableHint returns advice on how to get a durable room. It suggests `room set ROOM --durable` unless that would be refused,
 // as it is for an encrypted room.
-func durableHint(ctx context.Context, a *app, room string) string {
+func durableHint(ctx context.Context, a *cmdutil.App, room string) string {
 	switch {
 	case a.Command == term.Program+" room create":
 		return "the same command with --durable"
 	case room == "" && len(a.Args) > 0:
 		room = a.Args[0]
 	}
-	r, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, bus.RoomID(room)) })
+	r, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.RoomDetail, error) {
+		return b.Room(ctx, bus.RoomID(room))
+	})
 	switch {
 	case err != nil:
 		return ""

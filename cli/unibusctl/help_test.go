@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/guide"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/docs"
@@ -24,7 +24,7 @@ func helpScreens(t *testing.T) map[string]string {
 	walk = func(path []string, c *cli.Command) {
 		a, out, errw := testApp()
 		a.Out = term.NewTerminalScreen(out, 80)
-		if code := a.run(t.Context(), append(slices.Clone(path), "--help")); code != term.ExitDone {
+		if code := runCommandLine(t.Context(), a, append(slices.Clone(path), "--help")); code != term.ExitDone {
 			t.Fatalf("%s --help: exit %d: %s", path, code, errw)
 		}
 		screens[strings.Join(path, " ")] = out.String()
@@ -33,7 +33,7 @@ func helpScreens(t *testing.T) map[string]string {
 		}
 	}
 	a, _, _ := testApp()
-	walk(nil, a.rootCommand())
+	walk(nil, rootCommand(a))
 	walk([]string{"help", "--all"}, &cli.Command{})
 	if len(screens) < 100 {
 		t.Fatalf("only %d help screens", len(screens))
@@ -41,20 +41,11 @@ func helpScreens(t *testing.T) map[string]string {
 	return screens
 }
 
-func checkWidth(t *testing.T, what, screen string) {
-	t.Helper()
-	for line := range strings.SplitSeq(screen, "\n") {
-		if utf8.RuneCountInString(line) > 80 {
-			t.Errorf("%s: wider than 80 columns: %s", what, line)
-		}
-	}
-}
-
 func TestHelpFits80Columns(t *testing.T) {
 	for name, screen := range helpScreens(t) {
-		checkWidth(t, name+" --help", screen)
+		cmdtest.CheckWidth(t, name+" --help", screen)
 	}
-	checkWidth(t, "the first commands", quickStartText)
+	cmdtest.CheckWidth(t, "the first commands", quickStartText)
 }
 
 // An example that the help has wrapped is still one command line for a shell.
@@ -145,7 +136,7 @@ func TestGuessedCommandsRun(t *testing.T) {
 		"room call alerts --ntfy https://n1": "room pager --ntfy=https://n1 alerts",
 	} {
 		a, _, _ := testApp()
-		root, got := a.rootCommand(), ""
+		root, got := rootCommand(a), ""
 		var record func(commands []*cli.Command)
 		record = func(commands []*cli.Command) {
 			for _, command := range commands {
@@ -184,7 +175,7 @@ func TestFilesOfOtherCommandsGetAHint(t *testing.T) {
 		"import missing.conf":     "Try: unibusctl migrate plan missing.conf\n",
 	} {
 		a, _, errw := testApp()
-		if code := a.run(t.Context(), strings.Fields(line)); code != term.ExitFailed || !strings.HasSuffix(errw.String(), want) {
+		if code := runCommandLine(t.Context(), a, strings.Fields(line)); code != term.ExitFailed || !strings.HasSuffix(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
 		}
 	}
@@ -242,7 +233,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"sub ops --since 1h":       "--from 10m",
 	} {
 		a, out, errw := testApp()
-		if code := a.run(t.Context(),
+		if code := runCommandLine(t.Context(), a,
 			strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
 		}
@@ -256,7 +247,7 @@ func TestSubjectsLeadToTheNATSCLI(t *testing.T) {
 		"pub on_call hello": false, "pub room.ops.chat hello": false, "room show orders.new": false,
 	} {
 		a, _, errw := testApp()
-		if code := a.run(t.Context(), strings.Fields(line)); code != 1 || strings.Contains(errw.String(), "unibusctl account context") != want {
+		if code := runCommandLine(t.Context(), a, strings.Fields(line)); code != 1 || strings.Contains(errw.String(), "unibusctl account context") != want {
 			t.Errorf("%s: exit %d: %s", line, code, errw)
 		}
 	}
@@ -298,7 +289,7 @@ func TestGuidesAreFoundByTopic(t *testing.T) {
 		page, found := guide.Find(pages, file)
 		for _, topic := range topics {
 			a, out, _ := testApp()
-			if a.run(t.Context(), []string{"help", topic}); !found || !strings.HasPrefix(out.String(), page.Title+"\n") {
+			if runCommandLine(t.Context(), a, []string{"help", topic}); !found || !strings.HasPrefix(out.String(), page.Title+"\n") {
 				t.Errorf("help %s does not print %s, but: %.60s", topic, file, out)
 			}
 		}
@@ -308,7 +299,7 @@ func TestGuidesAreFoundByTopic(t *testing.T) {
 func TestOutputFlagSelectsJSON(t *testing.T) {
 	a, out, errw := testApp()
 	a.Version = "v1.2.3"
-	if code := a.run(t.Context(), []string{"version", "-o", "json"}); code != 0 || out.String() != "{\n  \"version\": \"v1.2.3\"\n}\n" {
+	if code := runCommandLine(t.Context(), a, []string{"version", "-o", "json"}); code != 0 || out.String() != "{\n  \"version\": \"v1.2.3\"\n}\n" {
 		t.Errorf("exit %d: %s%s", code, out, errw)
 	}
 }

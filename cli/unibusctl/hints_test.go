@@ -58,8 +58,8 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 var (
 	// hintEndPattern matches the punctuation that may stand behind a command in a message.
 	hintEndPattern = regexp.MustCompile("[;,:.)]( |$)| \\(|\\)|\\.\\.| >|%v|[`\"]| &&")
-	// placeholderPattern matches a value that a program, Prometheus or systemd puts into a text.
-	placeholderPattern = regexp.MustCompile(`%[a-z.0-9]+|{{.*?}}|\$\{?\w+\}?`)
+	// PlaceholderPattern matches a value that a program, Prometheus or systemd puts into a text.
+	PlaceholderPattern = regexp.MustCompile(`%[a-z.0-9]+|{{.*?}}|\$\{?\w+\}?`)
 	// proseWordPattern matches a word of a sentence.
 	proseWordPattern = regexp.MustCompile(`^[A-Za-z]+$`)
 )
@@ -73,7 +73,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 			if end := hintEndPattern.FindStringIndex(command); end != nil {
 				command = command[:end[0]]
 			}
-			words := strings.Fields(placeholderPattern.ReplaceAllString(command, "1"))
+			words := strings.Fields(PlaceholderPattern.ReplaceAllString(command, "1"))
 			if len(words) == 0 || !regexp.MustCompile(`^(--)?[a-z]`).MatchString(words[0]) || slices.Contains([]string{
 				"and", "with",
 				"drill",
@@ -90,7 +90,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				why = parseErrorFor(words, true)
 			}
 			if why != "" { // a value may also be a list of flags
-				why = parseErrorFor(strings.Fields(placeholderPattern.ReplaceAllString(command, "")), true)
+				why = parseErrorFor(strings.Fields(PlaceholderPattern.ReplaceAllString(command, "")), true)
 			}
 			if why != "" {
 				t.Errorf("%s: unibusctl %s: %s", where, command, why)
@@ -115,7 +115,7 @@ func TestMessagesNameRealFlags(t *testing.T) {
 		}
 	}
 	a, _, _ := testApp()
-	collect(a.rootCommand())
+	collect(rootCommand(a))
 	guesses := commandSyntax().Hints
 	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl) .*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
@@ -137,40 +137,43 @@ var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status
 var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload, cluster convert",
-		"config.go pki.go internal/ops/deploy/plan.go internal/ops/rollout/rollout.go internal/ops/rollout/reload.go cluster_convert.go",
+		"opscmd/config.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
-	{"deploy stage", "cluster_apply.go internal/ops/rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
-	{"deploy stage", "internal/ops/pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
-	{"deploy stage, deploy start", "cluster_init.go", "it continues an installation that was begun by hand"},
-	{"deploy plan", "internal/ops/deploy/guard.go", "no other command shows how the files on a node differ"},
-	{"deploy status", "internal/ops/install/cluster.go", "status needs a profile, which cluster init has not made yet"},
-	{"pki init, pki issue", "internal/ops/pki/hints.go internal/ops/pki/node.go", "pki renew needs running nodes and existing CAs"},
-	{"pki init", "internal/ops/pki/rotate.go", "it names the cause, not the remedy"},
+	{"deploy stage", "opscmd/cluster_apply.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
+	{"deploy stage, deploy start", "opscmd/cluster_init.go", "it continues an installation that was begun by hand"},
+	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},
+	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
+	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
+	{"pki init", "pki/rotate.go", "it names the cause, not the remedy"},
 	{"cluster convert", "bus/stream/level.go", "nothing else opens such data"},
 	{"cluster check", "bus/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
 	{
 		"cluster wait",
-		"bus/rescue/repair.go bus/stream/find.go internal/data/backup/restore.go cluster_convert.go cluster_repair.go config.go internal/ops/deploy/units.go local.go " +
-			"bus/copy_progress.go internal/ops/nodes/health.go internal/ops/rollout/gate_doubts.go internal/ops/rollout/refill_doubts.go view_cluster.go " +
+		"bus/rescue/repair.go bus/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
+			"bus/copy_progress.go nodes/health.go rollout/gate_doubts.go rollout/refill_doubts.go watchcmd/view_cluster.go " +
 			"bus/history/raise.go services/membership/internal/doubt/decide.go",
 		"the remedy is to wait, and status --watch never ends",
 	},
-	{"local account", "internal/data/backup/account_limits.go", "a restored local cluster is often not that of the profile"},
+	{"local account", "backup/account_limits.go", "a restored local cluster is often not that of the profile"},
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
-		"cluster.go internal/ops/doctor/gateway.go internal/ops/lint/files.go internal/ops/lint/rules.go internal/ops/nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
+		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
 		"released output into a pipe or JSON has these words",
 	},
-	{"deploy plan", "internal/ops/local/hint.go", "it replaces that hint"},
-	{"kv-replicas", "settings.go", "it defines the flag"},
+	{"deploy plan", "local/hint.go", "it replaces that hint"},
+	{"kv-replicas", "cmdutil/settings.go", "it defines the flag"},
 }
+
+var groupFolderPattern = regexp.MustCompile(`^internal/(cmd|ops|data)/`)
 
 // A message names the newest command that does the job.
 func TestHintsNameTheNewestCommand(t *testing.T) {
 	isUsed := make([]bool, len(supersededExceptions))
 	forEachMessage(t, func(where, text string) {
 		file, _, _ := strings.Cut(strings.TrimPrefix(filepath.ToSlash(where), "../../"), ":")
+		file = groupFolderPattern.ReplaceAllString(file, "")
 		for _, command := range supersededPattern.FindAllString(text, -1) {
 			isExcepted := command == "cluster check --deep"
 			for i, e := range supersededExceptions {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 )
 
@@ -23,7 +24,7 @@ func TestHintsFitALocalCluster(t *testing.T) {
 			return
 		}
 		checked++
-		if got := cluster.RewriteHint("n1", placeholderPattern.ReplaceAllString(text, "n1")); deployed.MatchString(got) {
+		if got := cluster.RewriteHint("n1", PlaceholderPattern.ReplaceAllString(text, "n1")); deployed.MatchString(got) {
 			t.Errorf("%s: %s", where, got)
 		}
 	})
@@ -33,7 +34,7 @@ func TestHintsFitALocalCluster(t *testing.T) {
 }
 
 // emptyLocalCluster returns a local cluster that has only an inventory.
-func emptyLocalCluster(t *testing.T, a *app) *local.Cluster {
+func emptyLocalCluster(t *testing.T, a *cmdutil.App) *local.Cluster {
 	t.Helper()
 	dir := t.TempDir()
 	inventory := "# Local cluster\nUNIBUS_CLUSTER=unibus\nROUTE_NETWORK=public\n" +
@@ -48,16 +49,4 @@ func emptyLocalCluster(t *testing.T, a *app) *local.Cluster {
 		t.Fatal("the directory is not taken for a local cluster")
 	}
 	return cluster
-}
-
-// The hints of a command that works on an inventory stay as they are, even if the profile is that of a local cluster.
-func TestInventoryCommandsKeepTheirHints(t *testing.T) {
-	for command, want := range map[string]bool{
-		"cluster init": false, "cluster apply": false, "account add": false, "backup now": false, "recovery restore": false,
-		"cluster status": true, "cluster rollout finish": true, "account grant": true, "backup create": true,
-	} {
-		if got := isAboutClusterInUse("unibusctl " + command); got != want {
-			t.Errorf("%s: %v", command, got)
-		}
-	}
 }

@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -39,12 +40,12 @@ func main() {
 	// The first signal cancels ctx and restores the default action of these two. A
 	// second one therefore ends a command that ignores ctx.
 	context.AfterFunc(ctx, stop)
-	a := &app{Console: term.Console{
+	a := &cmdutil.App{Console: term.Console{
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
 		Getenv: os.Getenv, Now: time.Now, Version: version,
-	}, rand: rand.Reader, environ: os.Environ()}
+	}, Rand: rand.Reader, Environ: os.Environ()}
 	ctx, endLogins := remote.ShareLogins(ctx)
-	code := a.run(ctx, os.Args[1:])
+	code := runCommandLine(ctx, a, os.Args[1:])
 	endLogins()
 	os.Exit(code)
 }

@@ -26,7 +26,7 @@ func TestInterruptEndsPlan(t *testing.T) {
 	code := make(chan int)
 	a, _, _ := testApp()
 	a.Now = time.Now
-	go func() { code <- a.run(ctx, []string{"migrate", "plan", conf}) }()
+	go func() { code <- runCommandLine(ctx, a, []string{"migrate", "plan", conf}) }()
 	writer, err := os.OpenFile(pipe, os.O_WRONLY, 0) // returns when the plan reads
 	if err != nil {
 		t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -59,13 +60,13 @@ func newIssuedPKIFixture(t *testing.T) *pkiFixture {
 // run runs `unibusctl pki ARGS`.
 func (f *pkiFixture) run(args ...string) (code int, out, errs string) {
 	var stdout, stderr bytes.Buffer
-	a := &app{
+	a := &cmdutil.App{
 		Console: term.Console{
 			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
 			Getenv: func(string) string { return "" }, Now: func() time.Time { return f.now },
-		}, rand: rand.Reader,
+		}, Rand: rand.Reader,
 	}
-	code = a.run(f.t.Context(), append([]string{"pki"}, args...))
+	code = runCommandLine(f.t.Context(), a, append([]string{"pki"}, args...))
 	return code, stdout.String(), stderr.String()
 }
 
@@ -220,14 +221,14 @@ func TestPKIStatusInterrupted(t *testing.T) {
 			_ = conn.Close()
 		}
 	}()
-	a := &app{
+	a := &cmdutil.App{
 		Console: term.Console{
 			In: strings.NewReader(""), Out: term.NewScreen(new(bytes.Buffer)),
 			Err: term.NewScreen(new(bytes.Buffer)), Getenv: func(string) string { return "" },
 			Now: func() time.Time { return l.now },
-		}, rand: rand.Reader,
+		}, Rand: rand.Reader,
 	}
-	if code := a.run(ctx, []string{"pki", "status", "--connect", silent.Addr().String()}); code != term.ExitInterrupted {
+	if code := runCommandLine(ctx, a, []string{"pki", "status", "--connect", silent.Addr().String()}); code != term.ExitInterrupted {
 		t.Errorf("exit %d, want %d", code, term.ExitInterrupted)
 	}
 }
@@ -245,7 +246,7 @@ func TestPinnedCATrustsNothingElse(t *testing.T) {
 	for file, want := range map[string]int{l.dir.CACert(pki.ClientCA): term.ExitDone, both: term.ExitFailed} {
 		a, out, errw := testApp()
 		a.Getenv = func(name string) string { return map[string]string{"HOME": t.TempDir()}[name] }
-		code := a.run(t.Context(), []string{
+		code := runCommandLine(t.Context(), a, []string{
 			"join", "https://127.0.0.1:1", "ubi_0123456789abcdef_abcdefghijklmnopqrstuvwxyz234567", "--ca", file, "--ca-pin", pin, "--out", filepath.Join(t.TempDir(), "k.nk"), "--dry-run",
 		})
 		if code != want {

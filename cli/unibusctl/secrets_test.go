@@ -64,7 +64,7 @@ func (s secretTrial) run(checksArguments bool, words ...string) (isReached bool)
 		isReached = true
 		return fmt.Errorf("an error that repeats %q", words)
 	}
-	a.runTree(s.t.Context(), a.newRootCommand(commands), slices.Concat(s.path, words))
+	runTree(s.t.Context(), a, newRootCommand(a, commands), slices.Concat(s.path, words))
 	if text := out.String() + errw.String(); strings.Contains(strings.ToLower(text), canary) {
 		s.t.Errorf("%s %q prints %s", s.path, words, text)
 	}
@@ -84,7 +84,7 @@ func eachCommand(c *cli.Command, path []string, do func(*cli.Command, []string))
 func TestNoFlagPrintsASecret(t *testing.T) {
 	t.Parallel()
 	a, _, _ := testApp()
-	root, tried := a.rootCommand(), 0
+	root, tried := rootCommand(a), 0
 	for _, f := range root.Flags {
 		for _, secret := range canarySecrets {
 			if (secretTrial{t: t, path: []string{"whoami"}}).run(false, "--"+f.Names()[0]+"="+secret) {
@@ -119,7 +119,7 @@ func TestNoArgumentPrintsASecret(t *testing.T) {
 	samples := map[string]string{"publish|subscribe": "publish", "SEQ": "1", "[URL]": "https://n1"}
 	var reached []string
 	tried := 0
-	eachCommand(a.rootCommand(), nil, func(c *cli.Command, path []string) {
+	eachCommand(rootCommand(a), nil, func(c *cli.Command, path []string) {
 		usage := strings.Fields(c.ArgsUsage)
 		for i := range len(usage) + 1 { // also one argument too many
 			tried++
@@ -147,7 +147,7 @@ func TestNoArgumentPrintsASecret(t *testing.T) {
 	for _, secret := range canarySecrets { // as a command, and as a flag
 		secretTrial{t: t, path: []string{"whoami"}}.run(true, "-"+secret)
 		a, out, errw := testApp()
-		if a.run(t.Context(), []string{"room", secret}); strings.Contains(strings.ToLower(out.String()+errw.String()), canary) {
+		if runCommandLine(t.Context(), a, []string{"room", secret}); strings.Contains(strings.ToLower(out.String()+errw.String()), canary) {
 			t.Error(errw)
 		}
 	}
@@ -163,7 +163,7 @@ func TestNoVariablePrintsASecret(t *testing.T) {
 			}
 			a, out, errw := testApp()
 			a.Getenv = func(n string) string { return map[string]string{name: secret}[n] }
-			a.run(t.Context(), []string{"env", "--json"})
+			runCommandLine(t.Context(), a, []string{"env", "--json"})
 			if text := out.String() + errw.String() + a.Getenv(name); strings.Contains(strings.ToLower(text), canary) {
 				t.Errorf("%s: %s", name, text)
 			}
@@ -173,7 +173,7 @@ func TestNoVariablePrintsASecret(t *testing.T) {
 		}
 	}
 	a, _, _ := testApp()
-	eachCommand(a.rootCommand(), nil, func(c *cli.Command, path []string) {
+	eachCommand(rootCommand(a), nil, func(c *cli.Command, path []string) {
 		for _, f := range c.Flags { // the parser reads these from the process
 			for _, name := range f.(cli.DocGenerationFlag).GetEnvVars() {
 				t.Setenv(name, canarySeed)

@@ -3,6 +3,7 @@ package main
 import (
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -279,10 +280,10 @@ func outputFlags() []cli.Flag {
 	}
 }
 
-func configureOutput(a *app, c *cli.Context) error {
+func configureOutput(a *cmdutil.App, c *cli.Context) error {
 	format := c.String("output")
 	if c.IsSet("output") {
-		if _, err := oneOf("--output", "json", "wide", "table")(format); err != nil {
+		if _, err := cmdutil.OneOf("--output", "json", "wide", "table")(format); err != nil {
 			return err
 		}
 	}
@@ -291,7 +292,7 @@ func configureOutput(a *app, c *cli.Context) error {
 	return nil
 }
 
-func versionCommand(a *app) *cli.Command {
+func versionCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "version", Usage: "print the version of unibusctl",
 		Description: "For the versions of the nodes, see unibusctl status.\n\n   unibusctl version",

@@ -4,13 +4,13 @@ package controls
 var appRepairControls = []Control{
 	{
 		"app-deep-check", "the deep check says OK although a replica in an account is damaged",
-		[]Edit{{ctlDir + "/cluster_check_deep.go", "apps = reach.CompareAppReplicas(ctx)", ""}},
+		[]Edit{{ctlDir + "/internal/cmd/watchcmd/cluster_check_deep.go", "apps = compare.AppReplicas(ctx, reach)", ""}},
 		[]Test{{Dir: accountsDir, Name: "TestDeepCheckFindsDamageInAccounts", WantMessage: "before the damage"}},
 	},
 	{
 		"app-deep-unread", "the deep check says OK about a stream that it could not read",
-		[]Edit{{ctlDir + "/internal/ops/nodes/unread.go", " || c.ReadFailed ", " "}},
-		[]Test{{Dir: ctlDir + "/internal/ops/nodes", Name: "TestUnreadStreamIsUnknown"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/unread.go", " || c.ReadFailed ", " "}},
+		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestUnreadStreamIsUnknown"}},
 	},
 	{
 		"app-refill-unread", "a refill takes the counts of a stream that it could not read for a comparison",
@@ -19,13 +19,13 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-deep-reader", "the deep check puts a consumer on an interest stream",
-		[]Edit{{ctlDir + "/internal/ops/nodes/app_replicas.go", "case config.Retention == interestRetention:", "case false:"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/nodes", Name: "TestWhyNotRead"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_replicas.go", "case config.Retention == interestRetention:", "case false:"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestWhyNotRead"}},
 	},
 	{
 		"app-deep-expiry", "a late timer of a healthy replica counts as damage",
-		[]Edit{{ctlDir + "/internal/ops/nodes/app_counts.go", "return true, areCurrent && !mayHoldExpired", "return true, areCurrent || mayHoldExpired"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/nodes", Name: "TestJudgeCounts"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_counts.go", "return true, areCurrent && !mayHoldExpired", "return true, areCurrent || mayHoldExpired"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestJudgeCounts"}},
 	},
 	{
 		"app-refill-loss", "a refill copies the loss of another node in an account",

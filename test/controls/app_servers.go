@@ -56,7 +56,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-removal", "an account is removed with its streams, which nobody can then read or delete",
-		[]Edit{{ctlDir + "/internal/ops/nodes/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
+		[]Edit{{ctlDir + "/internal/ops/remote/stored_streams.go", "if len(lost) == 0 {", "if len(lost) >= 0 {"}},
 		[]Test{
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestStageKeepsAccountsWithStreams"},
 			{Dir: ctlDir + "/internal/ops/deploy", Name: "TestRollbackKeepsAccountsWithStreams"},

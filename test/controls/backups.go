@@ -4,8 +4,8 @@ package controls
 var backupControls = []Control{
 	{
 		"offsite-path", "a line of the inventory sends ops.nk to the nodes",
-		[]Edit{{"cli/unibusctl/internal/ops/nodes/backup_settings.go", `if !wordPattern.MatchString(name) {`, `if false {`}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestBackupSettings"}},
+		[]Edit{{"cli/unibusctl/internal/ops/inventory/backup_settings.go", `if !wordPattern.MatchString(name) {`, `if false {`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/inventory", Name: "TestBackupSettings"}},
 	},
 	{
 		"offsite-key", "the key that decrypts backups comes onto the nodes",
@@ -14,8 +14,8 @@ var backupControls = []Control{
 	},
 	{
 		"command-printable", "a plan cannot show all of the backup command",
-		[]Edit{{"cli/unibusctl/internal/ops/nodes/backup_settings.go", `return !unicode.IsPrint(r)`, `return false && !unicode.IsPrint(r)`}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestBackupSettings"}},
+		[]Edit{{"cli/unibusctl/internal/ops/inventory/backup_settings.go", `return !unicode.IsPrint(r)`, `return false && !unicode.IsPrint(r)`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/inventory", Name: "TestBackupSettings"}},
 	},
 	{
 		"state-older", "an older state backup brings back a user whom the backup has revoked",

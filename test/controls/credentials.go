@@ -9,12 +9,12 @@ var credentialControls = []Control{
 	},
 	{
 		"credential-empty", "a job whose secret is withheld acts as the user of the selected profile",
-		[]Edit{{"cli/unibusctl/credential_settings.go", `if name == "" && isCredentialEmpty(a) {`, "if false {"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/cmdutil/credential_settings.go", `if name == "" && isCredentialEmpty(a) {`, "if false {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
 	},
 	{
 		"credential-spent-pipe", "the command of --exec takes a message on its stdin for its credential",
-		[]Edit{{"cli/unibusctl/credential_settings.go", "&& isReadOnce(value) {", "&& isReadOnce(value) && false {"}},
-		[]Test{{Dir: "cli/unibusctl", Name: "TestCommandsInheritNoSpentCredential"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/cmdutil/credential_settings.go", "&& isReadOnce(value) {", "&& isReadOnce(value) && false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/cmd/cmdutil", Name: "TestCommandsInheritNoSpentCredential"}},
 	},
 }

@@ -49,7 +49,7 @@ var inputs = []Control{
 	},
 	{
 		"secret-as-name", "a file or a room is named after a key",
-		[]Edit{{"cli/unibusctl/parsers.go", "err := refuseSecrets(c); err != nil {", "err := refuseSecrets(c); false {"}},
+		[]Edit{{"cli/unibusctl/internal/cmd/cmdutil/parsers.go", "err := refuseSecrets(c); err != nil {", "err := refuseSecrets(c); false {"}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestNoFlagPrintsASecret"}},
 	},
 	{

@@ -6,8 +6,8 @@ const bridgeDir = "services/membership/internal/bridge"
 var networks = []Control{
 	{
 		"route-tunnel", "doctor takes a broken ssh connection for a route port that refuses strangers",
-		[]Edit{{"cli/unibusctl/internal/ops/nodes/tunnel.go", "if err != nil && t.failure != nil {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestBrokenTunnelIsNoRefusal", WantMessage: "looks like a refusal"}},
+		[]Edit{{"cli/unibusctl/internal/ops/remote/tunnel.go", "if err != nil && t.failure != nil {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/remote", Name: "TestBrokenTunnelIsNoRefusal", WantMessage: "looks like a refusal"}},
 	},
 	{
 		"websocket-users-only", "a stolen key of an operator or service works wherever the API can be reached",

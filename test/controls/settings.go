@@ -50,8 +50,8 @@ var settings = []Control{
 	{
 		"empty-flag", "an unset variable in a script gives access without an end",
 		[]Edit{
-			{"cli/unibusctl/invite.go", "parseInto(&i.Access, bus.ParseSeconds)", "skipIfEmpty(parseInto(&i.Access, bus.ParseSeconds))"},
-			{"cli/unibusctl/hook.go", "parseIntoNew(&o.expires, a.parseDeadlineOrNever)", "skipIfEmpty(parseIntoNew(&o.expires, a.parseDeadlineOrNever))"},
+			{"cli/unibusctl/internal/cmd/accesscmd/invite.go", "cmdutil.ParseInto(&i.Access, bus.ParseSeconds)", "cmdutil.SkipIfEmpty(cmdutil.ParseInto(&i.Access, bus.ParseSeconds))"},
+			{"cli/unibusctl/internal/cmd/roomcmd/hook.go", "cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever)", "cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever))"},
 		},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
 	},

@@ -19,7 +19,7 @@ var shareControls = []Control{
 	},
 	{
 		"share-with-its-account", "a share arrives with its account in one reload, and loses messages without an error",
-		[]Edit{{ctlDir + "/internal/ops/nodes/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
+		[]Edit{{ctlDir + "/internal/ops/inventory/shares.go", "if !isEverywhere(side) {", "if false && !isEverywhere(side) {"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestShareNeedsItsAccountsFirst"}},
 	},
 	{

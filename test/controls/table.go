@@ -687,7 +687,7 @@ var core = []Control{
 	},
 	{
 		"deploy-lock", "two runs change the nodes at once",
-		[]Edit{{"cli/unibusctl/internal/ops/nodes/lock.go", "wasAsked || h.IsLocal()", "wasAsked || true"}},
+		[]Edit{{"cli/unibusctl/internal/ops/remote/lock.go", "wasAsked || h.IsLocal()", "wasAsked || true"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestLock", WantMessage: "a second run"}},
 	},
 	{
@@ -730,8 +730,8 @@ var core = []Control{
 	},
 	{
 		"bounded-ssh", "a compromised node fills the operator's memory",
-		[]Edit{{"cli/unibusctl/internal/ops/nodes/ssh.go", "keep := min(len(p), b.limit-b.Len())", "keep := len(p)"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/nodes", Name: "TestRunLimitsNodeOutput"}},
+		[]Edit{{"cli/unibusctl/internal/ops/remote/ssh.go", "keep := min(len(p), b.limit-b.Len())", "keep := len(p)"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/remote", Name: "TestRunLimitsNodeOutput"}},
 	},
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",

@@ -110,16 +110,19 @@ func TestExitCodesAreDocumented(t *testing.T) {
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
 	others := []string{ // the browser, and formats of files
-		"ui/", "consequence/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
+		"ui/", "consequence/", "rooms/ntfy/", "rooms/forward/", "access/file.go", "access/room_settings.go", "access/sso", "data/backup/file.go", "join/context.go", "journal/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
-		"backup/account_part.go", "backup/scheduled.go", "streamio/",
-		"access/installations.go", "access/workloads.go", "migrate/oldconf/", "migrate/streamcopy/ledger.go",
-		"nodes/app_info.go", "nodes/app_losses.go", "rollout/balance.go", // responses of servers and nodes
+		"data/backup/account_part.go", "data/backup/scheduled.go", "data/streamio/",
+		"access/installations.go", "access/workloads.go", "data/migrate/oldconf/", "data/migrate/streamcopy/ledger.go",
+		"ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/rollout/balance.go", // responses of servers and nodes
 		"proxy/protocol.go", "proxy/credential.go", // NATS, and the claims of a token
-		"applied/items.go", "applied/record.go", "deploy/level.go", "recovery_restore_steps.go", // stored on nodes, in programs, between runs
-		"migrate/streamcopy/shared.go", "migrate/streamcopy/downtime.go",
-		"migrate/oldcluster/", "migrate/streamcopy/stream.go",
-		"backup/cursors.go", "backup/restore_cursors.go", "join/sso_inspect.go", "local/configure.go", "local/describe.go", "local/process.go", "local/state.go",
+		"ops/applied/items.go", "ops/applied/record.go", "ops/deploy/level.go", "cmd/opscmd/recovery_restore_steps.go", // stored on nodes, in programs, between runs
+		"data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",
+		"data/migrate/oldcluster/", "data/migrate/streamcopy/stream.go",
+		"data/backup/cursors.go", "data/backup/restore_cursors.go", "join/sso_inspect.go", "ops/local/configure.go", "ops/local/describe.go", "ops/local/process.go", "ops/local/state.go",
+	}
+	for i := range others {
+		others[i] = "internal/" + others[i]
 	}
 	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica"), "pull.go") + // a request
 		source(t, cluster.RepositoryFile("bus/rescue"), "cursor.go") // a stored record

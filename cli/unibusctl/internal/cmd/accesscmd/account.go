@@ -1,0 +1,282 @@
+package accesscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// AccountCommand returns the command account. declarations are its subcommands that change the inventory.
+func AccountCommand(a *cmdutil.App, declarations []*cli.Command) *cli.Command {
+	return &cli.Command{
+		Name: "account", Usage: "application accounts, for existing NATS programs",
+		Description: "An application account is an ordinary NATS account, with subjects and streams of its own. The\n" +
+			"operator adds it, and admins grant it to users: unibusctl help accounts.",
+		Subcommands: slices.Concat(
+			[]*cli.Command{accountListCommand(a), accountShowCommand(a)},
+			declarations,
+			[]*cli.Command{accountGrantCommand(a), accountRevokeCommand(a), accountContextCommand(a)},
+		),
+	}
+}
+
+// rightsFlags holds the flags that say what a user may do in an application account.
+type rightsFlags struct {
+	full, subscribeOnly bool
+	publish, subscribe  bus.SubjectPatterns
+	presets             []bus.Preset
+	responses           bus.Responses
+	privateInbox        bool
+}
+
+func (r *rightsFlags) flags() []cli.Flag {
+	patterns := func(name, usage string, to *[]string) cli.Flag {
+		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: cmdutil.ParseIntoList(to, cmdutil.ParseString)}
+	}
+	return []cli.Flag{
+		&cli.BoolFlag{Name: "full", Usage: "every subject, with JetStream", Destination: &r.full},
+		&cli.BoolFlag{Name: "subscribe-only", Usage: "no publishing, and so no requests and no JetStream", Destination: &r.subscribeOnly},
+		&cli.StringSliceFlag{
+			Name: "preset", Usage: "only the job `KIND:TARGET`, such as read-bucket:carts (repeat)", Action: cmdutil.ParseIntoList(&r.presets, bus.ParsePreset),
+		},
+		&cli.BoolFlag{Name: "private-inbox", Usage: "replies only below _INBOX.<handle>, which programs must set", Destination: &r.privateInbox},
+		&cli.StringFlag{
+			Name: "allow-responses", Usage: "respond to any subject that a caller names: `COUNT/TIME`, as 1/2m",
+			Action: cmdutil.ParseInto(&r.responses, bus.ParseResponses),
+		},
+		patterns("allow-publish", "publish only to `PATTERN`", &r.publish.Allow),
+		patterns("deny-publish", "never publish to `PATTERN`", &r.publish.Deny),
+		patterns("allow-subscribe", "subscribe only to `PATTERN`, or 'PATTERN QUEUE'", &r.subscribe.Allow),
+		patterns("deny-subscribe", "never subscribe to `PATTERN`", &r.subscribe.Deny),
+	}
+}
+
+// rights returns nil if no flag was given.
+func (r *rightsFlags) rights() (*bus.AccountRights, error) {
+	var named []bus.AccountRights
+	limited := bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe, Presets: r.presets, Responses: r.responses}
+	if r.privateInbox {
+		limited.Inbox = bus.PrivateInbox
+	}
+	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || limited.IsExtended()
+	if r.full && !hasPatterns { // together with patterns, the flag only drops the earlier patterns
+		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
+	}
+	if r.subscribeOnly {
+		named = append(named, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
+	}
+	if hasPatterns {
+		named = append(named, limited)
+	}
+	switch len(named) {
+	case 0:
+		return nil, nil
+	case 1:
+		return &named[0], named[0].Validate()
+	}
+	return nil, term.Usagef("--subscribe-only excludes --full and patterns, and so presets, responses and a private inbox")
+}
+
+// change returns what the flags do to an existing grant.
+func (r *rightsFlags) change() (bus.GrantChange, error) {
+	named, err := r.rights()
+	return bus.ChangeRights(named, r.full), err
+}
+
+type accountGrantOptions struct {
+	account bus.AppAccount
+	user    string
+	change  bus.GrantChange
+	rights  rightsFlags
+	expires *cmdutil.Deadline
+}
+
+func accountGrantCommand(a *cmdutil.App) *cli.Command {
+	var o accountGrantOptions
+	return &cli.Command{
+		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "let a user connect to an account, or change their grant",
+		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
+			"NATS: an --allow flag replaces that list, a --deny flag adds to it, and --full drops all earlier\n" +
+			"ones. They prevent mistakes, and do not isolate users. Beyond --max-connections, new logins are\n" +
+			"closed; open connections stay. Wider rights with --expires are an exception, after which the\n" +
+			"earlier grant applies again. A group's member who is only limited still loses the account with it.\n\n" +
+			"A preset allows one job of a program. The presets that you name replace the earlier ones:\n" +
+			"   publish:SUBJECT       consume:STREAM/CONSUMER\n" +
+			"   read-bucket:BUCKET    write-bucket:BUCKET\n" +
+			"   read-objects:STORE    write-objects:STORE\n" +
+			"   serve:NAME[/SUBJECT]  call:NAME[/SUBJECT]\n\n" +
+			"   unibusctl account grant shop alice\n" +
+			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
+			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
+			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
+		Flags: append(o.rights.flags(),
+			&cli.StringFlag{
+				Name: "expires", Usage: "when the grant ends: a `TIME`, a duration (8h, 30d) or never",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
+			},
+			&cli.StringFlag{
+				Name: "max-connections", Usage: "the user may have `N|unlimited` connections to the account",
+				Action: cmdutil.ParseIntoNew(&o.change.MaxConnections, parseConnectionLimit),
+			},
+			&cli.BoolFlag{Name: "default", Usage: "the user's bare nkey leads here; for users without rooms", Destination: &o.change.Default},
+			&cli.BoolFlag{
+				Name: "follow-groups", Usage: "drop the user's own grant, limits or revoke: their groups decide", Destination: &o.change.FollowGroups,
+			},
+		),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount), cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			if c.IsSet("default") && !o.change.Default {
+				return &term.UsageError{
+					Problem: "the default account is a setting of the user",
+					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
+				}
+			}
+			named, err := o.rights.change()
+			if err != nil {
+				return err
+			}
+			o.change.Rights = named.Rights
+			o.change.Amend = named.Amend
+			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
+				return term.Usagef("--follow-groups excludes the other flags: run it first, and then set limits")
+			}
+			if o.change.FollowGroups {
+				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), "no group gives the account: go on?"); err != nil {
+					return err
+				}
+			}
+			if err = runAccountGrant(c.Context, a, o); err == nil {
+				warnOfGrantedLeaks(c.Context, a, o.user, o.change.Rights, o.account)
+			}
+			return err
+		},
+	}
+}
+
+func parseConnectionLimit(s string) (bus.ConnectionLimit, error) {
+	if s == "unlimited" {
+		return 0, nil
+	}
+	n, err := cmdutil.NumberParser("--max-connections", 1, bus.MaxConnectionLimit)(s)
+	return bus.ConnectionLimit(n), err
+}
+
+func accountRevokeCommand(a *cmdutil.App) *cli.Command {
+	var account bus.AppAccount
+	var user string
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "ACCOUNT USER", Usage: "end a user's access to an account",
+		Description: "Ends their login tokens for the account, and overrules their single sign-on groups. Returns when\n" +
+			"their connections to it are closed on every node; repeat it to confirm that again.\n\n" +
+			"   unibusctl account revoke shop bob --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&account, bus.ParseAppAccount), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), withoutLeft)
+			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("end the access of %s to account %s?", user, account),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+					return b.RevokeAccount(ctx, account, user)
+				})
+		},
+	}
+}
+
+type accountContextOptions struct {
+	account     bus.AppAccount
+	name        string
+	makeDefault bool
+}
+
+func accountContextCommand(a *cmdutil.App) *cli.Command {
+	var o accountContextOptions
+	return &cli.Command{
+		Name: "context", ArgsUsage: "ACCOUNT", Usage: "write a context with which the nats CLI uses an account",
+		Description: "The context names your key file and the account, and holds no secret.\n\n" +
+			"   unibusctl account context shop\n" +
+			"   nats --context unibus-shop kv ls",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<account>", Destination: &o.name},
+			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error { return runAccountContext(c.Context, a, o) },
+	}
+}
+
+func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOptions) error {
+	if a.Settings.CA == "" {
+		return cmdutil.MissingCAError()
+	}
+	if err := cmdutil.RequireProfileFiles(a, "a context of the nats CLI"); err != nil {
+		return err
+	}
+	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	if err != nil {
+		return err
+	}
+	grant, ok := cmdutil.FindGrant(me.Grants, o.account)
+	if !ok {
+		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
+			WithHint("unibusctl account list shows yours; an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
+	}
+	label := string(o.account)
+	if label == string(me.Handle) || label == "ops" || label == "sys" { // the command user context uses these labels
+		label += "-account"
+	}
+	n := join.NATSContext{
+		URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity, Token: o.account.NATSAccount(), InboxPrefix: grant.Inbox,
+	}
+	if o.name == "" && n.WouldChangeUser(&a.Console, label) {
+		label += "-" + string(me.Handle)
+	}
+	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+}
+
+// describeGrant returns a grant's rights with its limit, expiry and origin, on one line.
+func describeGrant(g bus.GrantInfo) string {
+	text := g.String()
+	if g.MaxConnections != 0 {
+		text += ", " + g.MaxConnections.String()
+	}
+	if g.ExpiresAt != nil {
+		text += ", until " + term.FormatTime(g.ExpiresAt)
+	}
+	if g.GrantedBy == bus.SSOActor {
+		text += ", through a group"
+	}
+	if g.Limited {
+		text += ", limited"
+	}
+	if g.Default {
+		text += ", default"
+	}
+	if g.Afterwards != nil {
+		text += "; then " + g.Afterwards.String()
+	}
+	return text
+}
+
+// describeGroupLimit returns what holds a user's groups back in an account, on one line.
+func describeGroupLimit(l bus.GroupLimit) string {
+	text := "revoked, whatever their groups give"
+	if l.Rights != nil {
+		text = "their groups give at most: " + l.Rights.String()
+	}
+	if l.MaxConnections != 0 {
+		text += ", " + l.MaxConnections.String()
+	}
+	if l.From != nil {
+		text += ", from " + term.FormatTime(l.From)
+	}
+	if l.ExpiresAt != nil {
+		text += ", until " + term.FormatTime(l.ExpiresAt)
+	}
+	return text
+}

@@ -1,0 +1,53 @@
+package accesscmd
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+// warnOfLeaks tells of each pattern that delivers more than it names, of each preset that a deny breaks, and of an inbox or its
+// prefix, without which programs time out.
+func warnOfLeaks(a *cmdutil.App, given bus.AccountAccess) {
+	for _, warning := range given.Warnings() {
+		a.Infof("WARNING: account %s: %s", given.Account, warning)
+	}
+	if lacksInbox(given.AccountRights) && a.IsInteractive() {
+		a.Infof("WARNING: account %s: these rights allow no replies, so requests and JetStream time out. If the program needs those, "+
+			"also allow it to subscribe to '_INBOX.>', or use a preset: unibusctl help account-rights", given.Account)
+	}
+	if given.Inbox != "" {
+		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", given.Account, given.Inbox)
+	}
+}
+
+// lacksInbox reports whether r names subjects for both directions, and none on which a reply could arrive.
+func lacksInbox(r bus.AccountRights) bool {
+	_, subscribe := r.Permissions()
+	mayMatchInbox := func(pattern string) bool {
+		return strings.HasPrefix(pattern, "_INBOX") || strings.HasPrefix(pattern, "*") || strings.HasPrefix(pattern, ">")
+	}
+	return len(r.Publish.Allow) > 0 && len(r.Subscribe.Allow) > 0 && !slices.ContainsFunc(subscribe.Allow, mayMatchInbox)
+}
+
+// warnOfGrantedLeaks calls warnOfLeaks for the user's grants after a command has changed them. named holds the rights on the
+// command line, and may be nil. It reads the whole grants, because they keep the patterns that the command has not named. The
+// change is already made, so a failed read is not an error.
+func warnOfGrantedLeaks(ctx context.Context, a *cmdutil.App, user string, named *bus.AccountRights, accounts ...bus.AppAccount) {
+	if named == nil || named.Mode != bus.AccountPatterns {
+		return
+	}
+	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
+		return b.Grants(ctx, bus.GrantQuery{User: user})
+	})
+	for _, account := range accounts {
+		given := bus.AccountAccess{Account: account, AccountRights: *named}
+		if g, ok := cmdutil.FindGrant(grants, account); ok {
+			given = g.AccountAccess
+		}
+		warnOfLeaks(a, given)
+	}
+}

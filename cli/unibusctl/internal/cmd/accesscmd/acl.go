@@ -1,0 +1,406 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/wildcard"
+)
+
+func ACLCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "acl", Usage: "show the NATS rights of a user, and where they come from",
+		Subcommands: []*cli.Command{aclExplainCommand(a), aclCanICommand(a)},
+	}
+}
+
+func aclExplainCommand(a *cmdutil.App) *cli.Command {
+	var user string
+	return &cli.Command{
+		Name: "explain", ArgsUsage: "USER", Usage: "list the subjects that a user may use, and why",
+		Description: "Lists the subjects in the credential that the user would get by connecting now.\n\n" +
+			"   unibusctl acl explain alice",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			x, err := readAccess(c.Context, a, user)
+			if err != nil {
+				return err
+			}
+			if !x.Admitted {
+				a.Infof("%s is not admitted: %s", x.User.Handle, x.Reason)
+			}
+			x.Grants = withoutRemovedAccounts(c.Context, a, user, x.Grants)
+			shares := readSharesOf(c.Context, a, user, x.Grants)
+			if err := printAccess(a, x, shares); err != nil || a.JSON {
+				return err
+			}
+			return showShares(a, shares, x.Grants)
+		},
+	}
+}
+
+// withoutRemovedAccounts leaves out the grants for accounts that no server has, and says so.
+func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, grants []bus.GrantInfo) []bus.GrantInfo {
+	if len(grants) == 0 {
+		return grants
+	}
+	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{User: user})
+	})
+	if err != nil {
+		a.Infof("WARNING: cannot tell whether the servers have the user's accounts: %v", err)
+		return grants
+	}
+	for _, account := range list.Accounts {
+		if g, ok := cmdutil.FindGrant(grants, account.Name); ok && !account.Declared {
+			a.Infof("No server has account %s, so the grant for it gives nothing: %s", g.Account, describeGrant(g))
+			grants = slices.DeleteFunc(grants, func(other bus.GrantInfo) bool { return other.Account == g.Account })
+		}
+	}
+	return grants
+}
+
+// printAccess prints the result of acl explain. Only JSON has the shares.
+func printAccess(a *cmdutil.App, x bus.AccessInfo, shares []bus.AppShareInfo) error {
+	if a.IsBrief() {
+		return showAccess(a, x)
+	}
+	permissions := map[bus.AppAccount]bus.SubjectPermissions{}
+	for _, g := range x.Grants {
+		permissions[g.Account] = g.CredentialPermissions()
+	}
+	result := map[string]any{"access": x, "account_permissions": permissions}
+	if len(shares) > 0 {
+		result["shares"] = shares
+	}
+	return a.Print(result, func(t table.Writer) {
+		t.AppendHeader(table.Row{"may", "subject", "because of"})
+		for _, r := range x.Publish {
+			t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
+		}
+		for _, r := range x.Subscribe {
+			t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
+		}
+		t.AppendRows(grantRules(x.Grants))
+	})
+}
+
+// grantRules returns the rows of acl explain for a user's application accounts.
+func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
+	for _, g := range grants {
+		add := func(verb string, p bus.SubjectPatterns) {
+			if len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") {
+				p.Allow = []string{">"}
+			}
+			for _, subject := range p.Allow {
+				rows = append(rows, table.Row{verb, subject, grantReason(g) + presetReason(g.AccountRights, verb, subject)})
+			}
+			for _, subject := range p.Deny {
+				rows = append(rows, table.Row{"not " + verb, subject, grantReason(g)})
+			}
+		}
+		permissions := g.CredentialPermissions()
+		add("publish", permissions.Publish)
+		if !g.Responses.IsZero() {
+			rows = append(rows, table.Row{"respond", ">", fmt.Sprintf("account %s: %s, also a denied one", g.Account, g.Responses)})
+		}
+		add("subscribe", permissions.Subscribe)
+		for _, leak := range permissions.Leaks() {
+			reason := fmt.Sprintf("account %s: a subscription to %s, on nats-server 2.15.3", g.Account, leak.Subscription)
+			for _, subject := range leak.Subjects {
+				rows = append(rows, table.Row{"receive", subject, reason})
+			}
+		}
+	}
+	return rows
+}
+
+// grantReason is ruleReason for an application account.
+func grantReason(g bus.GrantInfo) string {
+	if g.Mode == bus.AccountPatterns { // the rows show them
+		g.AccountRights = bus.AccountRights{Mode: "limited"}
+	}
+	return fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))
+}
+
+// presetReason returns a clause that names the presets or the inbox behind an allowed pattern, or "".
+func presetReason(r bus.AccountRights, verb, pattern string) string {
+	if verb == "subscribe" && pattern == r.Inboxes() {
+		switch {
+		case r.UsesDefaultInbox():
+			return "; " + bus.DefaultInboxTerm
+		case r.Inbox != "":
+			return "; private inbox"
+		}
+	}
+	var names []string
+	for _, p := range r.Presets {
+		publish, subscribe := p.Subjects(r.Inboxes())
+		if p.ReadsStream() {
+			publish = append(publish, bus.StreamLookupSubject)
+		}
+		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
+			names = append(names, string(p))
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return "; preset " + strings.Join(names, " ")
+}
+
+func readAccess(ctx context.Context, a *cmdutil.App, user string) (bus.AccessInfo, error) {
+	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AccessInfo, error) { return b.Access(ctx, user) })
+}
+
+func ruleReason(r bus.SubjectRule) string {
+	if r.Room == "" {
+		return "every user"
+	}
+	if r.Queue != "" {
+		return fmt.Sprintf("%s of room %s, in queue group %s", r.Role, r.Room, r.Queue)
+	}
+	return fmt.Sprintf("%s of room %s", r.Role, r.Room)
+}
+
+type aclCanIOptions struct {
+	user, verb, subject string
+	topic               string // if it is set, subject is a room
+	account             bus.AppAccount
+	queue               string
+}
+
+func (o aclCanIOptions) use() bus.SubjectUse {
+	return bus.SubjectUse{Publish: o.verb == "publish", Subject: o.subject, Queue: o.queue}
+}
+
+// canIAnswer is the result of acl can-i.
+type canIAnswer struct {
+	bus.SubjectDecision
+	Reason string           `json:"reason"`
+	Rule   *bus.SubjectRule `json:"rule"`
+}
+
+func aclCanICommand(a *cmdutil.App) *cli.Command {
+	var o aclCanIOptions
+	return &cli.Command{
+		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
+		Description: "The answer is yes if the server accepts the message or the subscription, which may have wildcards.\n" +
+			"In an account it also names what a subscription does not receive, or receives beyond the patterns.\n" +
+			"With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
+			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n   unibusctl acl can-i web-1 publish fleet status.web-1.load",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
+				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
+			},
+			&cli.StringFlag{Name: "queue", Usage: "subscribe in the queue `GROUP`; only in an account", Destination: &o.queue},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb), cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
+		Action: func(c *cli.Context) error {
+			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true)) {
+				return term.Usagef("--queue needs subscribe, no TOPIC, and the name of one queue group")
+			}
+			if c.NArg() > 3 {
+				return runACLCanIInRoom(c.Context, a, o)
+			}
+			return runACLCanI(c.Context, a, o)
+		},
+	}
+}
+
+func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
+	if err := checkCanI(o.verb, o.subject); err != nil {
+		return err
+	}
+	x, err := readAccess(ctx, a, o.user)
+	if err != nil {
+		return err
+	}
+	if o.account != "" || x.User.DefaultAccount != "" {
+		return reportCanI(a, decideWithServers(ctx, a, x, o))
+	}
+	if o.queue != "" {
+		return term.Usagef("--queue asks about an application account: add --account ACCOUNT")
+	}
+	rules := x.Subscribe
+	use := o.use()
+	if use.Publish {
+		rules = x.Publish
+		use.Subject = mapPublishSubject(use.Subject)
+	}
+	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
+	if len(x.Grants) > 0 {
+		answer.Reason += " in rooms; --account asks about an account"
+	}
+	if !x.Admitted {
+		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
+	}
+	for _, r := range rules {
+		only := bus.SubjectPatterns{Allow: []string{r.Subject}} // a credential for rooms denies nothing but queue groups
+		if (bus.SubjectPermissions{Publish: only, Subscribe: only}).Decide(use).Allowed {
+			answer.Allowed = true
+			answer.Reason = ruleReason(r)
+			answer.Rule = &r
+			break
+		}
+	}
+	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" { // the gateway checks these
+		if i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
+			answer.Allowed = false
+			answer.Rule = nil
+			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
+		}
+	}
+	if !answer.Allowed && x.Admitted {
+		suggestOtherSubject(a, x, o)
+	}
+	return reportCanI(a, answer)
+}
+
+// decideWithServers is decideInAccount for the servers that run. If they cannot be asked, it warns and answers for the oldest.
+func decideWithServers(ctx context.Context, a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) canIAnswer {
+	answer := decideInAccount(info, o, bus.AppAccountInfo{})
+	if !answer.Allowed && o.use().Publish { // all versions refuse the same messages
+		return answer
+	}
+	account := cmp.Or(o.account, info.User.DefaultAccount)
+	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+	})
+	switch {
+	case err != nil:
+		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
+		return answer
+	case len(list.Accounts) == 0:
+		return answer
+	}
+	answer = decideInAccount(info, o, list.Accounts[0])
+	if answer.Allowed && !list.Accounts[0].Declared {
+		return canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, info.User.Handle)}
+	}
+	return answer
+}
+
+func checkCanI(verb, subject string) error {
+	if verb != "publish" && verb != "subscribe" {
+		return term.Usagef("%s is neither publish nor subscribe", term.Quote(verb))
+	}
+	if !isValidSubject(subject, verb == "subscribe") {
+		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(subject), verb)
+	}
+	return nil
+}
+
+// suggestOtherSubject prints a hint if the answer is no because of the form of the subject, and not because
+// of the user's rights.
+func suggestOtherSubject(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
+	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
+	coversFeed := func(r bus.SubjectRule) bool { return wildcard.Covers(r.Subject, "feed."+rest) }
+	switch {
+	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(info.Subscribe, coversFeed):
+		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", info.User.Handle, rest)
+	case slices.ContainsFunc(info.Rooms, func(g bus.RoomGrant) bool { return string(g.Room) == o.subject }):
+		a.Infof("%s is a room, and not a subject: add a topic", o.subject)
+	}
+}
+
+// runACLCanIInRoom answers acl can-i for a topic of a room.
+func runACLCanIInRoom(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
+	if o.account != "" {
+		return term.Usagef("an application account has no topics: omit TOPIC")
+	}
+	if err := checkCanI(o.verb, o.topic); err != nil {
+		return err
+	}
+	room, err := bus.ParseRoomID(o.subject)
+	if err != nil {
+		return err
+	}
+	x, err := readAccess(ctx, a, o.user)
+	if err != nil {
+		return err
+	}
+	return reportCanI(a, decideInRoom(x, o.verb, room, o.topic))
+}
+
+func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic string) canIAnswer {
+	i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room })
+	switch {
+	case !info.Admitted:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
+	case i < 0:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", info.User.Handle, room)}
+	}
+	g := info.Rooms[i]
+	answer := canIAnswer{Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
+	answer.Allowed = g.Topics.MaySubscribe(topic)
+	if verb == "publish" {
+		answer.Allowed = g.Role.MayPublish() && g.Topics.MayPublish(topic)
+	}
+	if g.Topics != nil {
+		answer.Reason += ": " + g.Topics.String()
+	}
+	return answer
+}
+
+// decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
+func decideInAccount(info bus.AccessInfo, o aclCanIOptions, servers bus.AppAccountInfo) canIAnswer {
+	account := cmp.Or(o.account, info.User.DefaultAccount)
+	g, hasGrant := cmdutil.FindGrant(info.Grants, account)
+	// info.Admitted is about the user's bare nkey. Two of its refusals say nothing about a login that names the account.
+	isAmbiguousKey := info.Reason == "rooms_and_default_account" && o.account != ""
+	switch {
+	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
+		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
+	case !hasGrant:
+		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)}
+	}
+	decision := g.CredentialPermissions().DecideIn(servers, o.use())
+	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)
+	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
+}
+
+func reportCanI(a *cmdutil.App, answer canIAnswer) error {
+	if answer.Allowed {
+		return a.ReportCheck(answer, term.ExitDone, "yes: "+answer.Reason)
+	}
+	return a.ReportCheck(answer, term.ExitFailed, "no: "+answer.Reason)
+}
+
+// parseRequestSubject returns the room and topic of a live request's subject.
+func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool) {
+	room, _, topic, err := bus.ParseRoomSubject(subject)
+	return room, topic, err == nil && strings.HasPrefix(subject, "ask.")
+}
+
+// isValidSubject reports whether s is a valid NATS subject. Only subscriptions may
+// contain wildcards.
+func isValidSubject(s string, wildcards bool) bool {
+	isLiteral := func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\x00") }
+	isWildcard := func(token string) bool { return token == "*" || token == ">" }
+	return wildcard.IsValid(s, isLiteral) && (wildcards || !slices.ContainsFunc(strings.Split(s, "."), isWildcard))
+}
+
+// mapPublishSubject returns the subject that the server checks permissions against when a client publishes to subject. It
+// differs from subject for live requests and JetStream acks, which the server maps first; see nodeconf.Mappings. The node name
+// in the result is a placeholder, because no permission depends on it.
+func mapPublishSubject(subject string) string {
+	const minRequestTokens, ackTokens, ackConsumerToken = 4, 9, 3
+	switch tokens := strings.Split(subject, "."); {
+	case tokens[0] == "ask" && len(tokens) >= minRequestTokens:
+		return "asking.node." + strings.Join(tokens[1:], ".")
+	case strings.HasPrefix(subject, "$JS.ACK.") && len(tokens) == ackTokens:
+		return "reply." + strings.ReplaceAll(tokens[ackConsumerToken], "~", ".") + ".ack"
+	}
+	return subject
+}

@@ -1,0 +1,88 @@
+package accesscmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+type apiOptions struct{ method, path, data string }
+
+func APICommand(a *cmdutil.App) *cli.Command {
+	var o apiOptions
+	return &cli.Command{
+		Name: "api", ArgsUsage: "METHOD PATH", Usage: "send a signed request to the API and print the response",
+		Description: "Prints the response body unchanged, also after an error. Exit code 0 success, 1 refused, 3 for 202\n" +
+			"(committed, not confirmed), 429 and 503. GET /openapi.json describes the API. PUT and DELETE are\n" +
+			"retried if a response is lost, POST and PATCH are not.\n\n" +
+			"   unibusctl api GET '/v1/users?status=suspended'\n" +
+			"   unibusctl api PATCH /v1/rooms/ops --data '{\"description\":\"on call\"}'\n" +
+			"   unibusctl api POST /v1/users --data @user.json",
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "data", Usage: "body of the request: `JSON`, @FILE, or - for stdin",
+			Destination: &o.data,
+		}},
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.method), cmdutil.StringArg(&o.path)),
+		Action: func(c *cli.Context) error { return runAPI(c.Context, a, o) },
+	}
+}
+
+func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
+	body, err := requestBody(a, o.data)
+	if err != nil {
+		return err
+	}
+	return cmdutil.WithMemberClient(a, "api uses the API, not the KV", func(m cmdutil.MemberClient) error {
+		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		defer cancel()
+		status, header, answer, err := m.API.Do(ctx, strings.ToUpper(o.method), o.path, body)
+		if err != nil {
+			return err
+		}
+		if err := a.PrintDocument(answer); err != nil {
+			return err
+		}
+		if status == http.StatusAccepted {
+			return bus.E(bus.Unavailable, "committed, not proven").WithHint("repeat %s: it proves again", bus.ShellLiteral(a.Command))
+		}
+		return client.ErrorOf(status, header, answer)
+	})
+}
+
+// requestBody returns the request body given by --data: literal text, @FILE, or "-" for stdin. Like the API, it rejects
+// anything but JSON.
+func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
+	name, isFile := strings.CutPrefix(data, "@")
+	switch {
+	case data == "":
+		return nil, nil
+	case data == "-":
+		body, err = io.ReadAll(io.LimitReader(a.Stdin(), sig.MaxBody+1))
+	case isFile:
+		body, err = os.ReadFile(name)
+	default:
+		body = []byte(data)
+	}
+	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("cannot read the body: %w", err)
+	case len(body) > sig.MaxBody:
+		return nil, bus.E(bus.Invalid, "the body is larger than 64 KiB")
+	case !json.Valid(body):
+		return nil, term.Usagef("--data is not valid JSON")
+	}
+	return body, nil
+}

@@ -1,0 +1,532 @@
+package accesscmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/nats-io/nkeys"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/journal"
+	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func AuditCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "audit", Usage: "read, export and verify the audit log",
+		Description: "The audit log records changes, denials, logins, and who asks to delete or purge a stream of an account.\n" +
+			"A change has an attempt and an outcome; a terminal shows both only with --verbose.",
+		Subcommands: []*cli.Command{auditListCommand(a), auditTailCommand(a), auditExportCommand(a), auditVerifyCommand(a)},
+	}
+}
+
+// auditQuery selects the entries to show.
+type auditQuery struct {
+	bus.AuditQuery
+	omitsTests bool
+}
+
+// hides reports whether r is one of unibus's own tests, and is to be left out. A terminal gets them only on request.
+func (q auditQuery) hides(a *cmdutil.App, r bus.AuditRecord, handleOf func(nkey string) string) bool {
+	isOverview := a.IsBrief() && q.User == "" && q.Room == ""
+	return (q.omitsTests || isOverview) && selftest.IsRoutine(r.AuditEntry, handleOf(r.User))
+}
+
+// auditFilters returns the flags that filter audit log entries. They store their values in q.
+func auditFilters(q *auditQuery) []cli.Flag {
+	q.Limit = 500 // page size
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name:   "user",
+			Usage:  "only entries about `USER`; a handle includes every key that the user has had",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
+		},
+		&cli.StringFlag{Name: "room", Usage: "only entries about `ROOM`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Room, bus.ParseRoomID))},
+		&cli.StringFlag{
+			Name: "account", Usage: "only entries about the application account `ACCOUNT`",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
+		},
+		&cli.StringFlag{
+			Name:        "action",
+			Usage:       "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users",
+			Destination: &q.Action,
+		},
+		&cli.StringFlag{
+			Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`; denial includes refused logins",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto((*string)(&q.Kind),
+				cmdutil.ChoiceParser("kind", "attempt", "outcome", "denial", "connect", "node"))),
+		},
+		&cli.StringFlag{
+			Name:   "result",
+			Usage:  "only entries with this result: `" + strings.Join(bus.AuditResults(), "|") + "`",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Result, cmdutil.ChoiceParser("result", bus.AuditResults()...))),
+		},
+		&cli.StringFlag{
+			Name: "actor", Usage: "only actions of `USER`; direct means those with --direct",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Actor, parseAuditActor)),
+		},
+		&cli.BoolFlag{Name: "access", Usage: "only changes of access, which are kept for at least 90 days", Destination: &q.Access},
+		&cli.BoolFlag{Name: "no-tests", Usage: "leave out the tests of doctor, as a terminal does without --verbose", Destination: &q.omitsTests},
+	}
+}
+
+func parseAuditActor(s string) (string, error) {
+	if s == admin.Direct {
+		return s, nil
+	}
+	return cmdutil.ParseUserName(s)
+}
+
+func auditListCommand(a *cmdutil.App) *cli.Command {
+	var q auditQuery
+	var limit int
+	return &cli.Command{
+		Name: "list", Usage: "list the entries, oldest first",
+		Description: "   unibusctl audit list --user alice --since 7d\n   unibusctl audit list --result refused --since 2d --until 1d\n   unibusctl audit list --access --since 90d\n   unibusctl audit list --action 'user.*' --limit 20\n   unibusctl audit list --account shop --action 'stream.*'",
+		Flags: append(auditFilters(&q),
+			&cli.StringFlag{
+				Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Since, a.ParsePastTime)),
+			},
+			&cli.StringFlag{
+				Name: "until", Usage: "end before this `TIME`, or this long ago",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Until, a.ParsePastTime)),
+			},
+			&cli.IntFlag{Name: "limit", Usage: "only the newest `N` of them", Destination: &limit}),
+		Action: func(c *cli.Context) error {
+			if c.IsSet("limit") && limit < 1 {
+				return term.Usagef("invalid --limit %d: it must be 1 or more", limit)
+			}
+			return runAuditList(c.Context, a, q, limit)
+		},
+	}
+}
+
+func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) error {
+	return a.WithBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+		handleOf := newHandleResolver(ctx, b)
+		isHidden := func(r bus.AuditRecord) bool { return q.hides(a, r, handleOf) }
+		q.Newest = limit > 0
+		records, err := fetchAuditRecords(ctx, b, q.AuditQuery, limit, isHidden)
+		if q.Newest && bus.CodeOf(err) == bus.Invalid { // nodes of an earlier release reject Newest
+			q.Newest = false
+			records, err = fetchAuditRecords(ctx, b, q.AuditQuery, limit, isHidden)
+		}
+		if err != nil {
+			return err
+		}
+		if len(records) == 0 {
+			a.Infof("no entries since %s", term.FormatTime(&q.Since))
+		}
+		if a.IsBrief() {
+			return showAudit(a, records, handleOf)
+		}
+		return term.PrintRows(&a.Console, map[string]any{"records": records}, records,
+			table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"},
+			func(r bus.AuditRecord) table.Row {
+				return table.Row{
+					term.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), handleOf(r.Actor),
+					handleOf(r.User), r.Room, r.From, r.Detail,
+				}
+			})
+	})
+}
+
+// fetchAuditRecords reads all pages, and returns the newest records, at most limit. A limit of 0 returns all.
+func fetchAuditRecords(
+	ctx context.Context, b cmdutil.Backend, q bus.AuditQuery, limit int, isHidden func(bus.AuditRecord) bool,
+) ([]bus.AuditRecord, error) {
+	fullPage := q.Limit
+	if q.Newest {
+		q.Limit = min(q.Limit, limit)
+	}
+	records := []bus.AuditRecord{}
+	for {
+		page, next, err := b.Audit(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(page, isHidden) {
+			page = slices.DeleteFunc(page, isHidden)
+			q.Limit = fullPage // a rollout leaves dozens in a row
+		}
+		if q.Newest {
+			records = append(page, records...)
+		} else {
+			records = append(records, page...)
+		}
+		if limit > 0 {
+			records = records[max(0, len(records)-limit):]
+		}
+		q.After = next
+		hasEnough := q.Newest && len(records) == limit
+		if next == "" || hasEnough {
+			return records, nil
+		}
+	}
+}
+
+// newHandleResolver returns a function that maps a user's key to their handle, for display in tables. The function returns the
+// key unchanged if it is unknown, or if its handle is ambiguous because another key, such as its replacement, shares it.
+func newHandleResolver(ctx context.Context, b cmdutil.Backend) func(nkey string) string {
+	handles := map[string]bus.Handle{}
+	holders := map[bus.Handle]int{}
+	load := sync.OnceFunc(func() { // JSON output keeps the keys, and mostly needs no list
+		users, _ := b.AllUsers(ctx, bus.UserQuery{})
+		for _, u := range users {
+			handles[u.NKey] = u.Handle
+			holders[u.Handle]++
+		}
+	})
+	return func(nkey string) string {
+		load()
+		if h := handles[nkey]; h != "" && holders[h] == 1 {
+			return string(h)
+		}
+		return nkey
+	}
+}
+
+// formatAuditResult returns the result of an audit record, followed by its error code if that differs.
+func formatAuditResult(r bus.AuditRecord) string {
+	if r.Code == "" || string(r.Code) == r.Result {
+		return r.Result
+	}
+	return strings.TrimSpace(r.Result + " " + string(r.Code))
+}
+
+func auditTailCommand(a *cmdutil.App) *cli.Command {
+	var q auditQuery
+	return &cli.Command{
+		Name: "tail", Usage: "print new entries until interrupted",
+		Description: "With --json one object a line.\n\n   unibusctl audit tail --action 'user.*'",
+		Flags: append(auditFilters(&q),
+			&cli.StringFlag{
+				Name: "since", Usage: "begin at this `TIME`, or this long ago",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Since, a.ParsePastTime)),
+			}),
+		Action: func(c *cli.Context) error { return runAuditTail(c.Context, a, q) },
+	}
+}
+
+func runAuditTail(ctx context.Context, a *cmdutil.App, q auditQuery) error {
+	if q.Since.IsZero() {
+		q.Since = a.Now()
+	}
+	b, err := a.OpenBackend(ctx)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	handleOf := newHandleResolver(ctx, b)
+	var last bus.AuditRecord // the last record that was printed
+	for failed := ""; ; {
+		var next bool
+		var err error
+		if last.Seq > 0 { // before each request, because a short outage makes none of them fail
+			err = rewindIfReplaced(ctx, a, b, &q.AuditQuery, &last)
+		}
+		if err == nil {
+			next, err = printTail(ctx, a, b, &q, &last, handleOf)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case bus.CodeOf(err) == bus.Unavailable: // try again: the cursor stays, so no record is missed
+			if failed != err.Error() {
+				failed = err.Error()
+				a.Warn(err)
+			}
+		case err != nil:
+			return err
+		case next:
+			failed = ""
+			continue
+		default:
+			failed = ""
+		}
+		if err := stream.Pause(ctx, time.Second); err != nil {
+			return err
+		}
+	}
+}
+
+// rewindIfReplaced resets the cursor in q if last, the entry most recently printed by `audit tail`, is no longer in the audit
+// log. After a restore the sequence numbers restart, and the old cursor would skip the first entries.
+func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	page, _, err := b.Audit(ctx,
+		bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
+	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
+		return nil
+	}
+	isStillThere := len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance
+	if err != nil || isStillThere {
+		return err
+	}
+	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s",
+		term.FormatTime(&last.At))
+	q.After = ""
+	q.Since = last.At
+	*last = bus.AuditRecord{}
+	return nil
+}
+
+// printTail prints the next page of audit log entries and advances the cursor in q past it. more reports whether another page
+// is available.
+func printTail(
+	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q *auditQuery, last *bus.AuditRecord, handleOf func(string) string,
+) (more bool, err error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	page, next, err := b.Audit(ctx, q.AuditQuery)
+	if err != nil {
+		return false, err
+	}
+	for _, r := range page {
+		*last = r
+		if q.hides(a, r, handleOf) {
+			continue
+		}
+		if a.JSON {
+			if err := a.PrintJSONLine(r); err != nil {
+				return false, err
+			}
+			continue
+		}
+		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", term.FormatTime(&r.At), r.Kind,
+			r.Action, formatAuditResult(r), handleOf(r.Actor), handleOf(r.User), r.Room, r.From, r.Detail)
+		if err := a.Printf("%s", line); err != nil {
+			return false, err
+		}
+	}
+	switch {
+	case next != "":
+		q.After = next
+	case len(page) > 0:
+		q.After = fmt.Sprintf("%d.%d", last.Seq, last.Index)
+	}
+	return next != "", nil
+}
+
+func auditExportCommand(a *cmdutil.App) *cli.Command {
+	var file, cursor string
+	var once bool
+	return &cli.Command{
+		Name: "export", ArgsUsage: "FILE", Usage: "stream the audit log to a file, for log collectors",
+		Description: "FILE gets a line of JSON for each entry, and one for each block, with which audit verify FILE proves\n" +
+			"it without the cluster. The next run goes on where this one stopped, also after logrotate. The\n" +
+			"nodes sign once a minute, so only the next run proves the newest lines. - is stdout.\n\n" +
+			"   unibusctl audit export /var/log/unibus/audit.jsonl\n   unibusctl audit export - --state audit.place",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once},
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "with -: `FILE` for the cursor; without it each run begins with the oldest entry", Destination: &cursor,
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case file == "":
+				return term.Usagef("FILE is empty: name a file, or - for stdout")
+			case c.IsSet("state") && (file != "-" || cursor == ""):
+				return term.Usagef("--state names the cursor of an export to stdout; that of FILE is FILE.place")
+			}
+			return runAuditExport(c.Context, a, file, cursor, once)
+		},
+	}
+}
+
+func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursor string, once bool) error {
+	b, err := a.OpenBackend(ctx)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	var source journal.Source
+	switch b := b.(type) {
+	case *cmdutil.DirectBackend:
+		source = func(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
+			return audit.Blocks(ctx, b.Conn, after)
+		}
+	case *client.Client:
+		source = func(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
+			return b.AuditBlocks(ctx, after)
+		}
+	}
+	j, err := openJournal(ctx, a, file, cursor)
+	if err != nil {
+		return err
+	}
+	defer j.Close()
+	return j.Follow(ctx, &a.Console, source, once)
+}
+
+func openJournal(ctx context.Context, a *cmdutil.App, file, cursor string) (*journal.Journal, error) {
+	if file != "-" {
+		return journal.Open(ctx, &a.Console, file)
+	}
+	out, err := a.Stdout()
+	if err != nil {
+		return nil, err
+	}
+	return journal.OpenStream(ctx, &a.Console, out, cursor)
+}
+
+func auditVerifyCommand(a *cmdutil.App) *cli.Command {
+	var signers, files []string
+	return &cli.Command{
+		Name: "verify", ArgsUsage: "[FILE...]", Usage: "check that the audit log is complete and unchanged",
+		Description: "Exit code 0 if it is, else 1. Follows every chain and checks every signed checkpoint, on a node or, with --direct, on this\n" +
+			"machine. --signer names the keys whose checkpoints count: store these names outside of the cluster.\n\n" +
+			"With FILE it checks what audit export has written, and asks no cluster. Name rotated files in their\n" +
+			"order, the oldest first; they may be compressed by gzip.\n\n" +
+			"   unibusctl --direct audit verify --signer UA...\n   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
+		Flags: []cli.Flag{&cli.StringSliceFlag{
+			Name:  "signer",
+			Usage: "trust the checkpoints of that public `NKEY` only (repeat)", Action: cmdutil.ParseIntoList(&signers, parseNKey),
+		}},
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&files, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if len(files) > 0 {
+				return runAuditVerifyFiles(a, files, signers)
+			}
+			return runAuditVerify(c.Context, a, signers)
+		},
+	}
+}
+
+// runAuditVerifyFiles verifies exported audit files. It requires trusted signer keys, because an attacker who
+// rewrites a file can also re-sign it.
+func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
+	if len(signers) == 0 {
+		return &term.UsageError{
+			Problem: "cannot verify a file without --signer, the public key of membership-ctrl.nk",
+			Next:    "unibusctl audit verify, which names the signers of the cluster",
+		}
+	}
+	proof := audit.NewFileVerifier(signers)
+	for _, name := range files {
+		path, err := a.InputPath(name)
+		if err != nil {
+			return err
+		}
+		f, err := os.Open(path)
+		if err == nil {
+			var lines io.Reader
+			if lines, err = journal.Decode(f); err == nil {
+				err = proof.Read(name, lines)
+			}
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			return bus.E(bus.Invalid, "%s cannot be read: %w", name, err)
+		}
+	}
+	r := proof.Report()
+	rest := "nothing"
+	switch {
+	case !r.OK:
+		rest = "all that a finding concerns"
+	case r.UnprovenFrom > 0:
+		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", r.UnprovenFrom)
+		a.Infof("WARNING: a change of the newest lines would not be noticed. The nodes sign once a minute; then: unibusctl audit export --once FILE")
+	}
+	if r.Unfinished > 0 {
+		rest += fmt.Sprintf("; the last %d lines are of a block that is not whole", r.Unfinished)
+	}
+	return printAuditReport(a, map[string]any{"report": r}, r.AuditReport,
+		[]table.Row{{"proven until", term.FormatTime(r.ProvenUntil)}, {"not proven", rest}})
+}
+
+func parseNKey(s string) (string, error) {
+	if !nkeys.IsValidPublicKey(s) {
+		return "", bus.E(bus.Invalid, "%s is not a public nkey", term.Quote(s))
+	}
+	return s, nil
+}
+
+func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error {
+	var r bus.AuditReport
+	err := a.WithBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
+		r, err = b.VerifyAudit(ctx, signers...)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// An attacker who rewrites the whole audit can leave out the checkpoints.
+	if len(signers) > 0 && !slices.ContainsFunc(r.Signers, func(s string) bool { return slices.Contains(signers, s) }) {
+		r.OK = false
+		r.Findings = append(r.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
+	}
+	return printAuditReport(a, map[string]any{"report": r}, r, nil)
+}
+
+// printAuditReport prints a verification report, and returns an error if verification failed.
+func printAuditReport(a *cmdutil.App, document map[string]any, r bus.AuditReport, more []table.Row) error {
+	err := a.Print(document, func(t table.Writer) {
+		t.AppendRows([]table.Row{
+			{"verdict", map[bool]string{true: "whole", false: "NOT WHOLE"}[r.OK]},
+			{"entries", fmt.Sprintf("%d in %d blocks, sequences %d to %d", r.Entries, r.Blocks, r.FirstSeq, r.LastSeq)},
+			{"dropped", r.Dropped},
+			{"checkpoints", fmt.Sprintf("%d; %d blocks after the last one", r.Checkpoints, r.Unsigned)},
+			{"signed by", strings.Join(r.Signers, " ")},
+		})
+		t.AppendRows(more)
+		for _, k := range r.Kept {
+			t.AppendRow(table.Row{"oldest in " + k.Stream, describeAuditRetention(k, a.Now())})
+		}
+		for _, ch := range r.Chains {
+			t.AppendRow(table.Row{"chain " + ch.Instance, fmt.Sprintf("blocks %d to %d", ch.First, ch.Last)})
+		}
+		for _, f := range r.Findings {
+			t.AppendRow(table.Row{"FINDING", describeFinding(f)})
+		}
+	})
+	if err != nil || r.OK {
+		return err
+	}
+	why := "the audit is not proven complete and unchanged"
+	if len(r.Findings) > 0 {
+		why += ": " + describeFinding(r.Findings[0])
+	}
+	return bus.E(bus.Conflict, "%s", why)
+}
+
+// describeAuditRetention describes the oldest entry and the guaranteed retention of an audit stream.
+func describeAuditRetention(k bus.AuditRetention, now time.Time) string {
+	promised := fmt.Sprintf("%d days are kept at least", k.PromisedSeconds/(24*3600))
+	if k.Oldest == nil {
+		return "nothing yet; " + promised
+	}
+	return fmt.Sprintf("%s, %s ago; %s", term.FormatTime(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
+}
+
+func describeFinding(f bus.AuditFinding) string {
+	where := ""
+	if f.Seq != 0 {
+		where += fmt.Sprintf("sequence %d: ", f.Seq)
+	}
+	if f.Instance != "" {
+		where += fmt.Sprintf("block %d of %s: ", f.N, f.Instance)
+	}
+	return where + f.Problem
+}

@@ -1,0 +1,93 @@
+package accesscmd
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+)
+
+// previewChange prints what edit would do to user. It only informs, so a failure is no error: the change must stay possible.
+func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
+	before, err := b.UserAccess(ctx, user)
+	switch code := bus.CodeOf(err); {
+	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this, or the node is too old for previews
+		return
+	case err != nil:
+		a.Infof("WARNING: what this ends or leaves behind is unknown: %v", err)
+		return
+	}
+	c := consequence.Predict(before, edit, cmdutil.ClusterNow(a))
+	if adjust != nil {
+		adjust(&c)
+	}
+	cmdutil.PrintNotes(a, c)
+}
+
+// previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it makes no
+// request, so it cannot hold up the change.
+func previewBeforePrompt(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
+	if a.Yes || !a.CanConfirm() {
+		return
+	}
+	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error { // the change reports a backend that does not open
+		previewChange(ctx, a, b, user, edit, adjust)
+		return nil
+	})
+}
+
+// isAttended reports whether a person can be asked. A command that scripts run without --yes asks nobody else.
+func isAttended(a *cmdutil.App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
+
+// warnAndConfirm prints a warning about a change that is yet to be made, and lets a person decide.
+func warnAndConfirm(a *cmdutil.App, warning, question string) error {
+	a.Infof("WARNING: %s.", warning)
+	if !isAttended(a) {
+		return nil
+	}
+	return a.Confirm(question)
+}
+
+// previewTimeout keeps a slow node from holding up a suspension.
+const previewTimeout = 2 * time.Second
+
+// confirmEndedLogins asks a person before a change that can be undone ends logins, which cannot. A script learns of them from the
+// result.
+func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, question string) error {
+	if !isAttended(a) {
+		return nil
+	}
+	var ended bus.Credentials
+	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error { // the change reports its own errors
+		before, err := b.UserAccess(ctx, user)
+		ended = consequence.Predict(before, edit, cmdutil.ClusterNow(a)).Ended
+		return err
+	})
+	if len(ended.Tokens)+len(ended.Workloads) == 0 {
+		return nil
+	}
+	cmdutil.PrintNotes(a, bus.Consequences{Ended: ended})
+	return a.Confirm(question)
+}
+
+// withoutLeft removes from a preview the credentials that stay valid. It is for changes that do not off-board a user, and for
+// those whose result lists only some of these credentials.
+func withoutLeft(c *bus.Consequences) { c.Left = bus.Credentials{} }
+
+// withoutHooks removes the hooks from a preview, for a command that prints them itself.
+func withoutHooks(c *bus.Consequences) {
+	c.Left.Hooks = nil
+	c.Ended.Hooks = nil
+}
+
+// withRevokedHooks adjusts the preview of user revoke --hooks, which leaves no hook behind, and no read token to renew.
+func withRevokedHooks(c *bus.Consequences) {
+	c.Ended.Hooks = slices.Concat(c.Ended.Hooks, c.Left.Hooks)
+	c.Left.Hooks = nil
+	for i := range c.Ended.Hooks {
+		c.Ended.Hooks[i].Reads = false
+	}
+}

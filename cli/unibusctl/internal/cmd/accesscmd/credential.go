@@ -1,0 +1,237 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os/signal"
+	"slices"
+	"syscall"
+
+	"github.com/nats-io/nkeys"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func CredentialCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "credential", Usage: "machine users for CI, whose profile is one variable",
+		Description: "A credential is a whole profile as one line: a key, the addresses and the CA. unibusctl and Go programs\n" +
+			"read it from " + client.CredentialVariable + ", or with --profile from a pipe or file. See: unibusctl help ci",
+		Subcommands: []*cli.Command{credentialCreateCommand(a)},
+	}
+}
+
+type credentialOptions struct {
+	machineAccess
+	replace bool
+	out     string
+}
+
+func credentialCreateCommand(a *cmdutil.App) *cli.Command {
+	var o credentialOptions
+	var topics cmdutil.TopicFlags
+	var rights rightsFlags
+	return &cli.Command{
+		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
+		Description: "Stdout gets only the credential. --replace gives an existing machine a new one, and revokes its old\n" +
+			"key. It keeps what the flags do not name, and also finishes a command that has failed halfway.\n\n" +
+			"   unibusctl credential create ci --room builds --expires 365d\n" +
+			"   unibusctl credential create orders --account shop --out orders.credential\n" +
+			"   unibusctl credential create ci --replace --yes",
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringSliceFlag{
+				Name: "room", Usage: "`ROOM:ROLE` for the machine: reader, writer (the default) or owner (repeat)",
+				Action: cmdutil.ParseIntoList(&o.rooms, o.parseRoom),
+			},
+			&cli.StringSliceFlag{
+				Name: "account", Usage: "grant it the application `ACCOUNT` (repeat)", Action: cmdutil.ParseIntoList(&o.accounts, bus.ParseAppAccount),
+			},
+			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`; a new machine is a member", Action: cmdutil.ParseInto(&o.role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "expires", Usage: "when its access expires: a `TIME`, a duration (90d), or never, as for a new machine",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
+			},
+			&cli.BoolFlag{Name: "replace", Usage: "the machine exists: revoke its key, and print a new credential", Destination: &o.replace},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to `FILE`, which only you can read", Destination: &o.out},
+		}, topics.Flags(), rights.flags()),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.handle, bus.ParseHandle)),
+		Action: func(c *cli.Context) error {
+			if c.IsSet("out") && o.out == "" {
+				return term.Usagef("--out needs the name of a file")
+			}
+			if err := o.limit(topics.Permissions(), &rights); err != nil {
+				return err
+			}
+			if o.out == "-" {
+				o.out = ""
+			}
+			err := runCredentialCreate(c.Context, a, o)
+			if err == nil {
+				warnOfGrantedLeaks(c.Context, a, string(o.handle), o.change.Rights, o.accounts...)
+			}
+			return err
+		},
+	}
+}
+
+func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOptions) error {
+	key, text, err := newCredential(a)
+	if err != nil {
+		return err
+	}
+	former, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (*bus.UserDetail, error) {
+		former, err := o.check(ctx, a, b, o.replace)
+		if err != nil {
+			return nil, err
+		}
+		return former, o.checkSteps(ctx, a, b, o.replace)
+	})
+	if err != nil {
+		return err
+	}
+	out, err := openCredentialOutput(a, o.out, former)
+	if err != nil {
+		return err
+	}
+	defer out.close()
+	if o.replace {
+		previewBeforePrompt(ctx, a, string(o.handle), consequence.Rotate(key), withoutLeft)
+		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.handle)); err != nil {
+			return err
+		}
+	}
+	unknown := bus.Command("unibusctl user show %s; if it exists, repeat the command with --replace", o.handle)
+	return a.RunWithInterruptGrace(ctx, unknown, func(ctx context.Context, b cmdutil.Backend) error {
+		setup := machineSetup{machineAccess: o.machineAccess, backend: b, key: key}
+		if err := setup.run(ctx, a, former); err != nil {
+			return err
+		}
+		if err := out.deliver(o.handle, key, text); err != nil {
+			return setup.unfinishedError(err)
+		}
+		reportCredential(a, o, former, setup.rotation)
+		cmdutil.PrintNotes(a, bus.Consequences{StillEnded: setup.stillEnded})
+		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
+			reportMachineAccess(a, o, machine, former == nil)
+		}
+		return setup.unconfirmed
+	})
+}
+
+// newCredential returns a new key, and its credential for the cluster of the settings.
+func newCredential(a *cmdutil.App) (key bus.UserKey, text string, err error) {
+	if a.Settings.CA == "" {
+		return key, "", cmdutil.MissingCAError()
+	}
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	if err != nil {
+		return key, "", fmt.Errorf("cannot generate a key: %w", err)
+	}
+	defer pair.Wipe()
+	seed, err := pair.Seed()
+	if err != nil {
+		return key, "", fmt.Errorf("cannot generate a key: %w", err)
+	}
+	if key, err = cmdutil.UserKeyOf(pair); err != nil {
+		return key, "", err
+	}
+	text, err = client.FormatCredential(client.Profile{
+		APIURLs: nodes.SplitURLs(a.Settings.APIURL), NATSURLs: natsURLsToKeep(a), CA: a.Settings.CA,
+		FixedAddresses: a.Settings.Profile.FixedAddresses,
+	}, seed)
+	return key, text, err
+}
+
+func reportCredential(a *cmdutil.App, o credentialOptions, former *bus.UserDetail, rotation bus.Change) {
+	where := "It is shown only once. Programs read it from " + client.CredentialVariable + "."
+	if o.out != "" {
+		where = "It is in " + o.out + "."
+	}
+	if former == nil {
+		a.Infof("Created the machine %s (%s) and its credential. %s", o.handle, cmp.Or(o.role, bus.Member), where)
+		return
+	}
+	a.Infof("Replaced the credential of %s. %s", o.handle, where)
+	if former.Status == bus.Suspended {
+		a.Infof("WARNING: %s is still suspended: %s", o.handle, bus.Command("unibusctl user resume %s", o.handle))
+	}
+	if rotation.Consequences != nil {
+		cmdutil.PrintNotes(a, *rotation.Consequences)
+	} else if len(former.Grants) > 0 { // an older node
+		a.Infof("Its login tokens have ended with the old key.")
+	}
+}
+
+// reportMachineAccess prints what the flags alone do not tell: the resulting grants, and an expiry that nobody has named.
+func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDetail, isNew bool) {
+	for _, g := range machine.Grants {
+		a.Infof("It has account %s: %s.", g.Account, describeGrant(g))
+	}
+	if isNew && o.expires == nil && machine.ExpiresAt != nil {
+		a.WarnAlways("the credential ends at %s, with your own access. An admin without an expiry can change that: %s",
+			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.handle))
+	}
+}
+
+// credentialOutput is stdout, or a file that is known to be writable before the cluster is changed.
+type credentialOutput struct {
+	a        *cmdutil.App
+	path     string
+	file     *term.PendingFile // nil for stdout
+	replaces bool
+}
+
+// openCredentialOutput refuses an existing file, unless the file holds the credential of former, whose
+// key is about to be revoked.
+func openCredentialOutput(a *cmdutil.App, path string, former *bus.UserDetail) (out credentialOutput, err error) {
+	out = credentialOutput{a: a, path: path, replaces: path != "" && term.Exists(path)}
+	if path == "" {
+		return out, nil
+	}
+	if out.file, err = term.NewPendingFile(path, 0o600); err != nil {
+		return out, bus.E(bus.Invalid, "%s cannot be written: %w", path, err)
+	}
+	if out.replaces && !holdsCredentialOf(path, former) {
+		out.close()
+		return out, bus.E(bus.Conflict, "%s exists already, and may hold another secret", path).WithHint("choose another --out, or move it away")
+	}
+	return out, nil
+}
+
+func holdsCredentialOf(path string, u *bus.UserDetail) bool {
+	text, _ := bus.ReadText(path) // a file that cannot be read holds none
+	defer clear(text)
+	c, err := client.ParseCredential(text)
+	return err == nil && u != nil && c.Identity.Key() == u.SignPub
+}
+
+func (o credentialOutput) close() {
+	if o.file != nil {
+		o.file.Cleanup()
+	}
+}
+
+func (o credentialOutput) deliver(handle bus.Handle, key bus.UserKey, text string) error {
+	result := map[string]any{"handle": handle, "nkey": key.NKey()}
+	if o.file == nil {
+		signal.Ignore(syscall.SIGPIPE) // SIGPIPE would end the command before it reports the new machine
+		result["credential"] = text
+		return o.a.PrintResult(result, "%s", text)
+	}
+	_, err := o.file.WriteString(text + "\n")
+	if err == nil {
+		err = term.CommitFile(o.file, o.path, o.replaces)
+	}
+	if err == nil && o.a.JSON {
+		result["file"] = o.path
+		_ = o.a.Print(result, nil) // the credential is safe even if this write fails
+	}
+	return err
+}

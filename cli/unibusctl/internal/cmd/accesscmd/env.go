@@ -1,0 +1,99 @@
+package accesscmd
+
+import (
+	"path/filepath"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func EnvCommand(a *cmdutil.App) *cli.Command {
+	var shell bool
+	return &cli.Command{
+		Name: "env", Usage: "show each setting and where its value comes from",
+		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile or credential, NATS_ variable, default.\n" +
+			"With --profile NAME, variables for addresses and keys are ignored.\n" +
+			"Secrets are shown as the files that hold them, never as values.\n\n" +
+			"--shell prints what a stock NATS client needs: the addresses, the CA, your key file and your two\n" +
+			"prefixes. --json has the same under client. See: unibusctl help clients\n\n" +
+			"   unibusctl env --json\n   eval \"$(unibusctl env --shell)\"",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "shell", Usage: "print variables for stock NATS clients, quoted for a shell", Destination: &shell},
+		},
+		Action: func(*cli.Context) error { return runEnv(a, shell) },
+	}
+}
+
+func runEnv(a *cmdutil.App, shell bool) error {
+	if shell && a.JSON {
+		return term.Usagef("set --shell or --json, not both")
+	}
+	cmdutil.WarnIfNATSVarsSet(a)
+	if shell {
+		return printClientVariables(a)
+	}
+	if a.IsBrief() {
+		return showSettings(a, a.Settings.Origins)
+	}
+	out := map[string]any{"settings": a.Settings.Origins}
+	if a.JSON { // env must also work, and help, while the settings are incomplete
+		if c, err := loadClientSettings(a); err == nil {
+			out["client"] = c
+		}
+	}
+	return term.PrintRows(&a.Console, out, a.Settings.Origins, table.Row{"setting", "value", "from"}, func(o cmdutil.SettingOrigin) table.Row {
+		return table.Row{o.Name, o.Value, o.From}
+	})
+}
+
+// clientSettings are what a stock NATS client needs to connect as the user.
+type clientSettings struct {
+	URL         string `json:"nats_url"`
+	CA          string `json:"ca"`
+	Identity    string `json:"identity"`
+	InboxPrefix string `json:"inbox_prefix"`
+	JSPrefix    string `json:"js_prefix"`
+	NKey        string `json:"nkey"`
+}
+
+// loadClientSettings returns the settings that a standard NATS client needs to connect as the user. It derives the subject
+// prefixes from the key file, so that they stay correct after a key rotation.
+func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
+	if a.Settings.CA == "" {
+		return c, cmdutil.MissingCAError()
+	}
+	if err := cmdutil.RequireProfileFiles(a, "a stock NATS client"); err != nil {
+		return c, err
+	}
+	c = clientSettings{URL: a.Settings.NATSURL, CA: a.Settings.CA, Identity: a.Settings.Identity}
+	key, err := cmdutil.OwnKey(a)
+	if err != nil {
+		return c, err
+	}
+	for _, file := range []*string{&c.CA, &c.Identity} {
+		if a.IsStdin(*file) {
+			return c, term.Usagef("a client needs file names, so no file can be -")
+		}
+		if *file, err = filepath.Abs(*file); err != nil {
+			return c, err
+		}
+	}
+	c.InboxPrefix = bus.InboxPrefix(key)
+	c.JSPrefix = bus.JetStreamPrefix(key)
+	c.NKey = key.NKey()
+	return c, nil
+}
+
+func printClientVariables(a *cmdutil.App) error {
+	c, err := loadClientSettings(a)
+	if err != nil {
+		return err
+	}
+	return a.PrintText(bus.Command("export UNIBUS_NATS_URL=%s\nexport UNIBUS_CA=%s\nexport UNIBUS_IDENTITY=%s\n"+
+		"export UNIBUS_INBOX_PREFIX=%s\nexport UNIBUS_JS_PREFIX=%s\nexport ME=%s\n",
+		c.URL, c.CA, c.Identity, c.InboxPrefix, c.JSPrefix, c.NKey))
+}

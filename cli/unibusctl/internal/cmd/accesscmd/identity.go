@@ -1,0 +1,88 @@
+package accesscmd
+
+import (
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func IdentityCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "identity", Usage: "make and read the key of a user",
+		Description: "An identity is one ed25519 key. Its file holds the nkey seed SU... on one line, mode 0600,\n" +
+			"which is what `nats --nkey FILE` reads. Its public half has two spellings: 64 hex digits and U...",
+		Subcommands: []*cli.Command{identityNewCommand(a), identityShowCommand(a), identityConvertCommand(a)},
+	}
+}
+
+func identityNewCommand(a *cmdutil.App) *cli.Command {
+	var out string
+	var force bool
+	return &cli.Command{
+		Name: "new", Usage: "create a key pair, and write its seed to a file",
+		Description: "The file is created with mode 0600 and never replaced without --force,\n" +
+			"which keeps a copy of the former seed beside it.\n\n" +
+			"Example:\n  unibusctl identity new --out alice.nk",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "seed file to write; -: stdout", Destination: &out},
+			cmdutil.ForceFlag(&force),
+		},
+		Action: func(*cli.Context) error {
+			if out == "" {
+				return term.Usagef("--out needs the name of a file")
+			}
+			key, err := cmdutil.MakeIdentity(a, out, force)
+			if err != nil {
+				return err
+			}
+			return printKey(a, key, out)
+		},
+	}
+}
+
+func identityShowCommand(a *cmdutil.App) *cli.Command {
+	var path string
+	return &cli.Command{
+		Name: "show", Usage: "print the public key of a seed file, as hex and nkey", ArgsUsage: "FILE",
+		Description: "The seed itself is never printed.\n\nExample:\n  unibusctl identity show alice.nk",
+		Before:      cmdutil.ParseArgs(cmdutil.StringArg(&path)),
+		Action: func(*cli.Context) error {
+			file, err := a.InputPath(path)
+			if err != nil {
+				return err
+			}
+			key, err := cmdutil.ReadKey(file)
+			if err != nil {
+				return err
+			}
+			return printKey(a, key, path)
+		},
+	}
+}
+
+func identityConvertCommand(a *cmdutil.App) *cli.Command {
+	var key bus.UserKey
+	return &cli.Command{
+		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
+		Description: "KEY is 64 hex digits or U...\n\nExample:\n  unibusctl identity convert UA...",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&key, cmdutil.ParsePastedKey)),
+		Action:      func(*cli.Context) error { return printKey(a, key, "") },
+	}
+}
+
+func printKey(a *cmdutil.App, key bus.UserKey, path string) error {
+	value := struct {
+		File    string `json:"file,omitempty"`
+		SignPub string `json:"sign_pub"`
+		NKey    string `json:"nkey"`
+	}{path, key.Hex(), key.NKey()}
+	return a.Print(value, func(t table.Writer) {
+		if path != "" {
+			t.AppendRow(table.Row{"file", path})
+		}
+		t.AppendRows([]table.Row{{"sign_pub", key.Hex()}, {"nkey", key.NKey()}})
+	})
+}

@@ -1,0 +1,265 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func InviteCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "invite", Usage: "invite new users, who make their own key",
+		Description: "An invite works for a limited time, and once unless it is reusable (unibusctl help fleets). Anybody\n" +
+			"who has it can become a user: send it over a channel that you trust.",
+		Subcommands: []*cli.Command{
+			inviteCreateCommand(a, "create", "create an invite, and print the command to send"),
+			inviteListCommand(a),
+			inviteShowCommand(a),
+			inviteRenewCommand(a),
+			inviteTakeOverCommand(a),
+			inviteWithdrawCommand(a),
+		},
+	}
+}
+
+func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
+	var i bus.NewInvite
+	var reuse reuseFlags
+	var topics cmdutil.TopicFlags
+	var accounts invitedAccountFlags
+	return &cli.Command{
+		Name: name, Usage: usage,
+		Description: "The line on stdout is the whole command: API, invite, and the fingerprint of the CA, so that\n" +
+			"the new user needs nothing else.\n\n" +
+			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
+			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: cmdutil.ParseInto(&i.Role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "handle", Usage: "`NAME` of the new user; default: they choose",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&i.Handle, bus.ParseHandle)),
+			},
+			&cli.StringSliceFlag{
+				Name:   "room",
+				Usage:  "`ROOM:ROLE` for the new user: reader, writer (the default) or owner (repeat)",
+				Action: cmdutil.ParseIntoList(&i.Rooms, parseInvitedRoom),
+			},
+			&cli.StringFlag{
+				Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d, or to 365d with --uses",
+				Action: func(c *cli.Context, s string) error {
+					if c.IsSet("uses") {
+						return cmdutil.ParseInto(&i.TTL, bus.ParseSeconds)(c, s)
+					}
+					return cmdutil.ParseInto(&i.TTL, parseInviteTTL)(c, s)
+				},
+			},
+			&cli.StringFlag{
+				Name:   "expires-after",
+				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
+				Action: cmdutil.ParseInto(&i.Access, bus.ParseSeconds),
+			},
+		}, topics.Flags(), reuse.flags(), accounts.flags()),
+		Action: func(c *cli.Context) (err error) {
+			if i.Reusable, err = reuse.reuse(); err != nil {
+				return err
+			}
+			if i.Reusable != nil && i.TTL == 0 { // it would mean the default
+				return term.Usagef("a reusable invite must be valid for 1m to 365d")
+			}
+			if err := limitInvitedRooms(i.Rooms, topics.Permissions()); err != nil {
+				return err
+			}
+			if err := accounts.addTo(&i); err != nil {
+				return err
+			}
+			return runInviteCreate(c.Context, a, i)
+		},
+	}
+}
+
+func parseInviteTTL(s string) (time.Duration, error) {
+	d, err := bus.ParseSeconds(s)
+	if err == nil && (d < bus.MinInviteTTL || d > bus.MaxInviteTTL) {
+		err = bus.E(bus.Invalid, "an invite must be valid for 1m to 30d, not %s", s)
+	}
+	return d, err
+}
+
+func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error {
+	if err := i.Validate(); err != nil {
+		return err
+	}
+	for _, given := range i.Accounts {
+		warnOfLeaks(a, given)
+	}
+	pin, err := cmdutil.CAPin(ctx, a)
+	if err != nil {
+		return err
+	}
+	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b cmdutil.Backend) error {
+		made, err := b.CreateInvite(ctx, i)
+		if err != nil {
+			return err
+		}
+		if a.IsBrief() && made.Reusable != nil {
+			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", made.ID, cmdutil.DescribeHosts(*made.Reusable),
+				term.FormatDuration(i.TTL))
+		} else if a.IsBrief() {
+			a.Infof("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
+				term.FormatDuration(i.TTL))
+		} else if !a.JSON {
+			a.Infof("invite %s for %s, until %s; the newcomer runs:", made.ID, cmdutil.DescribeInvite(made.InviteInfo),
+				term.FormatTime(&made.ExpiresAt))
+		}
+		return printJoinCommand(ctx, a, b, made, pin)
+	})
+}
+
+func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, made bus.InviteCreated, pin string) error {
+	join := cmdutil.FormatJoinCommand(a, made.Token, pin)
+	if made.Reusable != nil {
+		join += " --retry " + bus.BriefDuration(fleetRetry)
+	}
+	err := a.PrintResult(map[string]any{"invite": made, "join": join}, "%s", join)
+	if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
+		a.Infof("%s", line)
+	}
+	return err
+}
+
+// parseInvitedRoom parses ROOM:ROLE. The default role is writer, as in room add.
+func parseInvitedRoom(s string) (bus.InvitedRoom, error) {
+	name, roleName, given := strings.Cut(s, ":")
+	if !given {
+		roleName = string(bus.Writer)
+	}
+	id, err := bus.ParseRoomID(name)
+	if err != nil {
+		return bus.InvitedRoom{}, err
+	}
+	role, err := bus.ParseRoomRole(roleName)
+	return bus.InvitedRoom{Room: id, Role: role}, err
+}
+
+func inviteListCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "list the invites, newest first",
+		Description: "   unibusctl invite list",
+		Action:      func(c *cli.Context) error { return runInviteList(c.Context, a) },
+	}
+}
+
+func runInviteList(ctx context.Context, a *cmdutil.App) error {
+	names := map[bus.UserKey]bus.Handle{}
+	invites, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.InviteInfo, error) {
+		invites, err := b.Invites(ctx)
+		if err != nil || a.JSON || !slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.UsedBy != nil }) {
+			return invites, err
+		}
+		users, err := b.AllUsers(ctx, bus.UserQuery{})
+		for _, u := range users {
+			names[u.SignPub] = u.Handle
+		}
+		return invites, err
+	})
+	if err != nil {
+		return err
+	}
+	if len(invites) == 0 {
+		a.Infof("no invites; unibusctl invite create makes one")
+	}
+	if a.IsBrief() {
+		return showInvites(a, invites, names)
+	}
+	now := cmdutil.ClusterNow(a)
+	return term.PrintRows(&a.Console, map[string]any{"invites": invites}, invites,
+		table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
+			status := string(i.Status)
+			used := "-"
+			rooms := make([]string, len(i.Rooms))
+			switch {
+			case i.Status != bus.InviteOpen:
+			case !now.Before(i.ExpiresAt):
+				status = "expired"
+			case i.Dead != "":
+				status = "dead: " + i.Dead
+			case isUsedUp(i):
+				status = statusUsedUp
+			}
+			if i.Reusable != nil {
+				used = formatUses(i)
+				i.Handle = bus.Handle(i.Reusable.Handles)
+			}
+			if i.UsedBy != nil {
+				used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())
+			}
+			for n, r := range i.Rooms {
+				rooms[n] = fmt.Sprintf("%s:%s", r.Room, r.Role)
+			}
+			return table.Row{i.ID, status, i.Role, i.Handle, strings.Join(rooms, " "), term.FormatTime(&i.ExpiresAt), used}
+		})
+}
+
+func inviteWithdrawCommand(a *cmdutil.App) *cli.Command {
+	var id string
+	var revokeUsers bool
+	return &cli.Command{
+		Name: "withdraw", ArgsUsage: "ID", Usage: "withdraw an open invite",
+		Description: "The hosts of a reusable invite keep their access, unless you add --revoke-users.\n\n" +
+			"   unibusctl invite withdraw 9f86d081884c7d65 --yes",
+		Flags: []cli.Flag{&cli.BoolFlag{
+			Name: "revoke-users", Destination: &revokeUsers,
+			Usage: "also revoke all users of a reusable invite, and close their connections",
+		}},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error {
+			if revokeUsers {
+				return runInviteRevokeUsers(c.Context, a, id)
+			}
+			return runInviteWithdraw(c.Context, a, id)
+		},
+	}
+}
+
+func parseInviteID(s string) (string, error) {
+	if raw, err := hex.DecodeString(s); err != nil || len(raw) != 8 || strings.ToLower(s) != s {
+		return "", bus.E(bus.Invalid, "an invite ID must be 16 hex digits").WithHint("unibusctl invite list")
+	}
+	return s, nil
+}
+
+func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
+	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
+		return err
+	}
+	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b cmdutil.Backend) error {
+		info, already, err := b.WithdrawInvite(ctx, id)
+		if err != nil {
+			return err
+		}
+		what := "withdrawn invite " + info.ID
+		if already {
+			what = "already_" + what
+		}
+		if a.IsPretty() {
+			what = cmdutil.DescribeChange(what) + "."
+		}
+		err = a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
+		if info.Uses > 0 && !already && !a.JSON {
+			a.Infof("its hosts keep their access; to end that: %s", bus.Command("unibusctl invite withdraw %s --revoke-users", id))
+		}
+		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
+		return err
+	})
+}

@@ -1,0 +1,324 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// fleetRetry is the --retry of the join command that is printed for a reusable invite.
+const fleetRetry = 10 * time.Minute
+
+// reuseFlags holds the flags of invite create that make an invite reusable.
+type reuseFlags struct {
+	uses                       int
+	handles                    string
+	reclaimAfter, expireAbsent time.Duration
+}
+
+func (r *reuseFlags) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "uses", Usage: "make it reusable: up to `N` hosts can join with it", Action: cmdutil.ParseInto(&r.uses, parseUses)},
+		&cli.StringFlag{Name: "handles", Usage: "with --uses: `PATTERN` of the hosts' handles, such as 'web-*'", Destination: &r.handles},
+		&cli.StringFlag{
+			Name: "reclaim-after", Action: cmdutil.ParseInto(&r.reclaimAfter, bus.ParseSeconds),
+			Usage: "with --uses: a rebuilt host gets the handle of one that has been absent for `DURATION`; default: never",
+		},
+		&cli.StringFlag{
+			Name: "expire-absent", Action: cmdutil.ParseInto(&r.expireAbsent, bus.ParseSeconds),
+			Usage: "with --uses: a host expires once it has been absent for `DURATION`; default: never",
+		},
+	}
+}
+
+func parseUses(s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil || n < 1 || n > bus.MaxInviteUses {
+		return 0, bus.E(bus.Invalid, "a reusable invite must have 1 to %d uses, not %s", bus.MaxInviteUses, term.Quote(s))
+	}
+	return n, nil
+}
+
+// reuse returns nil if no flag was given.
+func (r *reuseFlags) reuse() (*bus.InviteReuse, error) {
+	switch {
+	case *r == reuseFlags{}:
+		return nil, nil
+	case r.uses == 0:
+		return nil, term.Usagef("--handles, --reclaim-after and --expire-absent are for a reusable invite: add --uses N")
+	case r.handles == "":
+		return nil, term.Usagef("a reusable invite needs a pattern for the handles of its hosts: add --handles 'web-*'")
+	}
+	return &bus.InviteReuse{
+		MaxUses: r.uses, Handles: r.handles,
+		ReclaimAfter: int64(r.reclaimAfter / time.Second), ExpireAbsent: int64(r.expireAbsent / time.Second),
+	}, nil
+}
+
+// invitedAccountFlags holds the flags of invite create that grant application accounts.
+type invitedAccountFlags struct {
+	accounts  []bus.AppAccount
+	isDefault bool
+	rights    rightsFlags
+}
+
+func (f *invitedAccountFlags) flags() []cli.Flag {
+	return append([]cli.Flag{
+		&cli.StringSliceFlag{
+			Name: "account", Usage: "with --uses: grant each host the application `ACCOUNT` (repeat)",
+			Action: cmdutil.ParseIntoList(&f.accounts, bus.ParseAppAccount),
+		},
+		&cli.BoolFlag{Name: "default", Usage: "with one --account and no rooms: a host's bare nkey leads there", Destination: &f.isDefault},
+	}, f.rights.flags()...)
+}
+
+// addTo gives i the accounts. The rights apply to each of them.
+func (f *invitedAccountFlags) addTo(i *bus.NewInvite) error {
+	rights, err := f.rights.rights()
+	switch {
+	case err != nil:
+		return err
+	case len(f.accounts) == 0 && rights != nil:
+		return term.Usagef("these flags limit the application accounts of the invite: add --account ACCOUNT")
+	case f.isDefault && len(f.accounts) != 1:
+		return term.Usagef("--default needs exactly one --account")
+	case f.isDefault:
+		i.DefaultAccount = f.accounts[0]
+	}
+	if rights == nil {
+		rights = &bus.AccountRights{Mode: bus.AccountFull}
+	}
+	for _, account := range f.accounts {
+		i.Accounts = append(i.Accounts, bus.AccountAccess{Account: account, AccountRights: *rights})
+	}
+	return nil
+}
+
+// limitInvitedRooms applies topics, which may be nil, to every room of an invite. Its patterns for publishing apply only to
+// writers, if there are any.
+func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) error {
+	if topics == nil {
+		return nil
+	}
+	if len(rooms) == 0 {
+		return term.Usagef("--subscribe and --publish limit the rooms of the invite: add --room ROOM")
+	}
+	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
+	for n, r := range rooms {
+		rooms[n].Topics = topics
+		if hasWriter && !r.Role.MayPublish() {
+			rooms[n].Topics = &bus.TopicPermissions{Subscribe: topics.Subscribe, Publish: []string{}}
+		}
+	}
+	return nil
+}
+
+// inviteStatus returns the status of an invite as people need it: an open invite may be of no use any more.
+func inviteStatus(a *cmdutil.App, i bus.InviteInfo) string {
+	switch {
+	case i.Status != bus.InviteOpen:
+		return string(i.Status)
+	case !cmdutil.ClusterNow(a).Before(i.ExpiresAt):
+		return cmdutil.StatusExpired
+	case i.Dead != "":
+		return "invalidated: " + i.Dead
+	case isUsedUp(i):
+		return statusUsedUp
+	}
+	return string(i.Status)
+}
+
+const statusUsedUp = "used up"
+
+func isUsedUp(i bus.InviteInfo) bool { return i.Reusable != nil && i.Uses >= i.Reusable.MaxUses }
+
+func formatUses(i bus.InviteInfo) string { return fmt.Sprintf("%d of %d", i.Uses, i.Reusable.MaxUses) }
+
+func inviteShowCommand(a *cmdutil.App) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ID", Usage: "show an invite, and who joined with it",
+		Description: "   unibusctl invite show 9f86d081884c7d65",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
+		Action:      func(c *cli.Context) error { return runInviteShow(c.Context, a, id) },
+	}
+}
+
+func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteInfo, error) {
+	invites, err := b.Invites(ctx)
+	if n := slices.IndexFunc(invites, func(i bus.InviteInfo) bool { return i.ID == id }); n >= 0 {
+		return invites[n], nil
+	}
+	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")))
+}
+
+func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
+	var invite bus.InviteInfo
+	all, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (_ []bus.UserInfo, err error) {
+		if invite, err = findInvite(ctx, b, id); err != nil {
+			return nil, err
+		}
+		return b.AllUsers(ctx, bus.UserQuery{})
+	})
+	if err != nil {
+		return err
+	}
+	users := []bus.UserInfo{}
+	names := map[string]string{}
+	for _, u := range all {
+		names[u.NKey] = string(u.Handle)
+		if u.Invite == id || (invite.UsedBy != nil && u.SignPub == *invite.UsedBy) {
+			users = append(users, u)
+		}
+	}
+	slices.SortFunc(users, func(x, y bus.UserInfo) int {
+		return cmp.Or(cmp.Compare(x.Handle, y.Handle), x.CreatedAt.Compare(y.CreatedAt))
+	})
+	if a.JSON {
+		return a.Print(map[string]any{"invite": invite, "users": users}, nil)
+	}
+	if err := a.PrintFields(inviteFields(a, invite, names)); err != nil || len(users) == 0 {
+		return err
+	}
+	if err := a.Printf(""); err != nil {
+		return err
+	}
+	return showUsers(a, users)
+}
+
+// inviteFields describes an invite. names has the handle of each nkey.
+func inviteFields(a *cmdutil.App, i bus.InviteInfo, names map[string]string) (f cmdutil.FieldList) {
+	absence := func(name string, seconds int64) {
+		if seconds != 0 {
+			f.Add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
+		}
+	}
+	f.Add("Invite", i.ID)
+	f.Add("Status", inviteStatus(a, i))
+	f.Add("For", cmdutil.DescribeInvite(i))
+	if i.Reusable != nil {
+		f.Add("Uses", formatUses(i))
+		absence("Reclaim", i.Reusable.ReclaimAfter)
+		absence("Hosts expire", i.Reusable.ExpireAbsent)
+	}
+	for _, r := range i.Rooms {
+		room := fmt.Sprintf("%s (%s)", r.Room, r.Role)
+		if r.Topics != nil {
+			room += ": " + r.Topics.String()
+		}
+		f.Add("Room", room)
+	}
+	for _, granted := range i.Accounts {
+		f.Add("Account", string(granted.Account)+": "+describeGrant(bus.GrantInfo{AccountAccess: granted, Default: granted.Account == i.DefaultAccount}))
+	}
+	admin := cmp.Or(names[i.CreatedBy], i.CreatedBy)
+	if i.TakenOverFrom != "" {
+		admin += ", who took it over from " + cmp.Or(names[i.TakenOverFrom], i.TakenOverFrom)
+	}
+	f.Add("Admin", admin)
+	f.Add("Expires", term.FormatTime(&i.ExpiresAt))
+	return f
+}
+
+func inviteRenewCommand(a *cmdutil.App) *cli.Command {
+	var id string
+	var r bus.InviteRenewal
+	return &cli.Command{
+		Name: "renew", ArgsUsage: "ID", Usage: "give a reusable invite a new token, also after it has ended",
+		Description: "The old token stops working, and you become the invite's admin. The invite keeps its rooms and its\n" +
+			"hosts, so a rebuilt host gets its handle back, which a new invite would not allow.\n\n" +
+			"   unibusctl invite renew 9f86d081884c7d65 --expires 90d --yes",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "expires", Value: "24h", Usage: "`DURATION` for which the new token is valid, 1m to 365d",
+				Action: cmdutil.ParseInto(&r.TTL, bus.ParseSeconds),
+			},
+			&cli.StringFlag{Name: "uses", Usage: "up to `N` hosts, with those so far; default: as before", Action: cmdutil.ParseInto(&r.MaxUses, parseUses)},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error { return runInviteRenew(c.Context, a, id, r) },
+	}
+}
+
+func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, r bus.InviteRenewal) error {
+	if r.TTL < bus.MinInviteTTL || r.TTL > bus.MaxReusableInviteTTL {
+		return term.Usagef("a reusable invite must be valid for 1m to 365d")
+	}
+	pin, err := cmdutil.CAPin(ctx, a)
+	if err != nil {
+		return err
+	}
+	if err := a.Confirm(fmt.Sprintf("replace the token of invite %s?", id)); err != nil {
+		return err
+	}
+	return a.RunWithInterruptGrace(ctx, "repeat the command: the old token may have ended", func(ctx context.Context, b cmdutil.Backend) error {
+		made, err := b.RenewInvite(ctx, id, r)
+		if err != nil {
+			return err
+		}
+		if isUsedUp(made.InviteInfo) {
+			a.Infof("WARNING: the invite is used up (%s), so it can only rebuild hosts; --uses raises the limit", formatUses(made.InviteInfo))
+		}
+		if !a.JSON {
+			a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*made.Reusable),
+				term.FormatTime(&made.ExpiresAt))
+		}
+		return printJoinCommand(ctx, a, b, made, pin)
+	})
+}
+
+func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "take-over", ArgsUsage: "ID", Usage: "keep a reusable invite valid when its creator leaves",
+		Description: "An invite ends when its admin is revoked, suspended or demoted, or gets a new key. Take it over\n" +
+			"before that. Its token stays the same, so whoever knew it still does. invite renew replaces it.\n\n" +
+			"   unibusctl invite take-over 9f86d081884c7d65",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error { return runInviteTakeOver(c.Context, a, id) },
+	}
+}
+
+func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
+	return a.RunWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows it", id), func(ctx context.Context, b cmdutil.Backend) error {
+		info, already, err := b.TakeOverInvite(ctx, id)
+		if err != nil {
+			return err
+		}
+		what := "took over invite " + id
+		if already {
+			what = "already_so: invite " + id + " is yours"
+		}
+		line := what
+		if a.IsPretty() {
+			line = strings.Replace(cmdutil.DescribeChange(what), "took", "Took", 1) + "."
+		}
+		return a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", line)
+	})
+}
+
+// runInviteRevokeUsers looks the invite up only for the question, so that with --yes the withdrawal needs nothing else to work.
+func runInviteRevokeUsers(ctx context.Context, a *cmdutil.App, id string) error {
+	users := "all its users"
+	if !a.Yes {
+		invite, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.InviteInfo, error) { return findInvite(ctx, b, id) })
+		if err != nil {
+			return err
+		}
+		if invite.Reusable != nil {
+			users = fmt.Sprintf("all its users (%d, %s)", invite.Uses, invite.Reusable.Handles)
+		}
+	}
+	return a.PromptAndMakeChange(ctx, fmt.Sprintf("withdraw invite %s and revoke %s permanently?", id, users),
+		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RevokeInviteUsers(ctx, id) })
+}

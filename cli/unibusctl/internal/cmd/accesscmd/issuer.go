@@ -1,0 +1,315 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func IssuerCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "issuer", Usage: "platforms whose tokens workload logins accept",
+		Description: "An issuer is a Kubernetes cluster, GitHub, GitLab or another platform that signs tokens. It lets nobody in\n" +
+			"until a workload login names it: see unibusctl help workload-logins.",
+		Subcommands: []*cli.Command{issuerAddCommand(a), issuerListCommand(a), issuerShowCommand(a), issuerSetCommand(a), issuerRemoveCommand(a)},
+	}
+}
+
+// issuerOptions are what a command line says about an issuer.
+type issuerOptions struct {
+	name             bus.IssuerName
+	url              string
+	keysFile, caFile string
+	fetch            bool
+}
+
+func (o *issuerOptions) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "keys", TakesFile: true, Usage: "take its keys from this JSON Web Key Set `FILE`, and fetch none", Destination: &o.keysFile},
+		&cli.StringFlag{Name: "issuer-ca", TakesFile: true, Usage: "fetch with the CA in this PEM `FILE`; default: the nodes' roots", Destination: &o.caFile},
+	}
+}
+
+// applyTo returns s with what the options name.
+func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.IssuerSettings, err error) {
+	if c.IsSet("keys") && (o.fetch || c.IsSet("issuer-ca")) {
+		return s, term.Usagef("with --keys nothing is fetched")
+	}
+	s.URL = cmp.Or(o.url, s.URL)
+	switch {
+	case c.IsSet("keys"):
+		s.CA = ""
+		s.Keys, err = readSettingFile("keys", o.keysFile)
+	case c.IsSet("issuer-ca"):
+		s.CA, err = readSettingFile("issuer-ca", o.caFile)
+	case o.fetch:
+		s.CA = ""
+	}
+	if o.fetch {
+		s.Keys = ""
+	}
+	return s, cmp.Or(err, s.Validate())
+}
+
+// readSettingFile reads the file that a flag names. It refuses an empty file, such as a failed command leaves, because an
+// empty setting would mean the default.
+func readSettingFile(flag, path string) (string, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return "", bus.E(bus.Invalid, "--%s: %w", flag, err)
+	}
+	if len(text) == 0 {
+		return "", bus.E(bus.Invalid, "--%s: the file is empty", flag)
+	}
+	return string(text), nil
+}
+
+func parseIssuerURL(s string) (string, error) {
+	if bus.ContainsSecret(s) {
+		return "", bus.E(bus.Invalid, "the URL of an issuer contains no secret")
+	}
+	return s, bus.IssuerSettings{URL: s}.Validate()
+}
+
+func issuerAddCommand(a *cmdutil.App) *cli.Command {
+	var o issuerOptions
+	return &cli.Command{
+		Name: "add", ArgsUsage: "ISSUER URL", Usage: "register an issuer",
+		Description: "URL is the claim iss of its tokens. The nodes fetch its keys from there, and keep them current. If they\n" +
+			"cannot reach it, paste the keys with --keys.\n\n" +
+			"   unibusctl issuer add github https://token.actions.githubusercontent.com\n" +
+			"   unibusctl issuer add prod https://kubernetes.default.svc.cluster.local --keys jwks.json",
+		Flags:  o.flags(),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.name, bus.ParseIssuerName), cmdutil.ParseInto(&o.url, parseIssuerURL)),
+		Action: func(c *cli.Context) error {
+			settings, err := o.applyTo(c, bus.IssuerSettings{})
+			if err != nil {
+				return err
+			}
+			return setIssuer(c.Context, a, o.name, settings, false)
+		},
+	}
+}
+
+func issuerSetCommand(a *cmdutil.App) *cli.Command {
+	var o issuerOptions
+	return &cli.Command{
+		Name: "set", ArgsUsage: "ISSUER", Usage: "replace an issuer's keys, or change how they are fetched",
+		Description: "What you do not name stays. Open connections stay too, even if the key of their token goes.\n\n" +
+			"   unibusctl issuer set prod --keys jwks.json\n   unibusctl issuer set prod --fetch --issuer-ca ca.crt",
+		Flags: append(o.flags(),
+			&cli.BoolFlag{Name: "fetch", Usage: "let the nodes fetch the keys, with their own roots unless you add --issuer-ca", Destination: &o.fetch},
+			&cli.StringFlag{Name: "issuer-url", Usage: "another `URL`; only while it has no workload logins", Action: cmdutil.ParseInto(&o.url, parseIssuerURL)},
+		),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.name, bus.ParseIssuerName)),
+		Action: func(c *cli.Context) error {
+			if !o.fetch && !slices.ContainsFunc([]string{"keys", "issuer-ca", "issuer-url"}, c.IsSet) {
+				return term.Usagef("name what to change: --keys, --fetch, --issuer-ca or --issuer-url")
+			}
+			have, err := findIssuer(c.Context, a, o.name)
+			if err != nil {
+				return err
+			}
+			settings, err := o.applyTo(c, have.Settings())
+			if err != nil {
+				return err
+			}
+			if err := confirmWithdrawnKeys(a, have, settings); err != nil {
+				return err
+			}
+			return setIssuer(c.Context, a, o.name, settings, true)
+		},
+	}
+}
+
+func confirmWithdrawnKeys(a *cmdutil.App, have bus.IssuerInfo, next bus.IssuerSettings) error {
+	warning := consequence.DescribeWithdrawnKeys(have, next)
+	if warning == "" {
+		return nil
+	}
+	return warnAndConfirm(a, warning, fmt.Sprintf("replace the keys of issuer %s?", have.Name))
+}
+
+func setIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName, s bus.IssuerSettings, replace bool) error {
+	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		return b.SetIssuer(ctx, name, s, replace)
+	})
+	if err != nil || s.Keys != "" || a.Settings.Direct {
+		return err
+	}
+	return reportFirstFetch(ctx, a, name)
+}
+
+const (
+	// firstFetchTimeout is a little more than a node gives an issuer.
+	firstFetchTimeout = 15 * time.Second
+	firstFetchPause   = 300 * time.Millisecond
+)
+
+// reportFirstFetch waits for the nodes to fetch an issuer's keys, so that a wrong URL shows now and not at the first login.
+func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) error {
+	for deadline := a.Now().Add(firstFetchTimeout); ; {
+		i, err := findIssuer(ctx, a, name)
+		switch {
+		case err != nil:
+			return err
+		case i.FetchError != "":
+			return bus.E(bus.Unavailable, "issuer %s is stored, but the nodes cannot fetch its keys, and try again each minute: %s", name, i.FetchError).
+				WithHint("if they cannot reach it: unibusctl issuer set %s --keys FILE", name)
+		case i.FetchedAt != nil:
+			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(i.Keys), "key"))
+			return nil
+		case a.Now().After(deadline):
+			return bus.E(bus.Unavailable, "issuer %s is stored, but no node has fetched its keys yet", name).WithHint("unibusctl issuer show %s", name)
+		}
+		if err := stream.Pause(ctx, firstFetchPause); err != nil {
+			return err
+		}
+	}
+}
+
+func listIssuers(ctx context.Context, a *cmdutil.App) ([]bus.IssuerInfo, error) {
+	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.IssuerInfo, error) { return b.Issuers(ctx) })
+}
+
+func findIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName) (bus.IssuerInfo, error) {
+	all, err := listIssuers(ctx, a)
+	i := slices.IndexFunc(all, func(i bus.IssuerInfo) bool { return i.Name == name })
+	if i < 0 {
+		return bus.IssuerInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "no issuer %s", name).WithHint("unibusctl issuer list")))
+	}
+	return all[i], nil
+}
+
+func issuerListCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "list the issuers, and whether their keys can be fetched",
+		Description: "   unibusctl issuer list",
+		Action: func(c *cli.Context) error {
+			issuers, err := listIssuers(c.Context, a)
+			if err != nil {
+				return err
+			}
+			if len(issuers) == 0 && !a.JSON {
+				a.Infof("no issuers; unibusctl issuer add registers one")
+			}
+			return term.PrintRows(&a.Console, map[string]any{"issuers": issuers}, issuers, table.Row{"issuer", "keys", "logins", "url"},
+				func(i bus.IssuerInfo) table.Row { return table.Row{i.Name, describeIssuerKeys(i), i.Logins, i.URL} })
+		},
+	}
+}
+
+func describeIssuerKeys(i bus.IssuerInfo) string {
+	switch {
+	case i.Pasted:
+		return fmt.Sprintf("%d pasted", len(i.Keys))
+	case i.FetchError != "":
+		return fmt.Sprintf("%d, fetch FAILS", len(i.Keys))
+	}
+	return fmt.Sprintf("%d fetched", len(i.Keys))
+}
+
+func issuerShowCommand(a *cmdutil.App) *cli.Command {
+	var name bus.IssuerName
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ISSUER", Usage: "show an issuer's keys, and why a fetch has failed",
+		Description: "With --direct the last fetch is unknown.\n\n   unibusctl issuer show prod",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseIssuerName)),
+		Action: func(c *cli.Context) error {
+			i, err := findIssuer(c.Context, a, name)
+			switch {
+			case err != nil:
+				return err
+			case a.JSON:
+				return a.Print(map[string]any{"issuer": i}, nil)
+			}
+			var fields cmdutil.FieldList
+			fields.Add("issuer", i.Name)
+			fields.Add("url", i.URL)
+			fields.Add("keys", describeIssuerKeys(i))
+			fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(i.Keys), " "))
+			if i.CA != "" {
+				fields.Add("CA", "its own")
+			}
+			if i.FetchedAt != nil {
+				fields.Add("fetched", term.FormatTime(i.FetchedAt))
+			}
+			fields.Add("fetch error", term.OneLine(i.FetchError))
+			fields.Add("logins", i.Logins)
+			fields.Add("audiences", i.Audience("MACHINE", "NAME"))
+			fields.Add("changed", term.FormatTime(&i.ChangedAt))
+			return a.PrintFields(fields)
+		},
+	}
+}
+
+func issuerRemoveCommand(a *cmdutil.App) *cli.Command {
+	var name bus.IssuerName
+	var revokesLogins bool
+	return &cli.Command{
+		Name: "remove", ArgsUsage: "ISSUER", Usage: "remove an issuer",
+		Description: "It is refused while the issuer has workload logins, unless you add --revoke-logins.\n\n" +
+			"   unibusctl issuer remove prod --revoke-logins --yes",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "revoke-logins", Usage: "first revoke its workload logins, and close their connections", Destination: &revokesLogins},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseIssuerName)),
+		Action: func(c *cli.Context) error { return runIssuerRemove(c.Context, a, name, revokesLogins) },
+	}
+}
+
+func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, revokesLogins bool) error {
+	remove := func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RemoveIssuer(ctx, name) }
+	if !revokesLogins {
+		return a.PromptAndMakeChange(ctx, fmt.Sprintf("remove issuer %s?", name), remove)
+	}
+	// The list includes logins that are revoked already, so that a second run confirms the revokes that
+	// the first run could not.
+	logins, err := listWorkloads(ctx, a, workloadFilter{issuer: name})
+	if err != nil {
+		return err
+	}
+	logins = slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended != "" && w.Ended != bus.TokenRevoked })
+	for _, w := range logins {
+		if w.Ended == "" {
+			a.Infof("Ends: %s.", w)
+		}
+	}
+	if err := a.Confirm(fmt.Sprintf("remove issuer %s, and revoke its workload logins?", name)); err != nil {
+		return err
+	}
+	var unconfirmed error // a dead node must not leave the other logins working
+	for _, w := range logins {
+		done, err := revokeQuietly(ctx, a, w)
+		if err != nil {
+			return err
+		}
+		unconfirmed = cmp.Or(unconfirmed, cmdutil.CheckConfirmed(done, "repeat the command to confirm it"))
+	}
+	return cmp.Or(a.MakeChange(ctx, remove), unconfirmed)
+}
+
+// revokeQuietly revokes a workload login without printing on stdout, which is reserved for the command's one result.
+func revokeQuietly(ctx context.Context, a *cmdutil.App, w bus.WorkloadInfo) (done bus.Change, err error) {
+	err = a.RunWithInterruptGrace(ctx, "unibusctl workload list shows it", func(ctx context.Context, b cmdutil.Backend) (err error) {
+		done, err = b.RevokeWorkloadLogin(ctx, w.NKey, w.Name)
+		return err
+	})
+	if err == nil && done.Closed > 0 {
+		a.Infof("Closed %s of %s.", term.Pluralize(done.Closed, "connection"), w)
+	}
+	return done, err
+}

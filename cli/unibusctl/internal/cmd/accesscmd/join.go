@@ -1,0 +1,410 @@
+package accesscmd
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func JoinCommand(a *cmdutil.App) *cli.Command {
+	session := join.Session{Console: &a.Console}
+	var out, inviteFile string
+	var dryRun bool
+	var retry time.Duration
+	return &cli.Command{
+		Name: "join", ArgsUsage: "[URL] [INVITE]", Usage: "become a user with an invite, or by single sign-on",
+		Description: "URL is the API, or a comma list of the nodes' APIs; INVITE is what an admin's unibusctl invite\n" +
+			"create printed, or - to read it from stdin. It makes a key, redeems the invite with it, connects\n" +
+			"once, and keeps all that in a profile (unibusctl profile), which unibusctl and Go programs use from\n" +
+			"then on. The stock nats CLI gets a context. After an interruption, repeat the command. Repeating it\n" +
+			"later does no harm. It ignores variables other than UNIBUS_INVITE, which may be set for another\n" +
+			"cluster.\n\n" +
+			"Without INVITE, a browser (BROWSER) opens the login page for single sign-on (OIDC). Without\n" +
+			"URL too, the user of the profile signs in again, or for the first time.\n\n" +
+			"With --ca-pin no CA file is needed: the CA is taken from the API's own connection if it has that\n" +
+			"fingerprint (openssl x509 -in CA -noout -fingerprint -sha256). At a load balancer with a public\n" +
+			"certificate, use --ca system.\n\n" +
+			"   unibusctl join https://n1:8470 ubi_... --handle bob --ca-pin 5f2c...\n" +
+			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you; with --retry or --invite-file, also a host name",
+				Action: cmdutil.SkipIfEmpty(func(c *cli.Context, name string) error {
+					if isUnattended(a, c) {
+						return cmdutil.ParseInto(&session.Handle, join.HandleOfHost)(c, name)
+					}
+					return cmdutil.ParseInto(&session.Handle, bus.ParseHandle)(c, name)
+				}),
+			},
+			&cli.StringFlag{
+				Name: "out", TakesFile: true,
+				Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out,
+			},
+			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &session.CAFingerprint},
+			&cli.StringFlag{
+				Name:   "admin",
+				Usage:  "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Admin, cmdutil.ParsePastedKey)),
+			},
+			&cli.StringFlag{
+				Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Context, join.ParseContextName)),
+			},
+			&cli.BoolFlag{
+				Name: "select", Usage: "make it the context that nats uses by default, also if there is one",
+				Destination: &session.SelectContext,
+			},
+			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &session.Replace},
+			&cli.StringFlag{
+				Name: "invite-file", TakesFile: true, Destination: &inviteFile,
+				Usage: "`FILE` with the invite, in place of INVITE; the variable " + cmdutil.InviteVariable + " may hold it too",
+			},
+			&cli.StringFlag{
+				Name: "retry", Action: cmdutil.ParseInto(&retry, bus.ParseDuration),
+				Usage: "with an invite: keep trying for `DURATION` while the cluster is unavailable or the handle is not free yet",
+			},
+			term.DryRunFlag(&dryRun),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&session.URLs), cmdutil.ParseInto(&session.Token, func(s string) (string, error) { return readInvite(a, s) })),
+		Action: func(c *cli.Context) (err error) { // join takes no settings from environment variables
+			if a.Settings.Direct {
+				return errJoinDirect
+			}
+			if session.URLs == "" && inviteFile != "" {
+				return term.Usagef("URL is missing")
+			}
+			if session.URLs == "" {
+				return signInAgain(c.Context, a, &session, dryRun)
+			}
+			if session.Token, err = findInviteToken(a, session.Token, inviteFile); err != nil {
+				return err
+			}
+			session.CA = c.String("ca")
+			session.NATSURL = c.String("nats-url")
+			if !c.IsSet("nats-url") {
+				session.NATSURL = nodes.DeriveNATSURLs(session.URLs)
+				session.GuessedNATSURL = true
+			}
+			if _, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), Identity: placeholderIdentity{}},
+				a.Command+" --help"); err != nil {
+				return err
+			}
+			find := session.FindProfile
+			if session.Token == "" {
+				find = session.FindSSOProfile
+			}
+			if err := find(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
+				return err
+			}
+			if err := session.CheckCA(); err != nil {
+				return err
+			}
+			if dryRun {
+				return planJoin(a, &session)
+			}
+			if session.Token == "" { // a retry would open the browser again
+				retry = 0
+			}
+			return retryWhileUnavailable(c.Context, a, retry, func(isLast bool) error { return runJoin(c.Context, a, &session, isLast) })
+		},
+	}
+}
+
+var errJoinDirect = &term.UsageError{Problem: "join uses the API: leave --direct out", Next: "unibusctl --direct user add"}
+
+// signInAgain repeats the single sign-on for the user of an existing profile.
+func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dryRun bool) error {
+	p := a.Settings.Profile
+	if p.Dir == "" {
+		return term.Usagef("URL is missing")
+	}
+	session.Profile = p
+	session.URLs = strings.Join(p.APIURLs, ",")
+	session.NATSURL = strings.Join(p.NATSURLs, ",")
+	if dryRun {
+		return planJoin(a, session)
+	}
+	return runJoin(ctx, a, session, true)
+}
+
+// readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the machine
+// can see command-line arguments.
+func readInvite(a *cmdutil.App, s string) (string, error) {
+	if a.Settings.Direct {
+		return "", errJoinDirect
+	}
+	if s == "-" {
+		line, err := bufio.NewReader(io.LimitReader(a.Stdin(), 1<<10)).ReadString('\n')
+		if err != nil && !errors.Is(err, io.EOF) {
+			return "", fmt.Errorf("cannot read the invite: %w", err)
+		}
+		s = line
+	}
+	return join.ParseInvite(s)
+}
+
+// placeholderIdentity is an identity that cannot sign. join uses it to validate the URLs before a key exists.
+type placeholderIdentity struct{}
+
+func (placeholderIdentity) Key() bus.UserKey { return bus.UserKey{} }
+
+func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
+
+func planJoin(a *cmdutil.App, session *join.Session) error {
+	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(session.Profile.Identity)]
+	ca := "trust " + cmp.Or(session.CA, session.Profile.CA)
+	if session.CAFingerprint != "" {
+		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
+	}
+	with := "redeem the invite with it"
+	if session.Token == "" {
+		with = "sign in with your company account in a browser"
+	}
+	return a.PrintPlan("join "+session.URLs, ca, made+" "+session.Profile.Identity, with,
+		"write a context for nats, with the servers "+nodes.WithoutUserinfo(session.NATSURL), "connect once")
+}
+
+// runJoin makes one try. Unless it is the last one, it prints no result that is not confirmed.
+func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLast bool) error {
+	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
+	defer func() { cancel() }()
+	if err := session.SaveCA(ctx); err != nil {
+		return err
+	}
+	session.NewKey = !term.Exists(session.Profile.Identity)
+	if session.NewKey {
+		if _, err := cmdutil.MakeIdentity(a, session.Profile.Identity, false); err != nil {
+			return err
+		}
+	}
+	id, err := cmdutil.ReadSigner(session.Profile.Identity)
+	if err != nil {
+		return err
+	}
+	api, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), CAFile: session.Profile.CA, Identity: id}, a.Command+" --help")
+	if err != nil {
+		return err
+	}
+	defer api.Close()
+	var r join.Result
+	if session.Token != "" {
+		r, err = session.Redeem(ctx, api)
+	} else {
+		var page join.Authorization
+		if page, err = session.Authorize(parent, api); err != nil { // no timeout while the user signs in
+			return err
+		}
+		cancel()
+		ctx, cancel = a.WithTimeout(parent, term.ChangeTimeout)
+		r, err = session.SignIn(ctx, api, page)
+	}
+	if err != nil {
+		return err
+	}
+	if !r.Change.Verified && !isLast {
+		return cmdutil.CheckConfirmed(r.Change, "")
+	}
+	if session.Handle != "" && session.Handle != r.User.Handle {
+		a.WarnAlways("you are %s, and not %s: --handle does not rename a user", r.User.Handle, session.Handle)
+	}
+	k, err := cmdutil.NewRoomKeys(a, api, id, session.Profile.Identity+cmdutil.TrustSuffix)
+	if err == nil && session.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
+		err = k.TrustAdmin(session.Admin)
+	}
+	// Owners need this key to add the new user to encrypted rooms. A host has none, and the key would triple its record.
+	if err == nil && r.User.Invite == "" {
+		_, err = k.PublishEncryptionKey(ctx)
+	}
+	if err == nil {
+		err = session.Connect(ctx, id, &r)
+	}
+	if err != nil {
+		return err
+	}
+	return printJoinResult(a, r, session.Profile.Dir)
+}
+
+// describeJoin returns the first line of join's output into a pipe.
+func describeJoin(r join.Result) string {
+	what := strings.TrimPrefix(r.Change.What, "already_")
+	if registered, oldKey, ok := strings.Cut(what, ", in place of the key "); ok && r.User.Invite != "" {
+		return fmt.Sprintf("%s, who is now connected to %s; the host's old key %s is revoked", registered, r.Server, oldKey)
+	}
+	return fmt.Sprintf("%s, who is now connected to %s", what, r.Server)
+}
+
+func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
+	if a.JSON {
+		if err := a.Print(r, nil); err != nil {
+			return err
+		}
+	} else if a.IsBrief() {
+		if err := showJoinResult(a, r); err != nil {
+			return err
+		}
+	} else {
+		a.Printf("%s", describeJoin(r))
+		err := a.Print(nil, func(t table.Writer) {
+			t.AppendRows([]table.Row{
+				{"handle", r.User.Handle},
+				{"nkey", r.User.NKey},
+				{"profile", r.Profile},
+				{"key", r.Identity},
+				{"nats context", r.Context},
+			})
+			for _, g := range r.User.Rooms {
+				t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if dir, err := client.ProfileDir(a.Getenv, r.Profile); err == nil && dir == profileDir {
+		cmdutil.PrintProfileStatus(a, r.Profile)
+	} else { // such a profile has no name by which it could be selected
+		a.Infof("unibusctl and programs use this profile with: %s", bus.Command("export UNIBUS_PROFILE=%s", profileDir))
+	}
+	if r.Context != "" {
+		cmdutil.WarnIfNATSVarsSet(a)
+		a.Infof("the stock nats CLI works: %s", natsExampleCommand(r))
+	}
+	if !r.Change.Verified {
+		return bus.E(bus.Unavailable, "%s: committed, not proven", r.Change.What).WithHint("repeat %s: it proves again",
+			bus.ShellLiteral(a.Command))
+	}
+	return nil
+}
+
+// natsExampleCommand returns a command of the nats CLI that this user has the right to run.
+func natsExampleCommand(r join.Result) string {
+	for _, g := range r.User.Rooms {
+		if g.Role.MayPublish() && g.Topics == nil {
+			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(g.Room, r.User.SignPub, "hello"))
+		}
+	}
+	subject := bus.NoticeSubscribe(r.User.SignPub)
+	if len(r.User.Rooms) > 0 {
+		switch g := r.User.Rooms[0]; {
+		case g.Topics == nil && g.Durable:
+			subject = bus.FeedSubscribe(g.Room)
+		case g.Topics == nil:
+			subject = bus.RoomSubscribe(g.Room)
+		case len(g.Topics.Subscribe) == 0:
+		case g.Durable:
+			subject = bus.FeedTopicSubscribe(g.Room, g.Topics.Subscribe[0])
+		default:
+			subject = bus.RoomTopicSubscribe(g.Room, g.Topics.Subscribe[0])
+		}
+	}
+	return bus.Command("nats --context %s sub %s", r.Context, subject)
+}
+
+type userContextOptions struct {
+	user, name, sysSeed string
+	makeDefault         bool
+}
+
+func userContextCommand(a *cmdutil.App) *cli.Command {
+	var o userContextOptions
+	return &cli.Command{
+		Name: "context", ArgsUsage: "USER|ops|sys", Usage: "write a context for the stock nats CLI",
+		Description: "For a user, --identity is their seed file. The names ops and sys mean the break-glass\n" +
+			"identities in accounts CTRL and SYS; a user of that handle is named by key.\n\n" +
+			"   unibusctl user context alice --identity alice.nk --select\n" +
+			"   nats --context unibus-alice sub 'room.ops.>'",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<handle>", Destination: &o.name},
+			cmdutil.SysSeedFlag(&o.sysSeed),
+			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.user)),
+		Action: func(c *cli.Context) error { return runUserContext(c.Context, a, o) },
+	}
+}
+
+func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) error {
+	if a.Settings.CA == "" {
+		return cmdutil.MissingCAError()
+	}
+	if err := cmdutil.RequireProfileFiles(a, "a context of the nats CLI"); err != nil {
+		return err
+	}
+	label := o.user
+	n := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA}
+	switch o.user {
+	case "ops":
+		n.NKey = a.Settings.OpsSeed
+		n.InboxPrefix = "_INBOX_ops"
+	case "sys":
+		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		if err != nil {
+			return err
+		}
+		n.NKey = reach.SysSeed
+		n.InboxPrefix = "_INBOX_sys"
+	default:
+		u, err := loadContextUser(ctx, a, o.user)
+		if err != nil {
+			return err
+		}
+		label = string(u.Handle)
+		n.NKey = a.Settings.Identity
+		n.SetUserUnlessInAccount(u.UserInfo, u.Grants...)
+	}
+	if n.NKey == "" {
+		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
+	}
+	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+}
+
+// writeNATSContext saves a context of the nats CLI, and says how to use it.
+func writeNATSContext(a *cmdutil.App, n join.NATSContext, label, name string, makeDefault bool) error {
+	if _, err := bus.ReadSecret(n.NKey); err != nil {
+		return err
+	}
+	name, path, err := n.Write(&a.Console, label, name, makeDefault)
+	if err != nil {
+		return err
+	}
+	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": makeDefault}, "context %s: %s",
+		name, path); err != nil || a.JSON {
+		return err
+	}
+	a.Infof("use it: %s", bus.Command("nats --context %s ...", name))
+	cmdutil.WarnIfNATSVarsSet(a)
+	return nil
+}
+
+// loadContextUser looks up the user named who, and checks that the --identity seed belongs to that user. Otherwise a nats CLI
+// context named after one user could act as another.
+func loadContextUser(ctx context.Context, a *cmdutil.App, who string) (u bus.UserDetail, err error) {
+	if who, err = cmdutil.ParseUserName(who); err != nil {
+		return u, err
+	}
+	own, err := cmdutil.OwnKey(a)
+	if err != nil {
+		return u, err
+	}
+	u, err = readUser(ctx, a, who)
+	if err == nil && own != u.SignPub {
+		err = bus.E(bus.Forbidden, "%s holds the key %s, not that of %s", a.Settings.Identity, own, u.Handle).
+			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
+	}
+	return u, err
+}

@@ -1,0 +1,77 @@
+package accesscmd
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxJoinRetryDelay bounds the growing delay between two tries of join --retry.
+const maxJoinRetryDelay = 15 * time.Second
+
+// isUnattended reports whether join runs from a script. That decides what happens to an invalid handle: a person is asked to
+// correct it, because they keep it for good, but nobody reads an error while a host boots.
+func isUnattended(a *cmdutil.App, c *cli.Context) bool {
+	return c.IsSet("retry") || c.IsSet("invite-file") || a.Getenv(cmdutil.InviteVariable) != ""
+}
+
+// findInviteToken returns the token from the first of these that is set: the argument given, file, and the environment. It
+// returns "" if there is none, which means single sign-on.
+func findInviteToken(a *cmdutil.App, given, file string) (string, error) {
+	switch {
+	case given != "" && file != "":
+		return "", term.Usagef("give the invite as an argument or with --invite-file, not both")
+	case file != "":
+		text, err := bus.ReadSecret(file)
+		if err != nil && bus.CodeOf(err) == bus.Internal {
+			err = bus.E(bus.Invalid, "the invite cannot be read: %w", err)
+		}
+		if err != nil {
+			return "", err
+		}
+		return parseInviteFrom(file, string(text))
+	case given == "" && a.Getenv(cmdutil.InviteVariable) != "":
+		return parseInviteFrom(cmdutil.InviteVariable, a.Getenv(cmdutil.InviteVariable))
+	}
+	return given, nil
+}
+
+func parseInviteFrom(source, text string) (string, error) {
+	token, err := join.ParseInvite(text)
+	if err != nil {
+		return "", &term.UsageError{
+			Problem: source + " holds no invite: it must have only the word that begins with ubi_",
+			Next:    "copy that word from the line that unibusctl invite create printed",
+		}
+	}
+	return token, nil
+}
+
+// retryWhileUnavailable calls try until it returns anything but a bus.Unavailable error, or limit has passed. Its argument says
+// whether this is the last try. The delays have jitter, so that the hosts of a fleet do not return together.
+func retryWhileUnavailable(ctx context.Context, a *cmdutil.App, limit time.Duration, try func(isLast bool) error) error {
+	deadline := a.Now().Add(limit)
+	reported := ""
+	for delay := time.Second; ; delay = min(2*delay, maxJoinRetryDelay) {
+		isLast := !a.Now().Before(deadline)
+		err := try(isLast)
+		if isLast || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil {
+			return err
+		}
+		if err.Error() != reported {
+			reported = err.Error()
+			a.Infof("trying again for up to %s: %v", term.FormatDuration(max(0, deadline.Sub(a.Now())).Round(time.Second)), err)
+		}
+		if stream.Pause(ctx, min(delay/2+rand.N(delay/2), max(0, deadline.Sub(a.Now())))) != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,162 @@
+package accesscmd
+
+import (
+	"fmt"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ProfileCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "profile", Usage: "switch between clusters and users",
+		Description: "A profile keeps the addresses of a cluster, its CA and your key together, in ~/.config/unibus/NAME.\n" +
+			"unibusctl join makes one. Flags have priority over it, and so have UNIBUS_ variables unless you set\n" +
+			"--profile NAME: unibusctl env shows the result.",
+		Subcommands: []*cli.Command{profileListCommand(a), profileUseCommand(a), profileSaveCommand(a)},
+	}
+}
+
+func profileListCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "list your profiles; * marks the selected one",
+		Description: "   unibusctl profile list",
+		Action:      func(*cli.Context) error { return runProfileList(a) },
+	}
+}
+
+func runProfileList(a *cmdutil.App) error {
+	type shown struct {
+		Name     string   `json:"name"`
+		Selected bool     `json:"selected"`
+		APIURLs  []string `json:"api_urls"`
+		Identity string   `json:"identity"`
+	}
+	all, err := client.Profiles(a.Getenv)
+	if err != nil {
+		return err
+	}
+	if len(all) == 0 {
+		a.Infof("no profiles; unibusctl join makes one")
+	}
+	selected := client.SelectedProfile(a.Getenv)
+	list := make([]shown, len(all))
+	for i, p := range all {
+		list[i] = shown{p.Name, p.Name == selected, p.APIURLs, p.Identity}
+	}
+	if a.IsBrief() {
+		return showProfiles(a, all, selected)
+	}
+	return term.PrintRows(&a.Console, map[string]any{"profiles": list}, list, table.Row{"", "name", "cluster", "key"},
+		func(p shown) table.Row {
+			return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
+		})
+}
+
+func profileUseCommand(a *cmdutil.App) *cli.Command {
+	var name string
+	return &cli.Command{
+		Name: "use", ArgsUsage: "NAME", Usage: "select the profile that is used from now on",
+		Description: "For one command use --profile NAME, for one shell export UNIBUS_PROFILE=NAME.\n\n   unibusctl profile use alice",
+		Before:      cmdutil.ParseArgs(cmdutil.StringArg(&name)),
+		Action: func(*cli.Context) error {
+			if err := client.SelectProfile(a.Getenv, name); err != nil {
+				return err
+			}
+			cmdutil.PrintProfileStatus(a, name)
+			return nil
+		},
+	}
+}
+
+func profileSaveCommand(a *cmdutil.App) *cli.Command {
+	var name string
+	return &cli.Command{
+		Name: "save", ArgsUsage: "NAME", Usage: "save the settings of this command line as a profile",
+		Description: "What unibusctl env shows with the same flags and variables is kept. Files stay where they are.\n\n" +
+			"   unibusctl profile save admin --api-url https://n1:8470,https://n2:8470 --ca client-ca.crt --identity admin.nk",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&name)),
+		Action: func(*cli.Context) error { return runProfileSave(a, name) },
+	}
+}
+
+func runProfileSave(a *cmdutil.App, name string) error {
+	if a.Settings.CA == "" {
+		return cmdutil.MissingCAError()
+	}
+	if err := cmdutil.RequireProfileFiles(a, "a profile"); err != nil {
+		return err
+	}
+	if err := checkAPIURLs(a.Settings.APIURL); err != nil {
+		return err
+	}
+	dir, err := client.ProfileDir(a.Getenv, name)
+	if err != nil {
+		return err
+	}
+	p := client.Profile{
+		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.Settings.APIURL), NATSURLs: natsURLsToKeep(a),
+		CA: a.Settings.CA, Identity: a.Settings.Identity, Trust: a.Settings.Trust, OpsSeed: a.Settings.OpsSeed,
+	}
+	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
+		if a.IsStdin(*file) {
+			return term.Usagef("a profile stores file names, so no file can be -")
+		}
+		if *file != "" && (file != &p.CA || p.CA != bus.SystemCA) {
+			if *file, err = filepath.Abs(*file); err != nil {
+				return err
+			}
+		}
+	}
+	there, err := client.OpenProfile(a.Getenv, dir)
+	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
+		p.Nodes = there.Nodes
+	}
+	p.FixedAddresses = there.FixedAddresses
+	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
+		if err := a.Confirm(fmt.Sprintf("replace profile %s, which has other settings?", p.Name)); err != nil {
+			return err
+		}
+	}
+	if err := p.Save(); err != nil {
+		return err
+	}
+	if filepath.Dir(dir) == client.ProfilesDir(a.Getenv) && client.SelectedProfile(a.Getenv) == "" {
+		if err := client.SelectProfile(a.Getenv, p.Name); err != nil {
+			return err
+		}
+	}
+	cmdutil.PrintProfileStatus(a, p.Name)
+	return nil
+}
+
+// natsURLsToKeep returns the NATS servers for a new profile or credential. If the user has chosen only the API URL, the NATS
+// URLs in the settings belong to another cluster, so it derives them from the API URL.
+func natsURLsToKeep(a *cmdutil.App) []string {
+	from := a.SettingSource("nats-url")
+	isChosen := from != "default" && !strings.HasPrefix(from, "profile ")
+	if isChosen || from == a.SettingSource("api-url") {
+		return nodes.SplitURLs(a.Settings.NATSURL)
+	}
+	return nodes.SplitURLs(nodes.DeriveNATSURLs(a.Settings.APIURL))
+}
+
+// checkAPIURLs returns an error if any of the comma-separated API URLs is unusable, so that it is not saved in a profile.
+func checkAPIURLs(urls string) error {
+	for _, raw := range nodes.SplitURLs(urls) {
+		if host := strings.TrimPrefix(raw, "https://"); host != raw && strings.Count(host, ":") > 1 && !strings.ContainsAny(host, "[@") {
+			return term.Usagef("%s is not a valid API address: an IPv6 address needs brackets, as in https://[2001:db8::1]:8470", term.Quote(raw))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,129 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func SSOCommand(a *cmdutil.App) *cli.Command {
+	var file string
+	return &cli.Command{
+		Name: "sso", Usage: "test single sign-on (OIDC)",
+		Subcommands: []*cli.Command{{
+			Name: "test", ArgsUsage: "[FILE]", Usage: "try the settings of the identity provider",
+			Description: "Signs you in with a browser, under the section sso of the access file FILE, or under the cluster's\n" +
+				"settings. Every node verifies the token. Prints its claims, the rooms that they would give, and the\n" +
+				"fix for each mistake. Changes nothing. Admins only. Exit code 1 if the account could not sign in or\n" +
+				"could not refresh its access. The guide is unibusctl help sso.\n\n" +
+				"   unibusctl sso test access.yaml\n   unibusctl sso test",
+			Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
+			Action: func(c *cli.Context) error { return runSSOTest(c.Context, a, file) },
+		}},
+	}
+}
+
+func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
+	if a.Settings.Direct {
+		return &term.UsageError{Problem: "sso test asks the nodes over the API: leave --direct out", Next: a.Command}
+	}
+	settings, err := loadSSOSettings(ctx, a, file)
+	if err != nil {
+		return err
+	}
+	identity, err := a.Signer()
+	if err != nil {
+		return err
+	}
+	var nodes []join.Node
+	for url := range strings.SplitSeq(a.Settings.APIURL, ",") {
+		api, err := a.APIClient(url, a.Settings.CA, identity)
+		if err != nil {
+			return err
+		}
+		defer api.Close()
+		nodes = append(nodes, join.Node{URL: strings.TrimSpace(url), API: api})
+	}
+	report, err := (&join.Session{Console: &a.Console}).CheckSSO(ctx, settings, nodes)
+	if err != nil {
+		return err
+	}
+	if err := printSSOReport(a, report); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(report.Findings, func(f join.SSOFinding) bool { return f.Severity == term.Critical }) {
+		return bus.E(bus.Conflict, "single sign-on does not work with these settings").WithHint("make the fixes above, and repeat the test")
+	}
+	a.Infof("single sign-on works with these settings; nothing was changed")
+	return nil
+}
+
+// loadSSOSettings returns the single sign-on settings that applying an access file would give, or those of the cluster if file
+// is empty. It always asks the cluster, so that somebody who is no admin learns that before they sign in.
+func loadSSOSettings(ctx context.Context, a *cmdutil.App, file string) (bus.SSOSettings, error) {
+	stored, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.SSO, error) { return ssoAdminOf(b).SSO(ctx) })
+	settings := stored.SSOSettings
+	if err != nil {
+		return settings, err
+	}
+	if file != "" {
+		f, err := cmdutil.ReadAccessFile(a, file)
+		if err != nil {
+			return settings, err
+		}
+		if settings, err = f.SSOSettings(settings); err != nil {
+			return settings, err
+		}
+	}
+	if settings.Issuer == "" {
+		return settings, bus.E(bus.NotFound, "single sign-on is not configured in %s", cmp.Or(file, "this cluster")).
+			WithHint("unibusctl sso test FILE, with a section sso as in unibusctl help sso")
+	}
+	return settings, nil
+}
+
+func printSSOReport(a *cmdutil.App, r join.SSOReport) error {
+	if a.JSON {
+		return a.Print(r, nil)
+	}
+	fields := [][2]string{{"issuer", r.Issuer}, {"scopes", r.Scopes}}
+	var rooms []string
+	for _, room := range r.Rooms {
+		rooms = append(rooms, string(room.Room)+" ("+string(room.Role)+")")
+	}
+	fields = append(fields, [2]string{"handle", cmp.Or(string(r.Handle), "none")},
+		[2]string{"groups", cmp.Or(strings.Join(r.Groups, ", "), "none")}, [2]string{"rooms", cmp.Or(strings.Join(rooms, ", "), "none")})
+	if r.Refresh {
+		fields = append(fields, [2]string{"refresh", "works"})
+	}
+	for _, f := range r.Findings {
+		fields = append(fields, [2]string{f.Severity.String(), f.Problem}, [2]string{"fix", f.Fix})
+	}
+	return cmp.Or(printClaims(a, "Claims of the ID token", r.Claims), printClaims(a, "Claims at userinfo", r.Userinfo), a.PrintFields(fields))
+}
+
+func printClaims(a *cmdutil.App, title string, claims map[string]any) error {
+	if len(claims) == 0 {
+		return nil
+	}
+	var fields [][2]string
+	for _, name := range slices.Sorted(maps.Keys(claims)) {
+		value, isText := claims[name].(string)
+		if !isText {
+			data, _ := json.Marshal(claims[name]) // it was parsed from JSON
+			value = string(data)
+		}
+		fields = append(fields, [2]string{"  " + term.OneLine(name), value})
+	}
+	return cmp.Or(a.Printf("%s:", title), a.PrintFields(fields), a.PrintText("\n"))
+}

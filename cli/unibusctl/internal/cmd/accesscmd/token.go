@@ -1,0 +1,286 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func TokenCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "token", Usage: "login tokens, for NATS programs without nkeys",
+		Description: "A login token connects as one user to one application account, or to that user's rooms. It works as\n" +
+			"token, as password and in the URL. For programs that speak HTTP, see unibusctl hook.",
+		Subcommands: []*cli.Command{tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a)},
+	}
+}
+
+type tokenCreateOptions struct {
+	token    bus.NewLoginToken
+	forRooms bool
+	user     string
+	expires  *cmdutil.Deadline
+	out      string
+	machine  machineAccess // its handle is empty unless the machine may be added
+}
+
+func tokenCreateCommand(a *cmdutil.App) *cli.Command {
+	var o tokenCreateOptions
+	var rights rightsFlags
+	return &cli.Command{
+		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
+		Description: "Users create their own, and admins those of machines. To replace a token, create another one, give\n" +
+			"it to the program, and then revoke the first. A MACHINE that does not exist is added, and gets the\n" +
+			"account: all of it, unless flags limit its rights. The URL and the CA for its program are shown too.\n\n" +
+			"   unibusctl token create billing --account shop\n" +
+			"   unibusctl token create --account shop --name laptop\n" +
+			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "account", Usage: "for the application `ACCOUNT`", Action: cmdutil.ParseInto(&o.token.Account, bus.ParseAppAccount)},
+			&cli.BoolFlag{Name: "rooms", Usage: "for the user's rooms, apart from encrypted ones", Destination: &o.forRooms},
+			&cli.StringFlag{Name: "user", Usage: "for the machine `USER`; default: you", Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)},
+			&cli.StringFlag{Name: "name", Usage: "`NAME` that says what it is for", Destination: &o.token.Name},
+			&cli.StringFlag{
+				Name: "expires", Usage: "`TIME` or duration after which it expires, or never; default: 90d",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
+			},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to a new `FILE` instead of printing it", Destination: &o.out},
+		}, rights.flags()...),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.handle, bus.ParseHandle)),
+		Action: func(c *cli.Context) error {
+			var err error
+			if o.machine.change, err = rights.change(); err != nil {
+				return err
+			}
+			hasMachine := o.machine.handle != ""
+			switch {
+			case hasMachine && (o.user != "" || o.forRooms):
+				return term.Usagef("MACHINE goes with --account, and without --user; for the rooms: --rooms --user MACHINE")
+			case !hasMachine && o.machine.change.Rights != nil:
+				return term.Usagef("these flags limit a new MACHINE; a token has the rights of its user's grant")
+			case o.forRooms == (o.token.Account != ""):
+				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
+			case o.user == "" && !hasMachine && a.Settings.Direct:
+				return term.Usagef("with --direct, name the machine: --user USER")
+			case c.IsSet("out") && o.out == "":
+				return term.Usagef("--out needs the name of a file")
+			}
+			if !hasMachine {
+				return runTokenCreate(c.Context, a, o)
+			}
+			o.user = string(o.machine.handle)
+			o.machine.accounts = []bus.AppAccount{o.token.Account}
+			if err = runTokenCreate(c.Context, a, o); err == nil {
+				printConnectionSettings(a)
+				warnOfGrantedLeaks(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
+			}
+			return err
+		},
+	}
+}
+
+func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
+	if err := o.token.Validate(); err != nil {
+		return err
+	}
+	toFile := o.out != "" && o.out != "-"
+	if toFile && term.Exists(o.out) {
+		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
+	}
+	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b cmdutil.Backend) error {
+		if o.machine.handle != "" {
+			if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+				return err
+			}
+		}
+		created, err := createToken(ctx, a, b, o)
+		if err != nil {
+			return err
+		}
+		if err := deliverToken(a, created, o.out, toFile); err != nil {
+			return withdrawLostToken(ctx, b, created.ID, err)
+		}
+		return nil
+	})
+}
+
+func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o tokenCreateOptions) (created bus.LoginTokenCreated, err error) {
+	if o.user == "" {
+		me, err := b.Me(ctx)
+		if err != nil {
+			return created, err
+		}
+		o.user = me.NKey
+	}
+	if o.expires != nil {
+		if o.token.TTL, err = o.expires.Remaining(ctx, a, b); err != nil {
+			return created, err
+		}
+		o.token.Permanent = o.token.TTL == 0
+	}
+	return b.CreateLoginToken(ctx, o.user, o.token)
+}
+
+// deliverToken writes the secret to the file or to stdout, which gets nothing else.
+func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, toFile bool) error {
+	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
+		describeTokenExpiry(created.LoginTokenInfo))
+	if toFile {
+		// Without the line feed, a shell's read of the file would fail.
+		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false); err != nil {
+			return err
+		}
+		if a.JSON {
+			return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
+		}
+		a.Infof("%s, in %s.", summary, file)
+		return nil
+	}
+	if !a.JSON {
+		a.Infof("%s. It is shown only now:", summary)
+	}
+	return a.PrintResult(map[string]any{"token": created}, "%s", created.Token)
+}
+
+// withdrawLostToken revokes a token whose secret could not be delivered, and returns the error for that.
+func withdrawLostToken(ctx context.Context, b cmdutil.Backend, id string, cause error) error {
+	if _, err := b.RevokeLoginToken(ctx, id); err != nil {
+		return bus.E(bus.Invalid, "the token was created, but its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
+	}
+	return bus.E(bus.Invalid, "the token cannot be written, and is revoked again: %w", cause)
+}
+
+func tokenTarget(t bus.LoginTokenInfo) string {
+	if t.Account == "" {
+		return "the rooms"
+	}
+	return "account " + string(t.Account)
+}
+
+func describeTokenExpiry(t bus.LoginTokenInfo) string {
+	switch {
+	case t.EndsAt != nil:
+		return fmt.Sprintf("until %s, when its %s expires", term.FormatTime(t.EndsAt), t.EndsWith)
+	case t.ExpiresAt == nil:
+		return "without an expiry"
+	}
+	return "until " + term.FormatTime(t.ExpiresAt)
+}
+
+type tokenListOptions struct {
+	user    string
+	account bus.AppAccount
+}
+
+func tokenListCommand(a *cmdutil.App) *cli.Command {
+	var o tokenListOptions
+	return &cli.Command{
+		Name: "list", Usage: "list login tokens, and when they were last used",
+		Description: "Admins see those of all users. A token that has ended stays listed, with the reason, until newer\n" +
+			"ones need its place, or its user gets a new key. With --direct the last use is unknown. EXPIRES is the\n" +
+			"earliest expiry of the token, its grant and its user.\n\n   unibusctl token list --account shop",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName))},
+			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount))},
+		},
+		Action: func(c *cli.Context) error { return runTokenList(c.Context, a, o) },
+	}
+}
+
+func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error {
+	tokens, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.LoginTokenInfo, error) {
+		return b.LoginTokens(ctx, o.user)
+	})
+	if err != nil {
+		return err
+	}
+	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
+	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
+	if len(tokens) == 0 && !a.JSON {
+		a.Infof("no login tokens; unibusctl token create makes one")
+	}
+	if a.IsBrief() {
+		return showTokens(a, tokens)
+	}
+	header := table.Row{"id", "user", "account", "name", "status", "expires", "last used"}
+	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
+		return table.Row{
+			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
+			term.FormatTime(t.End()), term.FormatTime(t.LastUsed),
+		}
+	})
+}
+
+// roomsLabel stands for the rooms in a column of accounts. No account has such a name.
+const roomsLabel = "(rooms)"
+
+func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
+	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
+		expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
+		if t.EndsWith != "" {
+			expires += " (" + string(t.EndsWith) + ")"
+		}
+		used := "never"
+		switch {
+		case t.LastUsed != nil:
+			used = cmdutil.AgeOf(a, *t.LastUsed) + " ago"
+		case a.Settings.Direct:
+			used = "unknown"
+		}
+		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, expires, used}
+	})
+}
+
+// describeTokenEnd says why a token has ended. It rewords the reasons whose names could suggest that the token still
+// works, or will work again.
+func describeTokenEnd(end bus.TokenEnd) string {
+	switch end {
+	case bus.TokenRestored:
+		return "ended by restore"
+	case bus.TokenInterrupted:
+		return "ended with access"
+	}
+	return string(end)
+}
+
+// noteEndedTokens tells an admin who has resumed a user that their programs are still locked out.
+func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
+	tokens, _ := b.LoginTokens(ctx, user) // only for a note, and an older cluster has none
+	hasEnded := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
+	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
+	if hasEnded && !hasValid && !a.JSON {
+		a.Infof("The login tokens of %s have ended for good; unibusctl token create makes a new one.", user)
+	}
+}
+
+func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
+	var id string
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "ID", Usage: "end a login token, and close its connections",
+		Description: "The ID is in token list, and in the token after ubt_. Returns when its connections are closed on\n" +
+			"every node; repeat it to confirm that again.\n\n   unibusctl token revoke 9f86d081884c7d65 --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseTokenID)),
+		Action: func(c *cli.Context) error {
+			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke token %s permanently?", id),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RevokeLoginToken(ctx, id) })
+		},
+	}
+}
+
+// parseTokenID tells somebody who has pasted a whole token what to type, without repeating its secret.
+func parseTokenID(s string) (string, error) {
+	s = strings.TrimSpace(s)
+	if id, isToken := bus.LoginTokenID(s); isToken {
+		return "", bus.E(bus.Invalid, "give the token's ID, not its secret").WithHint("unibusctl token revoke %s", id)
+	}
+	return bus.ParseLoginTokenID(s)
+}

@@ -1,0 +1,65 @@
+package accesscmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// addTokenMachine adds the machine of `token create MACHINE` with its grant, unless it exists. An existing machine gains nothing,
+// so that a script that renews its token cannot undo a revoke or a limit.
+func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
+	account := m.accounts[0]
+	switch _, err := b.User(ctx, string(m.handle)); {
+	case err == nil && m.change.Rights != nil:
+		return bus.E(bus.Conflict, "%s exists already, and a token has the rights of its grant", m.handle).
+			WithHint("leave out the rights, or change them: unibusctl account grant %s %s", account, m.handle)
+	case err == nil, bus.CodeOf(err) != bus.NotFound:
+		return err
+	}
+	if _, err := m.check(ctx, a, b, false); err != nil {
+		return err
+	}
+	if err := m.checkSteps(ctx, a, b, false); err != nil {
+		return err
+	}
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	if err != nil {
+		return fmt.Errorf("cannot generate a key: %w", err)
+	}
+	defer pair.Wipe() // nobody keeps the seed: the machine logs in only with tokens
+	setup := machineSetup{machineAccess: m, backend: b}
+	if setup.key, err = cmdutil.UserKeyOf(pair); err != nil {
+		return err
+	}
+	if err := setup.register(ctx, a, nil); err != nil {
+		return err
+	}
+	if err := setup.grant(ctx, a); err != nil {
+		return bus.E(bus.CodeOf(err), "%s was added, but has no access yet: %w", m.handle, err).
+			WithHint("unibusctl user set %s --machine; unibusctl account grant %s %s; then repeat the command", m.handle, account, m.handle)
+	}
+	extent := "full"
+	if m.change.Rights != nil && !m.change.Rights.Equal(bus.AccountRights{}) {
+		extent = "limited"
+	}
+	a.Infof("Added the machine %s, with %s access to account %s.", m.handle, extent, account)
+	if setup.unconfirmed != nil {
+		a.WarnAlways("%v", setup.unconfirmed)
+	}
+	return nil
+}
+
+// printConnectionSettings tells what a program needs besides its token.
+func printConnectionSettings(a *cmdutil.App) {
+	a.Infof("URL: %s", nodes.WithoutUserinfo(strings.Join(natsURLsToKeep(a), ",")))
+	if ca := a.Settings.CA; ca != "" && ca != bus.SystemCA && !bus.IsInlineCA(ca) {
+		a.Infof("CA:  %s", ca)
+	}
+}

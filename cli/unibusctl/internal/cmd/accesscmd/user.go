@@ -1,0 +1,734 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func UserCommand(a *cmdutil.App) *cli.Command {
+	resume := func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error) {
+		done, err := b.ResumeUser(ctx, user)
+		if err == nil {
+			noteEndedTokens(ctx, a, b, user)
+			noteOutdatedWorkloads(ctx, a, b, user)
+		}
+		return done, err
+	}
+	return &cli.Command{
+		Name: "user", Usage: "list, add, suspend and revoke users",
+		Description: "USER is a handle (a user name) or a public key. Admins manage all users, and others only themselves.",
+		Subcommands: []*cli.Command{
+			userAddCommand(a),
+			userListCommand(a),
+			userShowCommand(a),
+			userSetCommand(a),
+			userChangeCommand(a, cmdutil.Backend.SuspendUser, consequence.Suspend, cli.Command{
+				Name: "suspend", Usage: "block a user until they are resumed",
+				Description: "After two refusals many client libraries stop reconnecting, so the user may have to restart their\n" +
+					"program after resume. Their login tokens end permanently, so a terminal asks first if they have any.\n\n" +
+					"   unibusctl user suspend alice",
+			}),
+			userChangeCommand(a, resume, func(*bus.UserAccess) {}, cli.Command{
+				Name: "resume", Usage: "give a suspended user their access back",
+				Description: "   unibusctl user resume alice",
+			}),
+			userRevokeCommand(a),
+			userRotateCommand(a),
+			userVerifyCommand(a),
+			userContextCommand(a),
+			inviteCreateCommand(a, "invite", "invite a new user (same as invite create)"),
+		},
+	}
+}
+
+func WhoamiCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "whoami", Usage: "show your user, your rooms and your quota",
+		Description: "   unibusctl whoami --json",
+		Action: func(c *cli.Context) error {
+			return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error {
+				me, err := b.Me(ctx)
+				if err != nil {
+					return err
+				}
+				api, limited := b.(*client.Client)
+				if !limited { // --direct has no quota
+					return printUser(a, me, nil)
+				}
+				budget, err := api.Budget(ctx)
+				if err != nil {
+					return err
+				}
+				return printUser(a, me, &budget)
+			})
+		},
+	}
+}
+
+func userAddCommand(a *cmdutil.App) *cli.Command {
+	var handle bus.Handle
+	var key bus.UserKey
+	var role bus.Role
+	var isMachine bool
+	return &cli.Command{
+		Name: "add", Usage: "add a user who already has a key",
+		Description: "A key can be registered only once: adding it again is refused and changes nothing.\n" +
+			"unibusctl invite create lets new users register their own key, and token create adds a program\n" +
+			"that logs in with a token.\n\n" +
+			"   unibusctl user add --handle alice --sign-pub UA... --role member",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "handle", Required: true, Usage: "short `NAME`: a-z 0-9 _ -, starting with a letter",
+				Action: cmdutil.ParseInto(&handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{
+				Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...",
+				Action: cmdutil.ParseInto(&key, cmdutil.ParsePastedKey),
+			},
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: cmdutil.ParseInto(&role, bus.ParseRole)},
+			&cli.BoolFlag{Name: "machine", Usage: "a host or program: listed apart from people, and never paged", Destination: &isMachine},
+		},
+		Action: func(c *cli.Context) error {
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				added, err := b.AddUser(ctx, key, handle, role)
+				if err != nil || !isMachine {
+					return added, err
+				}
+				return markAddedMachine(ctx, b, added, key, handle)
+			})
+		},
+	}
+}
+
+// markAddedMachine marks a user who was just added as a machine, and returns the result of both changes.
+func markAddedMachine(ctx context.Context, b cmdutil.Backend, added bus.Change, key bus.UserKey, handle bus.Handle) (bus.Change, error) {
+	isMachine := true
+	marked, err := b.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: &isMachine})
+	if err != nil {
+		return marked, bus.E(bus.CodeOf(err), "%s is added, but not marked as a machine: %w", handle, err).
+			WithHint("unibusctl user set %s --machine", handle)
+	}
+	marked.What = added.What + ", a machine"
+	return marked, nil
+}
+
+type userListOptions struct {
+	namesOnly bool
+	machines  bool
+	status    string
+	role      bus.Role
+}
+
+func userListCommand(a *cmdutil.App) *cli.Command {
+	var o userListOptions
+	return &cli.Command{
+		Name: "list", Usage: "list users with their role and status",
+		Description: "   unibusctl user list --status suspended --json",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.namesOnly},
+			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
+			&cli.StringFlag{
+				Name: "status", Usage: "only `active|suspended|revoked|expired`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.status,
+					cmdutil.ChoiceParser("status", string(bus.Active), string(bus.Suspended), string(bus.Revoked), cmdutil.StatusExpired))),
+			},
+			&cli.StringFlag{Name: "role", Usage: "only `member|auditor|admin`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.role, bus.ParseRole))},
+		},
+		Action: func(c *cli.Context) error { return runUserList(c.Context, a, o) },
+	}
+}
+
+func runUserList(ctx context.Context, a *cmdutil.App, o userListOptions) error {
+	users, err := cmdutil.QueryBackend(ctx, a,
+		func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
+			return b.AllUsers(ctx, bus.UserQuery{})
+		})
+	if err != nil {
+		return err
+	}
+	none := len(users) == 0
+	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
+		hasOtherStatus := o.status != "" && effectiveStatus(a, u) != o.status
+		hasOtherRole := o.role != "" && u.Role != o.role
+		isOtherKind := o.machines && !u.Kind().IsMachine()
+		return hasOtherStatus || hasOtherRole || isOtherKind
+	})
+	// A revoked key and its replacement have the same handle.
+	slices.SortFunc(users, func(x, y bus.UserInfo) int {
+		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
+	})
+	if o.namesOnly && !a.JSON {
+		return printUserNames(a, users)
+	}
+	if none {
+		a.Infof("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
+	}
+	if a.IsBrief() {
+		return showUsers(a, users)
+	}
+	head := table.Row{"handle", "role", "status", "nkey", "created"}
+	accounts := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
+	if accounts {
+		head = append(head, "access ends", "groups of the account")
+	}
+	return term.PrintRows(&a.Console, map[string]any{"users": users}, users, head, func(u bus.UserInfo) table.Row {
+		row := table.Row{u.Handle, formatRole(u), effectiveStatus(a, u), u.NKey, u.CreatedAt.Format(time.DateOnly)}
+		if accounts {
+			row = append(row, formatExpiry(u.ExpiresAt), formatSSOGroups(u.Account))
+		}
+		return row
+	})
+}
+
+func printUserNames(a *cmdutil.App, users []bus.UserInfo) error {
+	for _, u := range users {
+		if err := a.Printf("%s", u.Handle); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// formatSSOGroups formats the groups of a single sign-on account, and notes if the provider no longer reports them.
+func formatSSOGroups(a *bus.Account) string {
+	switch {
+	case a == nil:
+		return ""
+	case a.LacksAt == nil:
+		return strings.Join(a.Groups, ", ")
+	case len(a.Groups) == 0:
+		return "in none that opens rooms"
+	}
+	return strings.Join(a.Groups, ", ") + "; the provider does not say any more"
+}
+
+// effectiveStatus returns the status to display for a user. The stored status of an expired user is still active.
+func effectiveStatus(a *cmdutil.App, u bus.UserInfo) string {
+	isPastExpiry := u.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*u.ExpiresAt)
+	if u.Status == bus.Active && (u.Expired || isPastExpiry) {
+		return cmdutil.StatusExpired
+	}
+	return string(u.Status)
+}
+
+// formatRole returns a user's role for display, or "hook NAME" if the user represents a webhook.
+func formatRole(u bus.UserInfo) string {
+	if u.Kind().IsHook() {
+		return "hook " + u.Hook
+	}
+	return string(u.Role)
+}
+
+func userShowCommand(a *cmdutil.App) *cli.Command {
+	var user string
+	return &cli.Command{
+		Name: "show", ArgsUsage: "USER", Usage: "show a user's access and connections, and why they fail",
+		Description: "Admins, auditors and the user also see login tokens, connections, and the last refusals and\n" +
+			"disconnects with what to do, at a terminal and with --json.\n\n   unibusctl user show alice",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error { return runUserShow(c.Context, a, user) },
+	}
+}
+
+func readUser(ctx context.Context, a *cmdutil.App, user string) (bus.UserDetail, error) {
+	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.User(ctx, user) })
+}
+
+func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
+	if a.IsBrief() {
+		return showUser(a, u, b)
+	}
+	out := map[string]any{"user": u}
+	if b != nil {
+		out["budget"] = b
+	}
+	return a.Print(out, func(t table.Writer) {
+		t.AppendRows([]table.Row{
+			{"handle", u.Handle},
+			{"role", formatRole(u.UserInfo)},
+			{"status", effectiveStatus(a, u.UserInfo)},
+			{"nkey", u.NKey},
+			{"sign_pub", u.SignPub.Hex()},
+			{"created", term.FormatTime(&u.CreatedAt)},
+			{"expires", term.FormatTime(u.ExpiresAt)},
+			{"revoked", term.FormatTime(u.RevokedAt)},
+		})
+		if u.Account != nil {
+			t.AppendRows([]table.Row{
+				{"account", u.Account.Subject + " at " + u.Account.Issuer},
+				{"signed in", term.FormatTime(&u.Account.SignedInAt)},
+				{"groups", formatSSOGroups(u.Account)},
+			})
+		}
+		if u.RotatedTo != nil {
+			t.AppendRow(table.Row{"rotated to", *u.RotatedTo})
+		}
+		if u.EncryptionKey != nil {
+			t.AppendRow(table.Row{
+				"encryption key",
+				fmt.Sprintf("number %d, since %s", u.EncryptionKey.N, term.FormatTime(&u.EncryptionKey.CreatedAt)),
+			})
+		}
+		t.AppendRow(table.Row{"revision", u.Revision})
+		for _, g := range u.Rooms {
+			t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
+		}
+		for _, g := range u.Grants {
+			t.AppendRow(table.Row{"application account " + string(g.Account), describeGrant(g)})
+		}
+		if u.DefaultAccount != "" {
+			t.AppendRow(table.Row{"default account", u.DefaultAccount})
+		}
+		for _, i := range u.Invitations {
+			t.AppendRow(table.Row{
+				"invited to " + string(i.Room),
+				fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
+			})
+		}
+		for _, k := range u.Consent.Users {
+			t.AppendRow(table.Row{"not asked by", k.NKey()})
+		}
+		for _, id := range u.Consent.Rooms {
+			t.AppendRow(table.Row{"not asked about", "room " + id})
+		}
+		if b != nil && b.Rooms.Limit > 0 {
+			t.AppendRows([]table.Row{
+				{"rooms made", formatQuotaUsage(b.Rooms, 0, "")},
+				{"changes in a day", formatQuotaUsage(b.Changes, 0, "at this node")},
+				{"durable rooms reserve", formatQuotaUsage(b.Reserved, 20, "MiB")},
+				{"files stored", formatQuotaUsage(b.Stored, 20, "MiB")},
+			})
+		}
+	})
+}
+
+// formatQuotaUsage formats the usage and limit of a quota, in units of 2^shift.
+func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
+	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
+}
+
+// userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for that user.
+// edit predicts that change.
+func userChangeCommand(
+	a *cmdutil.App, change func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error), edit consequence.Edit, command cli.Command,
+) *cli.Command {
+	var user string
+	command.ArgsUsage = "USER"
+	command.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName))
+	command.Action = func(c *cli.Context) error {
+		if err := confirmEndedLogins(c.Context, a, user, edit, fmt.Sprintf("%s %s?", command.Name, user)); err != nil {
+			return err
+		}
+		return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return change(b, ctx, user) })
+	}
+	return &command
+}
+
+type userRevokeOptions struct {
+	user                             string
+	revokeHooks, onlyThisKey, dryRun bool
+}
+
+func userRevokeCommand(a *cmdutil.App) *cli.Command {
+	var o userRevokeOptions
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "USER", Usage: "end a user's access permanently",
+		Description: "With a handle, the command revokes the user's present key. With a key, it revokes that key and those\n" +
+			"that replaced it by the user's own rotation, so a thief cannot stay by rotating a stolen key. The\n" +
+			"record and the handle stay. Returns when no node accepts the user any more; repeat it to confirm\n" +
+			"that again.\n\n   unibusctl user revoke alice --yes",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{
+				Name:  "hooks",
+				Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.revokeHooks,
+			},
+			&cli.BoolFlag{
+				Name:  "only-this-key",
+				Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.onlyThisKey,
+			},
+			term.DryRunFlag(&o.dryRun),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
+				return &term.UsageError{
+					Problem: "--only-this-key needs a key, not a handle",
+					Next:    "unibusctl user show " + o.user,
+				}
+			}
+			if o.dryRun {
+				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planRevoke(ctx, a, b, o) })
+			}
+			return runUserRevoke(c.Context, a, o)
+		},
+	}
+}
+
+func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) error {
+	if _, notHandle := bus.ParseHandle(o.user); notHandle == nil && !a.Yes && a.CanConfirm() {
+		if _, err := readUser(ctx, a, o.user); bus.CodeOf(err) == bus.NotFound { // the change reports any other error
+			return err
+		}
+	}
+	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
+		if o.revokeHooks {
+			withRevokedHooks(c)
+		}
+	})
+	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
+		if done.Verified && done.Consequences == nil {
+			a.Infof("WARNING: this node is too old to list the machines whose key they have created. Repeat the command after the upgrade.")
+		}
+		if err == nil && o.revokeHooks {
+			done, err = revokeExposedHooks(ctx, b, done)
+		}
+		return done, err
+	})
+}
+
+func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRevokeOptions) error {
+	u, err := b.User(ctx, o.user)
+	if err != nil {
+		return err
+	}
+	hooks, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
+	if err != nil {
+		return err
+	}
+	previewChange(ctx, a, b, u.NKey, consequence.Revoke, withoutHooks)
+	if u.RotatedTo != nil && !o.onlyThisKey {
+		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
+			u.Handle),
+			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hooks...)...)
+	}
+	if u.Status == bus.Revoked {
+		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hooks...)
+	}
+	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
+		return err
+	}
+	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, cmdutil.PermanentlyLabel(a), u.NKey, u.Role,
+		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hooks...)...)
+}
+
+// describeExposedHooks describes, for --dry-run, what happens to each webhook whose secret u knows. revoke says whether the
+// real run would revoke those webhooks.
+func describeExposedHooks(ctx context.Context, b cmdutil.Backend, u bus.UserDetail, revoke bool) (out []string, err error) {
+	hooks, err := b.Hooks(ctx, bus.HookQuery{SeenBy: u.NKey})
+	for _, h := range hooks {
+		switch {
+		case revoke:
+			out = append(out, fmt.Sprintf("revoke hook %s of room %s", h.Name, h.Room))
+		case h.Reads:
+			out = append(out, fmt.Sprintf("hook %s reads room %s no more until it is renewed: its secret is known to %s", h.Name, h.Room,
+				u.Handle))
+		default:
+			out = append(out, fmt.Sprintf("hook %s of room %s stays, and its secret is known to %s: --hooks revokes it",
+				h.Name, h.Room, u.Handle))
+		}
+	}
+	return out, err
+}
+
+// describeMemberships lists the rooms of a user for --dry-run.
+func describeMemberships(u bus.UserDetail) []string {
+	out := []string{}
+	for _, g := range u.Rooms {
+		out = append(out, fmt.Sprintf("%s of room %s", g.Role, g.Room))
+	}
+	for _, g := range u.Grants {
+		out = append(out, fmt.Sprintf("account %s: %s", g.Account, describeGrant(g)))
+	}
+	return out
+}
+
+func userRotateCommand(a *cmdutil.App) *cli.Command {
+	var user string
+	var to bus.UserKey
+	var dryRun bool
+	return &cli.Command{
+		Name: "rotate", ArgsUsage: "USER", Usage: "replace a user's key, and revoke the old one",
+		Description: "For a lost or stolen key, even a revoked one. Handle, role and rooms stay. Repeating it finishes what was\n" +
+			"interrupted. Users may rotate themselves, with the old key as --identity.\n\n" +
+			"It ends the user's login tokens. To replace only a token, use token create, and then token revoke.\n\n" +
+			"   unibusctl user rotate alice --sign-pub UB... --yes",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "sign-pub", Required: true, Usage: "the new public `KEY`, 64 hex digits or U...",
+				Action: cmdutil.ParseInto(&to, cmdutil.ParsePastedKey),
+			},
+			term.DryRunFlag(&dryRun),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			if dryRun {
+				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planRotate(ctx, a, b, user, to) })
+			}
+			previewBeforePrompt(c.Context, a, user, consequence.Rotate(to), withoutLeft)
+			return a.PromptAndMakeChange(c.Context,
+				fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+					return cmdutil.RotateKey(ctx, a, b, user, to)
+				})
+		},
+	}
+}
+
+func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, to bus.UserKey) error {
+	u, err := b.User(ctx, user)
+	if err != nil {
+		return err
+	}
+	if other, err := b.User(ctx, to.NKey()); err == nil && other.Handle != u.Handle { // the same handle means that an interrupted rotation is being resumed
+		return bus.E(bus.Conflict, "already registered: %s is %s", to, other.Handle).
+			WithHint("unibusctl identity new --out FILE makes another key")
+	} else if err != nil && bus.CodeOf(err) != bus.NotFound {
+		return err
+	}
+	previewChange(ctx, a, b, u.NKey, consequence.Rotate(to), nil)
+	return a.PrintPlan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle,
+		u.Role, to, u.NKey), describeMemberships(u)...)
+}
+
+type userSetOptions struct {
+	user    string
+	patch   bus.UserPatch
+	expires *cmdutil.Deadline
+	dryRun  bool
+}
+
+func userSetCommand(a *cmdutil.App) *cli.Command {
+	var o userSetOptions
+	var budget int
+	var isMachine bool
+	return &cli.Command{
+		Name: "set", ArgsUsage: "USER", Usage: "change a user's handle, role, expiry or quota",
+		Description: "Refused if somebody changes the user at the same moment. The last active admin stays one.\n\n" +
+			"   unibusctl user set alice --role admin\n" +
+			"   unibusctl user set contractor --expires 30d",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "handle", Usage: "new `NAME`; nobody else gets the old one",
+				Action: cmdutil.ParseIntoNew(&o.patch.Handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`", Action: cmdutil.ParseIntoNew(&o.patch.Role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
+			},
+			&cli.IntFlag{
+				Name: "quota", Aliases: []string{"budget"},
+				Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget,
+			},
+			&cli.BoolFlag{
+				Name: "machine", Usage: "mark as a host or program, which is never paged; --machine=false removes the mark",
+				Destination: &isMachine,
+			},
+			&cli.BoolFlag{
+				Name: "no-sso", Aliases: []string{"no-account"},
+				Usage:       "unlink from single sign-on, which then neither refreshes nor ends their access",
+				Destination: &o.patch.NoAccount,
+			},
+			&cli.BoolFlag{
+				Name: "no-default-account", Usage: "their bare nkey leads to the rooms again", Destination: &o.patch.NoDefaultAccount,
+			},
+			term.DryRunFlag(&o.dryRun),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			p := &o.patch
+			p.Expires = o.expires != nil
+			if c.IsSet("quota") {
+				p.Budget = &budget
+			}
+			if c.IsSet("machine") {
+				p.Machine = &isMachine
+			}
+			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount && !p.NoDefaultAccount {
+				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --machine or --no-sso")
+			}
+			return runUserSet(c.Context, a, o)
+		},
+	}
+}
+
+func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
+	read := func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
+		u, err := b.User(ctx, o.user)
+		if err == nil && o.expires != nil {
+			o.patch.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b)
+		}
+		return u, err
+	}
+	if o.dryRun {
+		return a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
+			u, err := read(ctx, b)
+			if err == nil {
+				err = validateUserChange(ctx, a, b, u.UserInfo, o.patch, false)
+			}
+			if err != nil {
+				return err
+			}
+			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
+				if o.patch.Role == nil && !o.patch.Expires {
+					withoutLeft(c)
+				}
+			})
+			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
+		})
+	}
+	if err := confirmEndedLogins(ctx, a, o.user, consequence.Patch(o.patch), fmt.Sprintf("change %s?", o.user)); err != nil {
+		return err
+	}
+	return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		u, err := read(ctx, b)
+		if err != nil {
+			return bus.Change{}, err
+		}
+		o.patch.Revision = u.Revision
+		return b.PatchUser(ctx, u.NKey, o.patch)
+	})
+}
+
+// describePatch lists the values that a patch would change.
+func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
+	out := []string{}
+	differ := func(what, from, to string) {
+		if from != to {
+			out = append(out, fmt.Sprintf("%s: %s becomes %s", what, from, to))
+		}
+	}
+	if p.Handle != nil {
+		differ("handle", string(u.Handle), string(*p.Handle))
+	}
+	if p.Role != nil {
+		differ("role", string(u.Role), string(*p.Role))
+	}
+	if p.Expires {
+		differ("expires", formatExpiry(u.ExpiresAt), formatExpiry(p.ExpiresAt))
+	}
+	if p.Budget != nil {
+		differ("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
+	}
+	if p.Machine != nil {
+		differ("machine", fmt.Sprint(u.Machine), fmt.Sprint(*p.Machine))
+	}
+	if p.NoAccount && u.Account != nil {
+		differ("account", u.Account.Subject, "none")
+	}
+	if p.NoDefaultAccount && u.DefaultAccount != "" {
+		differ("default account", string(u.DefaultAccount), "none")
+	}
+	return out
+}
+
+func formatExpiry(t *time.Time) string {
+	if t == nil {
+		return "never"
+	}
+	return term.FormatTime(t)
+}
+
+// validateUserChange returns the error with which the cluster would reject a change of a user, so that --dry-run matches the
+// real run. revokes is true if the change revokes the user.
+func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch, revokes bool) error {
+	if err := p.Validate(cmdutil.ClusterNow(a)); err != nil {
+		return err
+	}
+	if u.Status == bus.Revoked && !revokes {
+		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
+			WithHint("unibusctl user rotate %s --sign-pub KEY gives the handle to a new key", u.Handle)
+	}
+	if p.Handle != nil && *p.Handle != u.Handle {
+		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {
+			return err
+		}
+	}
+	lasting := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
+	if after := applyUserPatch(u, p); !lasting(u) || (lasting(after) && !revokes) {
+		return nil
+	}
+	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})
+	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && lasting(other) }) {
+		err = bus.E(bus.Conflict, "%s is the last active admin without an expiry, and must stay one", u.Handle).
+			WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
+	}
+	return err
+}
+
+// checkHandleAvailable returns an error if another user has or had the handle, or an open invite reserves it.
+func checkHandleAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, h bus.Handle) error {
+	if err := bus.CheckReservedHandle(h, a.Settings.Direct); err != nil {
+		return err
+	}
+	names, err := b.FormerNames(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(names, func(n bus.FormerName) bool { return n.Handle == h }); i >= 0 {
+		if names[i].User == u.SignPub {
+			return nil
+		}
+		return bus.E(bus.Conflict, "handle %s was that of %s, and nobody else gets it", h, names[i].Now).
+			WithHint("unibusctl user show %s", names[i].Now)
+	}
+	switch _, err := b.User(ctx, string(h)); {
+	case err == nil:
+		return bus.E(bus.Conflict, "handle %s is taken", h).WithHint("unibusctl user show %s", h)
+	case bus.CodeOf(err) != bus.NotFound:
+		return err
+	}
+	invites, err := b.Invites(ctx)
+	if err == nil && slices.ContainsFunc(invites, func(i bus.InviteInfo) bool {
+		return i.Handle == h && i.Status == bus.InviteOpen && i.Dead == "" && cmdutil.ClusterNow(a).Before(i.ExpiresAt)
+	}) {
+		err = bus.E(bus.Conflict, "handle %s is reserved by an invite", h).WithHint("unibusctl invite list")
+	}
+	return err
+}
+
+// applyUserPatch returns a copy of u with the role and expiry of p applied.
+func applyUserPatch(u bus.UserInfo, p bus.UserPatch) bus.UserInfo {
+	if p.Role != nil {
+		u.Role = *p.Role
+	}
+	if p.Expires {
+		u.ExpiresAt = p.ExpiresAt
+	}
+	return u
+}
+
+// revokeExposedHooks revokes the webhooks in c.Hooks, whose secrets a revoked user has seen, and returns the updated change.
+// On error, its Hooks field lists those that are not yet revoked.
+func revokeExposedHooks(ctx context.Context, b cmdutil.Backend, c bus.Change) (bus.Change, error) {
+	for len(c.Hooks) > 0 {
+		h := c.Hooks[0]
+		ended, err := b.RevokeHook(ctx, h.Room, h.Name)
+		if err != nil {
+			return c, fmt.Errorf("the user is revoked, but hook %s of room %s may still work: %w", h.Name, h.Room, err)
+		}
+		c.What += fmt.Sprintf(", and hook %s of room %s", h.Name, h.Room)
+		c.Verified = c.Verified && ended.Verified
+		c.Hooks = c.Hooks[1:]
+		if c.Consequences != nil {
+			isRevoked := func(other bus.HookInfo) bool { return other.SignPub == h.SignPub }
+			c.Consequences.Left.Hooks = slices.DeleteFunc(c.Consequences.Left.Hooks, isRevoked)
+			c.Consequences.Ended.Hooks = slices.DeleteFunc(c.Consequences.Ended.Hooks, isRevoked) // there is nothing to renew
+		}
+	}
+	return c, nil
+}

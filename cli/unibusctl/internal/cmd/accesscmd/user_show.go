@@ -1,0 +1,45 @@
+package accesscmd
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+// diagnosisTimeout outlasts the nodes' wait for a server that does not answer.
+const diagnosisTimeout = 8 * time.Second
+
+// runUserShow prints a user, with the diagnosis if the caller may have it. The diagnosis is only additional information, so the
+// command succeeds without it.
+func runUserShow(ctx context.Context, a *cmdutil.App, user string) error {
+	return a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
+		u, err := b.User(ctx, user)
+		if err != nil {
+			return err
+		}
+		api, isAPI := b.(*client.Client)
+		if !isAPI || !mayDiagnose(ctx, api, u) {
+			return printUser(a, u, nil)
+		}
+		ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
+		defer cancel()
+		d, err := api.DiagnoseUser(ctx, u.NKey)
+		if err == nil {
+			return printDiagnosedUser(a, u, d)
+		}
+		if bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no such route
+			a.Infof("WARNING: tokens, connections and refusals are not shown: %v", err)
+		}
+		return printUser(a, u, nil)
+	})
+}
+
+// mayDiagnose reports whether the caller may get the diagnosis of u. Checking first avoids a denial in the audit log when a
+// member looks at another user.
+func mayDiagnose(ctx context.Context, api *client.Client, u bus.UserDetail) bool {
+	me, err := api.Me(ctx)
+	return err == nil && (me.Role.MayInspect() || me.SignPub == u.SignPub)
+}

@@ -1,0 +1,72 @@
+package accesscmd
+
+import (
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/join"
+)
+
+// The most used outputs, by the command line that shows them.
+func TestTerminalScreens(t *testing.T) {
+	bob, ann := cmdtest.User("bob", bus.Member, bus.Active), cmdtest.User("ann", bus.Admin, bus.Active)
+	bob.ExpiresAt = cmdtest.Time(30 * cmdtest.Day)
+	detail := bus.UserDetail{
+		UserInfo: bob, Rooms: []bus.RoomGrant{{Room: "alerts", Role: bus.Reader}, {Room: "ops", Role: bus.Writer}},
+		Invitations: []bus.RoomInvitation{{Room: "vault", Role: bus.Writer, Handle: "ann"}},
+	}
+	revoked := cmdtest.Change("revoked bob", 0)
+	revoked.Closed, revoked.Servers = 2, "3/3"
+	change := func(c bus.Change) func(*cmdutil.App) error {
+		return func(a *cmdutil.App) error { return cmdutil.PrintChange(a, c) }
+	}
+	all := map[string]func(a *cmdutil.App) error{
+		"user revoke":    change(revoked),
+		"user revoke -v": func(a *cmdutil.App) error { a.Verbose = true; return cmdutil.PrintChange(a, revoked) },
+		"user revoke, one down": func(*cmdutil.App) error {
+			c := cmdtest.Change("revoked bob", 1)
+			c.Verified, c.Unproven, c.Servers = false, []string{"n3"}, "2/3"
+			return cmdutil.CheckConfirmed(c, "repeat unibusctl user revoke to prove it")
+		},
+		"join": func(a *cmdutil.App) error { return showJoinResult(a, join.Result{User: detail}) },
+		"whoami": func(a *cmdutil.App) error {
+			return printUser(a, detail,
+				&bus.Quota{
+					Rooms: bus.QuotaUsage{Used: 2, Limit: 500}, Changes: bus.QuotaUsage{Used: 9, Limit: 5000},
+					Reserved: bus.QuotaUsage{Limit: 512 << 20}, Stored: bus.QuotaUsage{Limit: 2 << 30},
+				})
+		},
+		"user list": func(a *cmdutil.App) error {
+			return showUsers(a, []bus.UserInfo{ann, bob, cmdtest.User("contractor", bus.Member, bus.Suspended)})
+		},
+		"invite list": func(a *cmdutil.App) error {
+			return showInvites(a, []bus.InviteInfo{
+				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *cmdtest.Time(cmdtest.Day), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},
+				{ID: "60303ae22b998861", Status: bus.InviteUsed, Role: bus.Member, UsedBy: &bob.SignPub},
+			}, map[bus.UserKey]bus.Handle{bob.SignPub: "bob"})
+		},
+		"audit list": func(a *cmdutil.App) error {
+			record := func(kind bus.AuditKind, request, action, result, detail string) bus.AuditRecord {
+				return bus.AuditRecord{AuditEntry: bus.AuditEntry{
+					At: cmdtest.Now, Kind: kind, Request: request,
+					Action: action, Result: result, Actor: "ann", User: "bob", Detail: detail,
+				}}
+			}
+			return showAudit(a, []bus.AuditRecord{
+				record(bus.AuditAttempt, "1", "user.suspend", "", ""), record(bus.AuditOutcome, "1", "user.suspend", "ok", ""),
+				record(bus.AuditConnect, "", "connect", "deny", "suspended"), record(bus.AuditAttempt, "2", "user.revoke", "", ""),
+			}, func(name string) string { return name })
+		},
+		"profile list": func(a *cmdutil.App) error {
+			return showProfiles(a,
+				[]client.Profile{
+					{Name: "ann", APIURLs: []string{"https://n1:8470", "https://n2:8470"}},
+					{Name: "test", APIURLs: []string{"https://test:8470"}},
+				}, "ann")
+		},
+	}
+	cmdtest.CheckScreens(t, all)
+}

@@ -1,0 +1,329 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func WorkloadCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "workload", Usage: "logins for pods and CI jobs, without a stored secret",
+		Description: "A workload login lets the pods or jobs that it names connect as one machine to one application account,\n" +
+			"with their platform's token as token or password: see unibusctl help workload-logins.",
+		Subcommands: []*cli.Command{
+			workloadCreateCommand(a), workloadListCommand(a), workloadShowCommand(a), workloadRevokeCommand(a), workloadTestCommand(a),
+		},
+	}
+}
+
+// workloadRef names one workload login.
+type workloadRef struct{ user, name string }
+
+func (r *workloadRef) parseArgs() cli.BeforeFunc {
+	return cmdutil.ParseArgs(cmdutil.ParseInto(&r.user, cmdutil.ParseUserName), cmdutil.ParseInto(&r.name, bus.ParseWorkloadName))
+}
+
+func workloadCreateCommand(a *cmdutil.App) *cli.Command {
+	var ref workloadRef
+	var rule bus.WorkloadRule
+	var session time.Duration
+	var replace bool
+	var claims cmdutil.WholeValues
+	return &cli.Command{
+		Name: "create", ArgsUsage: "USER NAME", Usage: "give a machine a workload login, and print its audience",
+		Description: "A token must be from the issuer, for that audience alone, and have each claim with exactly that value. Name\n" +
+			"sub, or in CI the ID of the repository, project or pipeline: see unibusctl help workload-logins. Tokens\n" +
+			"from before the login do not work. Write a comma within a value as \\, in quotes.\n\n" +
+			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
+			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main --claim event_name=push",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "issuer", Usage: "the `ISSUER` of its tokens", Action: cmdutil.ParseInto(&rule.Issuer, bus.ParseIssuerName)},
+			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT` to which it leads", Action: cmdutil.ParseInto(&rule.Account, bus.ParseAppAccount)},
+			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims}},
+			&cli.StringFlag{
+				Name: "max-session", Usage: "close each connection within this `DURATION`, so that it needs a valid token again",
+				Action: cmdutil.ParseInto(&session, bus.ParseSeconds),
+			},
+			&cli.BoolFlag{Name: "replace", Usage: "replace the whole rule of an existing login, and close its connections", Destination: &replace},
+		},
+		Before: ref.parseArgs(),
+		Action: func(c *cli.Context) (err error) {
+			if rule.Claims, err = parseClaimFlags(a, claims); err != nil {
+				return err
+			}
+			if rule.Issuer == "" || rule.Account == "" {
+				return term.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
+			}
+			rule.MaxSessionSeconds = int64(session / time.Second)
+			return runWorkloadCreate(c.Context, a, ref, rule, replace)
+		},
+	}
+}
+
+func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rule bus.WorkloadRule, replace bool) error {
+	if err := rule.Validate(); err != nil {
+		return err
+	}
+	if replace {
+		if err := confirmNarrowerRule(ctx, a, ref, rule); err != nil {
+			return err
+		}
+	}
+	var created *bus.WorkloadInfo
+	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		done, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
+		created = done.Workload
+		return done, err
+	})
+	if created != nil {
+		warnOfRule(ctx, a, rule)
+	}
+	if created == nil || a.JSON {
+		return err
+	}
+	if wait := created.NotBefore.Sub(cmdutil.ClusterNow(a)); wait > 0 {
+		a.Infof("Only tokens that are issued from %s on work, because of an earlier revoke or suspension.", term.FormatTime(&created.NotBefore))
+	}
+	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
+}
+
+// confirmNarrowerRule says beforehand that a new rule may keep out programs that log in now.
+func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, rule bus.WorkloadRule) error {
+	logins, _ := listWorkloads(ctx, a, workloadFilter{user: ref.user}) // the change reports its own errors
+	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name && w.Ended == "" })
+	if i < 0 {
+		return nil
+	}
+	rule.MaxSessionSeconds = 0 // it keeps nobody out
+	added := slices.DeleteFunc(rule.Terms(), func(t string) bool { return slices.Contains(logins[i].Terms(), t) })
+	if len(added) == 0 {
+		return nil
+	}
+	warning := fmt.Sprintf("this closes the connections of the %s, and they come back only with %s", logins[i], strings.Join(added, ", "))
+	return warnAndConfirm(a, warning, "replace its rule?")
+}
+
+func warnOfRule(ctx context.Context, a *cmdutil.App, rule bus.WorkloadRule) {
+	issuer, _ := findIssuer(ctx, a, rule.Issuer) // only for a warning
+	for _, warning := range rule.WarningsFor(issuer.URL) {
+		a.Infof("WARNING: %s.", warning)
+	}
+}
+
+type workloadFilter struct {
+	user    string
+	account bus.AppAccount
+	issuer  bus.IssuerName
+}
+
+func listWorkloads(ctx context.Context, a *cmdutil.App, f workloadFilter) ([]bus.WorkloadInfo, error) {
+	logins, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.WorkloadInfo, error) {
+		return b.WorkloadLogins(ctx, f.user)
+	})
+	logins = slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool {
+		return (f.account != "" && w.Account != f.account) || (f.issuer != "" && w.Issuer != f.issuer)
+	})
+	slices.SortStableFunc(logins, func(x, y bus.WorkloadInfo) int { return cmp.Compare(x.Handle, y.Handle) })
+	return logins, err
+}
+
+func workloadListCommand(a *cmdutil.App) *cli.Command {
+	var f workloadFilter
+	return &cli.Command{
+		Name: "list", Usage: "list workload logins",
+		Description: "One that has ended stays listed, with the reason, until another takes its name or its place. --verbose adds\n" +
+			"the audience.\n\n   unibusctl workload list --account shop",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.user, cmdutil.ParseUserName))},
+			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.account, bus.ParseAppAccount))},
+			&cli.StringFlag{Name: "issuer", Usage: "only those of `ISSUER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.issuer, bus.ParseIssuerName))},
+		},
+		Action: func(c *cli.Context) error {
+			logins, err := listWorkloads(c.Context, a, f)
+			if err != nil {
+				return err
+			}
+			if len(logins) == 0 && !a.JSON {
+				a.Infof("no workload logins; unibusctl workload create makes one")
+			}
+			return printWorkloads(a, logins)
+		},
+	}
+}
+
+func printWorkloads(a *cmdutil.App, logins []bus.WorkloadInfo) error {
+	header := table.Row{"user", "name", "account", "issuer", "status", "audience", "claims"}
+	if a.IsBrief() {
+		header = header[:5]
+	}
+	return term.PrintRows(&a.Console, map[string]any{"workload_logins": logins}, logins, header, func(w bus.WorkloadInfo) table.Row {
+		return table.Row{w.Handle, w.Name, w.Account, w.Issuer, workloadStatus(w), w.Audience, joinClaims(w.RequiredClaims())}[:len(header)]
+	})
+}
+
+func workloadStatus(w bus.WorkloadInfo) string { return cmp.Or(describeTokenEnd(w.Ended), "valid") }
+
+func joinClaims(claims []bus.Claim) string {
+	words := make([]string, len(claims))
+	for i, c := range claims {
+		words[i] = c.String()
+	}
+	return strings.Join(words, " ")
+}
+
+func workloadShowCommand(a *cmdutil.App) *cli.Command {
+	var ref workloadRef
+	return &cli.Command{
+		Name: "show", ArgsUsage: "USER NAME", Usage: "show a workload login, with its audience and claims",
+		Description: "   unibusctl workload show billing k8s",
+		Before:      ref.parseArgs(),
+		Action:      func(c *cli.Context) error { return runWorkloadShow(c.Context, a, ref) },
+	}
+}
+
+func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error {
+	logins, err := listWorkloads(ctx, a, workloadFilter{user: ref.user})
+	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name })
+	switch {
+	case err != nil:
+		return err
+	case i < 0:
+		return bus.E(bus.NotFound, "%s has no workload login %s", ref.user, ref.name).WithHint("unibusctl workload list")
+	case a.JSON:
+		return a.Print(map[string]any{"workload_login": logins[i]}, nil)
+	}
+	w := logins[i]
+	var fields cmdutil.FieldList
+	fields.Add("login", fmt.Sprintf("%s of %s", w.Name, w.Handle))
+	fields.Add("status", workloadStatus(w))
+	fields.Add("account", w.Account)
+	fields.Add("issuer", w.Issuer)
+	fields.Add("audience", w.Audience)
+	for _, c := range w.RequiredClaims() {
+		fields.Add("claim", c)
+	}
+	if w.MaxSessionSeconds != 0 {
+		fields.Add("max session", term.FormatDuration(time.Duration(w.MaxSessionSeconds)*time.Second))
+	}
+	if w.Ended == "" {
+		fields.Add("tokens from", term.FormatTime(&w.NotBefore))
+	} else {
+		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(w))
+	}
+	return a.PrintFields(fields)
+}
+
+func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
+	var ref workloadRef
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "USER NAME", Usage: "end a workload login, and close its connections",
+		Description: "Returns when its connections are closed on every node; repeat it to confirm that again. No token from\n" +
+			"before works again, even if you create the login anew.\n\n   unibusctl workload revoke billing k8s --yes",
+		Before: ref.parseArgs(),
+		Action: func(c *cli.Context) error {
+			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke workload login %s of %s?", ref.name, ref.user),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+					return b.RevokeWorkloadLogin(ctx, ref.user, ref.name)
+				})
+		},
+	}
+}
+
+// noteOutdatedWorkloads tells an admin who has resumed a machine that its pods are still locked out.
+func noteOutdatedWorkloads(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
+	logins, _ := b.WorkloadLogins(ctx, user) // only for a note, and an older cluster has none
+	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
+		a.Infof("Pods of %s need a token from after the suspension: wait until it is renewed, or replace them.", user)
+	}
+}
+
+func workloadTestCommand(a *cmdutil.App) *cli.Command {
+	var file string
+	return &cli.Command{
+		Name: "test", ArgsUsage: "FILE", Usage: "say which check a platform's token fails",
+		Description: "FILE has the token; - is stdin. It logs nobody in. The exit code is 1 if the token would not be admitted.\n" +
+			"--verbose lists the token's claims, which a workload login can name.\n\n   unibusctl workload test token.txt",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
+		Action: func(c *cli.Context) error {
+			token, err := readWorkloadToken(a, file)
+			if err != nil {
+				return err
+			}
+			result, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) (bus.WorkloadTest, error) {
+				return b.TestWorkloadToken(ctx, token)
+			})
+			if err != nil {
+				return err
+			}
+			return printWorkloadTest(a, result)
+		},
+	}
+}
+
+// readWorkloadToken reads a token from a file, or from stdin for "-". It refuses any other secret, such as a seed whose
+// file was named by mistake, so that this is never sent to a node.
+func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
+	const maxSize = 32 << 10
+	var in io.Reader
+	if name == "-" {
+		in = a.Stdin()
+	} else {
+		file, err := os.Open(name)
+		if err != nil {
+			return "", bus.E(bus.Invalid, "%w", err)
+		}
+		defer file.Close() //nolint:errcheck // read only
+		in = file
+	}
+	text, err := io.ReadAll(io.LimitReader(in, maxSize))
+	if err != nil {
+		return "", bus.E(bus.Invalid, "%w", err)
+	}
+	token := strings.TrimSpace(string(text))
+	if !bus.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
+		return "", bus.E(bus.Invalid, "the file must hold only the token: three parts with dots between them, beginning with ey")
+	}
+	return token, nil
+}
+
+func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
+	var fields cmdutil.FieldList
+	if result.Login != nil {
+		fields.Add("login", fmt.Sprintf("%s of %s, for account %s", result.Login.Name, result.Login.Handle, result.Login.Account))
+	}
+	fields.Add("token of", result.Instance)
+	for _, c := range result.Claims {
+		if a.Verbose {
+			fields.Add("claim", c)
+		}
+	}
+	fields.Add("passes", strings.Join(result.Passed, ", "))
+	fields.Add("fails", result.Failed)
+	var err error
+	if a.JSON {
+		err = a.Print(result, nil)
+	} else {
+		err = a.PrintFields(fields)
+	}
+	if err != nil || result.Admitted {
+		return err
+	}
+	outcome := "is refused"
+	if result.Temporary {
+		outcome = "is not admitted now, and its client tries again"
+	}
+	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
+}

@@ -1,0 +1,43 @@
+package accesscmd
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// parseClaimFlags reads the values of --claim. It warns of each that it splits, because a subject such as CN=a,O=b looks the same
+// as two claims.
+func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ error) {
+	for _, value := range values {
+		parts := splitClaims(value)
+		for _, part := range parts {
+			c, err := bus.ParseClaim(strings.TrimSpace(part))
+			switch {
+			case err != nil && len(parts) > 1:
+				return nil, bus.E(bus.Invalid, "%w; write a comma within a value as %s", err, cmdutil.EscapedComma)
+			case err != nil:
+				return nil, err
+			}
+			claims = append(claims, c)
+		}
+		if len(parts) > 1 {
+			a.WarnAlways("--claim %s names %d claims. Repeat the flag for each, or write a comma within a value as %s",
+				term.Quote(value), len(parts), cmdutil.EscapedComma)
+		}
+	}
+	return claims, nil
+}
+
+func splitClaims(value string) (parts []string) {
+	for part := range strings.SplitSeq(value, ",") {
+		if last := len(parts) - 1; last >= 0 && strings.HasSuffix(parts[last], `\`) {
+			parts[last] = strings.TrimSuffix(parts[last], `\`) + "," + part
+			continue
+		}
+		parts = append(parts, part)
+	}
+	return parts
+}

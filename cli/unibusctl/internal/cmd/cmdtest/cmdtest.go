@@ -1,0 +1,63 @@
+package cmdtest
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func NewApp() (a *cmdutil.App, out, errw *bytes.Buffer) {
+	out, errw = new(bytes.Buffer), new(bytes.Buffer)
+	return &cmdutil.App{Console: term.Console{
+		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw),
+		Getenv: func(string) string { return "" },
+	}}, out, errw
+}
+
+func CheckWidth(t *testing.T, what, screen string) {
+	t.Helper()
+	for line := range strings.SplitSeq(screen, "\n") {
+		if utf8.RuneCountInString(line) > 80 {
+			t.Errorf("%s: wider than 80 columns: %s", what, line)
+		}
+	}
+}
+
+// NewTerminalApp returns an app whose stdout and stderr are one window of 80 columns.
+func NewTerminalApp() (a *cmdutil.App, screen *bytes.Buffer) {
+	a, screen, _ = NewApp()
+	a.Out, a.Err, a.Now = term.NewTerminalScreen(screen, 80), term.NewTerminalScreen(screen, 80), func() time.Time { return Now }
+	return a, screen
+}
+
+// CheckScreens compares output at 80 columns with the golden files in testdata/terminal. UNIBUS_UPDATE=1 regenerates them.
+func CheckScreens(t *testing.T, screens map[string]func(a *cmdutil.App) error) {
+	t.Helper()
+	for name, show := range screens {
+		t.Run(name, func(t *testing.T) {
+			a, screen := NewTerminalApp()
+			code := a.ReportError(show(a))
+			CheckWidth(t, name, screen.String())
+			got := fmt.Sprintf("%s[exit code %d]\n", screen, code)
+			words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" ,-", r) })
+			file := filepath.Join("testdata", "terminal", strings.Join(words, "_")+".golden")
+			if os.Getenv("UNIBUS_UPDATE") != "" {
+				if err := os.WriteFile(file, []byte(got), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if want, err := os.ReadFile(file); err != nil || got != string(want) {
+				t.Errorf("got\n%s\nwant\n%s\n%v; if the change is intended: UNIBUS_UPDATE=1 go test -run TestTerminalScreens", got, want,
+					err)
+			}
+		})
+	}
+}

@@ -1,0 +1,39 @@
+package cmdutil
+
+import (
+	"os"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// ReadAccessFiles reads several files as one.
+func ReadAccessFiles(a *App, names []string) (access.File, error) {
+	var parts []access.File
+	for i, name := range names {
+		if slices.Contains(names[:i], name) {
+			return access.File{}, term.Usagef("the file %s is given twice", term.Quote(name))
+		}
+		part, err := ReadAccessFile(a, name)
+		if err != nil {
+			return part, err
+		}
+		parts = append(parts, part)
+	}
+	return access.Merge(parts...)
+}
+
+// ReadAccessFile reads and parses a file. The name - means stdin.
+func ReadAccessFile(a *App, name string) (access.File, error) {
+	if name == "-" {
+		return access.ParseNamed("stdin", a.Stdin())
+	}
+	file, err := os.Open(name)
+	if err != nil {
+		return access.File{}, bus.E(bus.Invalid, "%w", err)
+	}
+	defer file.Close() //nolint:errcheck // read only
+	return access.ParseNamed(name, file)
+}

@@ -1,0 +1,127 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// OpenAPI returns an API client that acts as the --identity user. It does not connect, so a missing setting is reported before
+// any request is sent.
+func (a *App) OpenAPI() (*client.Client, error) {
+	if !a.HasIdentity() {
+		return nil, &term.UsageError{
+			Problem: "there is no identity: join a cluster, or set --identity FILE",
+			Next:    "the line of your invite: unibusctl join ...",
+			Kind:    term.MissingProfile,
+		}
+	}
+	identity, err := a.Signer()
+	if err != nil {
+		return nil, err
+	}
+	return a.APIClient(a.Settings.APIURL, a.Settings.CA, identity)
+}
+
+func MissingCAError() error {
+	return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env", Kind: term.MissingProfile}
+}
+
+// APIClient returns a client of the membership APIs. If a setting is missing, the
+// usage error names it.
+func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, error) {
+	if ca == "" {
+		return nil, MissingCAError()
+	}
+	if _, err := bus.LoadRootCAs(ca); err != nil {
+		return nil, err
+	}
+	// The client gets the path of the CA and not the loaded CA, because the CA can be
+	// replaced while a long command runs.
+	return NewClient(a, client.Config{
+		URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity,
+		SignIn: a.Settings.Profile.SignIn(), Profile: a.Settings.Profile,
+	}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
+}
+
+func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
+	cfg.Now = a.Now
+	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0)
+	cfg.Rand = a.Rand
+	cfg.OnClock = a.recordClockOffset
+	c, err := client.New(cfg)
+	if err != nil {
+		return nil, &term.UsageError{Problem: err.Error(), Next: hint}
+	}
+	return c, nil
+}
+
+// recordClockOffset stores the offset of the cluster's clock, and warns once that the local clock is wrong. unibusctl
+// compensates when it signs requests, but the nodes reject other programs on this machine.
+func (a *App) recordClockOffset(ahead time.Duration) {
+	a.ClockOffset.Store(int64(ahead))
+	a.clockWarning.Do(func() {
+		way := "behind"
+		if ahead < 0 {
+			way = "ahead of"
+		}
+		a.Infof("WARNING: the clock of this machine is %s %s that of the cluster: run NTP", ahead.Abs().Round(time.Second), way)
+	})
+}
+
+// ReadSigner reads the identity that signs requests from its file.
+func ReadSigner(path string) (*sig.Identity, error) {
+	data, err := bus.ReadSecret(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, bus.E(bus.Invalid, "there is no key in %s", path).WithHint("unibusctl env shows which setting names this file")
+	}
+	if err != nil && isReadOnce(path) {
+		return nil, bus.E(bus.Invalid, "%w", err).WithHint("--identity - reads a key from stdin, and --profile a credential from any pipe: unibusctl help ci")
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer clear(data)
+	if bus.ContainsCredential(string(data)) {
+		return nil, bus.E(bus.Invalid, "%s holds a credential, which is a whole profile", path).WithHint("--profile FILE in place of --identity FILE")
+	}
+	id, err := sig.ParseIdentity(data)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "%s: %w", path, err).WithHint("unibusctl identity new --out FILE")
+	}
+	return id, nil
+}
+
+// This file has the commands with which people look into a queue, and with which owners repair it.
+
+// WithQueueAPI calls do with the API client of a member.
+func WithQueueAPI(a *App, do func(*client.Client) error) error {
+	return WithMemberClient(a, "queues and consumers need the rights of a member", func(m MemberClient) error { return do(m.API) })
+}
+
+// WatchAPI prints what show fetches, once or with --watch.
+func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Client) error) error {
+	return WithQueueAPI(a, func(api *client.Client) error {
+		return a.Watch(ctx, func() error {
+			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+			defer cancel()
+			return show(ctx, api)
+		})
+	})
+}
+
+// RequireAPI returns a usage error if --direct is set. It guards commands that act on the caller's own behalf and so need the
+// API.
+func RequireAPI(a *App) error {
+	if a.Settings.Direct {
+		return &term.UsageError{Problem: "this command acts for you, over the API: leave --direct out", Next: a.Command}
+	}
+	return nil
+}

@@ -1,0 +1,29 @@
+package cmdutil
+
+import (
+	"errors"
+	"io"
+	"sync"
+	"sync/atomic"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// App is one run of unibusctl, with its streams and settings. Tests build their own.
+type App struct {
+	term.Console
+	Rand         io.Reader
+	Environ      []string // for the names of all variables; their values come from Getenv
+	Settings     Settings
+	clockWarning sync.Once    // limits the clock warning to one per run
+	ClockOffset  atomic.Int64 // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
+}
+
+// SuggestInstead adds to err that another command is for the file which the user has named. The exit code stays the same.
+func SuggestInstead(err error, why, command string) error {
+	if usage := new(term.UsageError); errors.As(err, &usage) {
+		return &term.UsageError{Problem: usage.Problem + "; " + why, Next: command}
+	}
+	return bus.E(bus.CodeOf(err), "%w; %s", err, why).WithHint("%s", bus.ShellLiteral(command))
+}

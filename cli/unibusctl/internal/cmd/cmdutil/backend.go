@@ -1,0 +1,106 @@
+package cmdutil
+
+import (
+	"context"
+	"encoding/hex"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Backend executes the commands for users, rooms and the audit log. It is either a client of the membership API or,
+// with --direct, a connection to the KV store (direct.go). Both enforce the same rules and return the same types, so
+// a command works the same with either.
+type Backend interface {
+	admin.Admin
+	admin.ReusableInvites
+	// RenewInvite gives a reusable invite a new token.
+	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
+	loginBackend
+	workloadBackend
+	// Me returns the user of --identity.
+	Me(ctx context.Context) (bus.UserDetail, error)
+	// UserAccess returns what a user has and has seen, for the preview of a change.
+	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
+	// CheckMachineSetup returns the error with which a step of credential create would be refused.
+	CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error
+	// FormerNames returns the previous handles of renamed users, for --dry-run.
+	FormerNames(ctx context.Context) ([]bus.FormerName, error)
+	Close()
+}
+
+// loginBackend executes the commands for the grants of application accounts, and for login tokens.
+type loginBackend interface {
+	AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error)
+	GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error)
+	RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error)
+	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
+	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
+	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
+	RevokeLoginToken(ctx context.Context, id string) (bus.Change, error)
+}
+
+// interruptGracePeriod is how long a change may continue after an interrupt.
+const interruptGracePeriod = 500 * time.Millisecond
+
+// OpenBackend returns a direct connection to the KV store if --direct is set, and an API client otherwise.
+func (a *App) OpenBackend(ctx context.Context) (Backend, error) {
+	if a.Settings.Direct {
+		return a.OpenDirect(ctx)
+	}
+	return a.OpenAPI()
+}
+
+// WithBackend opens the backend (see OpenBackend) and calls do with a timeout of limit. Call it only after parsing the command
+// line, so that usage errors are reported before unibusctl connects.
+func (a *App) WithBackend(ctx context.Context, limit time.Duration, do func(ctx context.Context, b Backend) error) error {
+	b, err := a.OpenBackend(ctx)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	ctx, cancel := a.WithTimeout(ctx, limit)
+	defer cancel()
+	return do(ctx, b)
+}
+
+// ReadBackend opens the backend and calls do with the timeout for read-only commands.
+func (a *App) ReadBackend(ctx context.Context, do func(ctx context.Context, b Backend) error) error {
+	return a.WithBackend(ctx, term.ReadTimeout, do)
+}
+
+// QueryBackend runs a read-only query on the backend and returns its result.
+func QueryBackend[T any](ctx context.Context, a *App, query func(ctx context.Context, b Backend) (T, error)) (result T, err error) {
+	err = a.ReadBackend(ctx, func(ctx context.Context, b Backend) (err error) {
+		result, err = query(ctx, b)
+		return err
+	})
+	return result, err
+}
+
+// ParseUserName parses a handle or key from the command line. It returns a key in the form
+// U..., which both backends use in their messages.
+func ParseUserName(s string) (string, error) {
+	s = strings.TrimSpace(s)
+	if _, err := bus.ParseHandle(s); err == nil {
+		return s, nil
+	}
+	key, err := ParsePastedKey(s)
+	if err != nil {
+		return "", bus.InvalidUserNameError(s)
+	}
+	return key.NKey(), nil
+}
+
+// ParsePastedKey parses a key that was copied from a mail or a table. It accepts spaces
+// around the key, and capital or small letters.
+func ParsePastedKey(s string) (bus.UserKey, error) {
+	s = strings.TrimSpace(s)
+	if len(s) == hex.EncodedLen(len(bus.UserKey{})) {
+		return bus.ParseUserKey(strings.ToLower(s))
+	}
+	return bus.ParseUserKey(strings.ToUpper(s))
+}

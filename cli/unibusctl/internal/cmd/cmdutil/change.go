@@ -1,0 +1,167 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// MakeChange applies one change, waits for its confirmation and prints the result. It then prints the replica status
+// of the users bucket, which scripts look for.
+func (a *App) MakeChange(ctx context.Context, do func(ctx context.Context, b Backend) (bus.Change, error)) error {
+	return a.ApplyChange(ctx, do, func(ctx context.Context, b Backend) { a.PrintNote(ReplicaStatusLine(ctx, b)) })
+}
+
+// PromptAndMakeChange prompts the user for confirmation, and then calls MakeChange.
+func (a *App) PromptAndMakeChange(ctx context.Context, question string, do func(ctx context.Context, b Backend) (bus.Change, error)) error {
+	if err := a.Confirm(question); err != nil {
+		return err
+	}
+	return a.MakeChange(ctx, do)
+}
+
+// ApplyChange makes a change by calling do, prints the result, and then calls the function then. Unlike MakeChange, it prints
+// no replica status, so it also suits changes that write no control-plane record.
+func (a *App) ApplyChange(
+	ctx context.Context, do func(ctx context.Context, b Backend) (bus.Change, error),
+	then func(context.Context, Backend),
+) error {
+	shows := bus.Command("%s shows it", bus.ShellLiteral(statusCommandFor(a)))
+	return a.RunWithInterruptGrace(ctx, shows, func(ctx context.Context, b Backend) error {
+		change, err := do(ctx, b)
+		if err != nil {
+			return err
+		}
+		if change.Expired == nil {
+			change.Expired = []string{}
+		}
+		switch {
+		case a.JSON:
+			if err := a.Print(change, nil); err != nil {
+				return err
+			}
+		case change.Verified:
+			_ = PrintChange(a, change) // the change has succeeded even if this write fails
+		}
+		PrintExposedHooks(a, change)
+		printAccessLossImpact(a, change)
+		PrintConsequences(a, change)
+		then(ctx, b)
+		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
+		switch strings.TrimPrefix(a.Command, term.Program+" ") {
+		case "bootstrap", "user add": // the cluster refuses to do these twice
+			next = shows
+		case "room create": // the owner is added last, and only the same command completes the room
+			next = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(a.Command))
+		}
+		return CheckConfirmed(change, next)
+	})
+}
+
+// ReplicaStatusLine returns the status line about the users bucket's replicas that is printed after each write. It returns ""
+// unless --direct is set, because the API does not report replicas.
+func ReplicaStatusLine(ctx context.Context, b Backend) string {
+	if d, ok := b.(*DirectBackend); ok {
+		return d.replicaStatus(ctx)
+	}
+	return ""
+}
+
+// CheckConfirmed returns an *UnconfirmedError if a change is not confirmed on all nodes. next is the hint of that error.
+func CheckConfirmed(c bus.Change, next string) error {
+	switch {
+	case c.Congestion != "":
+		where := ""
+		if len(c.Unproven) > 0 {
+			where = " on " + strings.Join(c.Unproven, ", ")
+		}
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven%s: revision %d; %s", c.What, where, c.Revision, c.Congestion).
+			WithHint("unibusctl conn list --busiest shows what fills it; %s", bus.ShellLiteral(next))}
+	case len(c.Unproven) > 0:
+		if node := c.Unproven[0]; node != bus.UnknownNodes {
+			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
+		}
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven on %s: revision %d, closed %d, servers %s",
+			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(next))}
+	case !c.Verified:
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d, still waiting for %s",
+			c.What, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(next))}
+	}
+	return nil
+}
+
+// RunWithInterruptGrace opens the backend and calls do, which makes a change.
+//
+// After an interrupt, do may continue for interruptGracePeriod, because the operator wants to know whether the change was
+// made. If do does not finish in that time, the returned error has the hint unknownOutcomeHint.
+func (a *App) RunWithInterruptGrace(
+	parent context.Context, unknownOutcomeHint string, do func(ctx context.Context, b Backend) error,
+) error {
+	b, err := a.OpenBackend(parent)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+	defer cancel()
+	stop := context.AfterFunc(parent, func() { time.AfterFunc(interruptGracePeriod, cancel) })
+	err = do(ctx, b)
+	stop()
+	switch {
+	case err == nil || parent.Err() == nil:
+		return err
+	case ctx.Err() != nil && !errors.As(err, new(*UnconfirmedError)):
+		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").
+			WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
+	}
+	return &term.OutcomeError{Err: err}
+}
+
+// UnconfirmedError reports a change that is committed, but not confirmed on all nodes.
+type UnconfirmedError struct{ Err error }
+
+func (e *UnconfirmedError) Error() string { return e.Err.Error() }
+
+func (e *UnconfirmedError) Unwrap() error { return e.Err }
+
+// statusCommandFor returns the command that shows whether an interrupted change was made.
+func statusCommandFor(a *App) string {
+	words := append(strings.Fields(a.Command), "", "")
+	about := ""
+	if len(a.Args) > 0 {
+		about = a.Args[0]
+	}
+	switch noun := words[1]; {
+	case about != "" && slices.Contains([]string{"user", "room", "account"}, noun):
+		return bus.Command("unibusctl %s show %s", noun, about)
+	case noun == "user", noun == "room", noun == "invite", noun == "conn", noun == "token", noun == "workload", noun == "issuer":
+		return "unibusctl " + noun + " list"
+	case noun == "bootstrap":
+		return "unibusctl user list"
+	}
+	return "unibusctl audit list"
+}
+
+func formatChangeLine(c bus.Change) string {
+	if c.Holders == 0 && c.Servers != "" { // nobody's access has changed
+		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)
+	}
+	s := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,
+		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
+	if len(c.Expired) > 0 {
+		s += "; waited out the lease of " + strings.Join(c.Expired, ", ")
+	}
+	if c.Servers != "" {
+		s += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
+	}
+	if c.GoneBy != nil {
+		s += "; the servers will have erased its data by " + term.FormatTime(c.GoneBy)
+	}
+	return s
+}

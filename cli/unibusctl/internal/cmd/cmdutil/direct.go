@@ -1,0 +1,321 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/history"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// DirectSyncTimeout is the default limit for connecting with --direct and loading the current control-plane state. --timeout
+// overrides it. Without a quorum, a command fails after this time. The wait is extended for a distant server, and while records
+// are still arriving.
+const DirectSyncTimeout = 2200 * time.Millisecond
+
+// DirectBackend is the backend for --direct, the operator's emergency access. It reads and writes the control-plane KV store
+// itself, so it needs a quorum and the ops seed but no running service. Like a service, it waits for all running services to
+// confirm each change, and writes to the audit log.
+type DirectBackend struct {
+	*admin.Live
+	app   *App
+	rooms *roomStorage
+}
+
+// OpenDirect connects to the control-plane KV store with the ops seed. The returned backend's View contains everything that
+// was committed before the command started.
+func (a *App) OpenDirect(ctx context.Context) (*DirectBackend, error) {
+	if err := RequireDirect(a); err != nil {
+		return nil, err
+	}
+	return a.OpenLive(ctx, LiveOptions{Dial: a.Endpoints().DialOps})
+}
+
+// RequireDirect returns a usage error unless both --direct and the ops seed are set.
+func RequireDirect(a *App) error {
+	if !a.Settings.Direct {
+		next := a.Command + " --direct ..."
+		if a.Settings.OpsSeed == "" {
+			next += ", with --ops-seed FILE"
+		}
+		return &term.UsageError{Problem: "this command needs --direct, which bypasses the API with the operator's key (the ops seed)", Next: next}
+	}
+	if a.Settings.OpsSeed == "" {
+		return &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+	}
+	return nil
+}
+
+// LiveOptions configures the connection to the KV store.
+type LiveOptions struct {
+	Dial        func(ctx context.Context) (*nats.Conn, error)
+	Raw         bool          // the View keeps records as they are stored
+	SyncTimeout time.Duration // timeout of the initial sync; 0 means DirectSyncTimeout
+}
+
+func (a *App) OpenLive(ctx context.Context, l LiveOptions) (*DirectBackend, error) {
+	by := a.Now().Add(cmp.Or(a.Timeout, l.SyncTimeout, DirectSyncTimeout))
+	dctx, cancel := context.WithDeadline(ctx, by)
+	defer cancel()
+	nc, err := l.Dial(dctx)
+	if err != nil {
+		return nil, err
+	}
+	rooms := &roomStorage{app: a, seed: filepath.Join(filepath.Dir(a.Settings.OpsSeed), MembershipBusSeedFile)}
+	var loading func(loaded, total uint64)
+	auditTimeout := a.Timeout
+	if a.Timeout == 0 {
+		travel := nodes.TravelTime(nc)
+		by = by.Add(travel)
+		if travel > DirectSyncTimeout { // from nearby, the default is enough
+			auditTimeout = travel
+		}
+		loading = func(loaded, total uint64) {
+			if loaded < total {
+				a.Infof("loading: %d of %d records", loaded, total)
+			}
+		}
+	}
+	live, err := admin.Open(ctx, admin.OpenOptions{
+		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.Raw, Contents: rooms, Patience: auditTimeout,
+		Waiting: func(h lease.Holder, left time.Duration) {
+			if h.Boot == "" && a.IsInteractive() { // no real holder: the stream is younger than a lease. Scripts match on the other line
+				a.Infof("waiting for the new cluster to confirm its first change, %s", left.Round(time.Second))
+				return
+			}
+			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
+		},
+		Unrecorded: func(_ bus.AuditEntry, goesOn bool, err error) {
+			if goesOn {
+				a.Infof("WARNING: the audit cannot be written, but the change is made, because it takes access away: %v", err)
+			}
+		},
+		Raised: func(name string, from, to int64) {
+			a.Infof("WARNING: %s was full; its limit is now %d bytes instead of %d", name, to, from)
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	rooms.view = live.View
+	if lost, _ := live.View.DetectedRollback(); lost != "" {
+		a.Infof("WARNING: %s", lost)
+	}
+	return &DirectBackend{live, a, rooms}, nil
+}
+
+// Close warns about unreadable records, flushes the audit log, and disconnects.
+func (d *DirectBackend) Close() {
+	for _, b := range d.View.State().UnreadableRecords() {
+		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so it grants no access: %w", b.Bucket,
+			b.Key, b.Revision, b.Err).
+			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away",
+				b.Bucket, b.Key))
+	}
+	d.Live.Close()
+}
+
+// Me returns the user of --identity, because the ops seed belongs to no user.
+func (d *DirectBackend) Me(ctx context.Context) (bus.UserDetail, error) {
+	key, err := OwnKey(d.app)
+	if err != nil {
+		return bus.UserDetail{}, err
+	}
+	return d.User(ctx, key.NKey())
+}
+
+// CreateRoom makes a room that belongs to --owner, or else to the user of --identity.
+func (d *DirectBackend) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
+	if r.Owner == "" {
+		key, err := OwnKey(d.app)
+		if err != nil {
+			return bus.Change{}, err
+		}
+		r.Owner = key.NKey()
+	}
+	return d.Live.CreateRoom(ctx, r)
+}
+
+// HideMessage deletes a message. It rejects a sequence number that does not exist yet, because the message that later
+// gets it would be unreadable.
+func (d *DirectBackend) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
+	if r, _, _ := d.View.State().Room(id); r.Durable && !r.Hidden.Has(seq) {
+		nc, err := d.rooms.connect(ctx)
+		if nc != nil {
+			defer nc.Close()
+			_, err = history.Sender(ctx, nc, id, seq)
+		}
+		if err != nil {
+			return bus.Change{}, err
+		}
+	}
+	return d.Live.HideMessage(ctx, id, seq)
+}
+
+// MembershipBusSeedFile is the name of the file with the membership service's seed for the NATS account BUS, which stores the
+// messages and files of rooms.
+const MembershipBusSeedFile = "membership-bus.nk"
+
+// roomStorage creates and deletes the stored messages and files of rooms for --direct commands. The ops seed has no access to
+// the NATS account BUS, so it uses the membership service's seed from the same directory. If that seed is missing, the command
+// prints a warning, and a membership service does the work when it sees the changed room record.
+type roomStorage struct {
+	app  *App
+	seed string
+	view *lease.View
+}
+
+// connect connects to account BUS. It returns nil if the membership seed is missing.
+func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
+	if !term.Exists(r.seed) {
+		return nil, nil
+	}
+	return DialMembership(r.app, r.seed)(ctx)
+}
+
+// withConn calls do with a connection to the NATS account BUS. If the seed is missing, it skips do and prints left, which
+// describes the work left to a membership service, as a warning.
+func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nats.Conn) error) error {
+	nc, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	if nc == nil {
+		r.app.Infof("WARNING: %s: %s does not exist", left, r.seed)
+		return nil
+	}
+	defer nc.Close()
+	return do(nc)
+}
+
+func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
+	left := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
+	done := admin.ErrLater
+	err := r.withConn(ctx, left, func(nc *nats.Conn) error {
+		done = nil
+		return history.EnsureUnlessLost(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder recreates a missing stream
+	})
+	return cmp.Or(err, done)
+}
+
+func (r *roomStorage) Purge(ctx context.Context, id bus.RoomID) error {
+	left := fmt.Sprintf("room %s keeps what it has stored until a unibus-membership takes it away", id)
+	return r.withConn(ctx, left, func(nc *nats.Conn) error {
+		store := files.Open(files.Config{Conn: nc, View: r.view, Log: slog.New(slog.DiscardHandler)})
+		return errors.Join(history.Drop(ctx, nc, id), store.PurgeRoom(ctx, id))
+	})
+}
+
+func (r *roomStorage) Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error) {
+	left := fmt.Sprintf("the servers keep the bytes of message %d until a unibus-membership erases them", seq)
+	err = r.withConn(ctx, left, func(nc *nats.Conn) (err error) {
+		away, err = history.Erase(ctx, nc, id, seq)
+		return err
+	})
+	return away, err
+}
+
+func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
+	nc, err := r.connect(ctx)
+	if err != nil || nc == nil {
+		return 0
+	}
+	defer nc.Close()
+	return history.OldestSequence(ctx, nc, id)
+}
+
+// replicaStatus reports the state of the replicas of the users bucket. It gives them up
+// to a second to store the last write.
+func (d *DirectBackend) replicaStatus(ctx context.Context) string {
+	bctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	h := stream.SettledHealthOf(bctx, d.Conn, stream.Name(stream.Users))
+	leader := h.Leader
+	if h.Err != nil || leader == "" {
+		leader = "unknown"
+	}
+	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", h.Stream, leader, h.FollowersCurrent,
+		stream.Replicas-1, d.View.State().UserRecordCount())
+}
+
+const (
+	// patientSyncTimeout outlasts the elections that follow the loss of a node.
+	patientSyncTimeout = 15 * time.Second
+	ChangeLogTimeout   = 30 * time.Second
+)
+
+// OpenPatiently is OpenLiveAt for a command that takes long anyway.
+func (a *App) OpenPatiently(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
+	d, err := a.OpenLive(ctx, LiveOptions{Dial: reach.DialOps, SyncTimeout: patientSyncTimeout})
+	if err != nil {
+		return nil, err
+	}
+	return d.Live, nil
+}
+
+// CheckMachineSetup does what a node does, with the clock of this machine.
+func (d *DirectBackend) CheckMachineSetup(_ context.Context, setup bus.MachineSetup) error {
+	return change.CheckMachineSetup(d.View.State(), change.Caller{Name: admin.Direct}, setup)
+}
+
+// OpenLiveAt connects to the control-plane KV store of the cluster at reach, using the ops seed. It is used by doctor and by
+// rollouts.
+func (a *App) OpenLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
+	d, err := a.OpenLive(ctx, LiveOptions{Dial: reach.DialOps})
+	if err != nil {
+		return nil, err
+	}
+	return d.Live, nil
+}
+
+func BusSeedFlag(to *string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "bus-seed", TakesFile: true, EnvVars: []string{"UNIBUS_BUS_SEED"},
+		Usage: "`FILE` with the seed of membership-bus; default: beside the other seed", Destination: to,
+	}
+}
+
+// FindBusSeed returns the path of the membership service's seed for the NATS account BUS, which stores the messages and files
+// of rooms. It returns given, the value of --bus-seed, if that is set. Otherwise it looks for the default file in the same
+// directory as the file beside. If that is missing, it returns an error with the hint otherwise.
+func FindBusSeed(given, beside, otherwise string) (string, error) {
+	if given != "" {
+		return given, nil
+	}
+	file := filepath.Join(filepath.Dir(beside), MembershipBusSeedFile)
+	switch _, err := os.Stat(file); {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", &term.UsageError{
+			Problem: "messages and files of rooms need the key " + MembershipBusSeedFile + ", which is not beside " + beside + ": --bus-seed FILE",
+			Next:    otherwise,
+		}
+	case err != nil:
+		return "", err
+	}
+	return file, nil
+}
+
+// DialMembership returns a function that connects to NATS with the membership service's seed file. It does not check the
+// file's mode, because systemd protects that seed.
+func DialMembership(a *App, seed string) func(context.Context) (*nats.Conn, error) {
+	return func(ctx context.Context) (*nats.Conn, error) {
+		return a.Endpoints().Dial(ctx, seed, "_INBOX_membership")
+	}
+}

@@ -1,0 +1,71 @@
+package cmdutil
+
+import (
+	"fmt"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// MakeIdentity generates a user key, writes its seed to path, and returns the public key.
+func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
+	}
+	seed, err := pair.Seed()
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
+	}
+	key, err := UserKeyOf(pair)
+	if err != nil {
+		return bus.UserKey{}, err
+	}
+	if force && path != "-" {
+		kept, err := recovery.PreserveFile(path, a.Now())
+		if err != nil {
+			return bus.UserKey{}, err
+		}
+		if kept != "" {
+			a.Infof("%s keeps the former key. Delete it when you are sure that nothing needs it.", kept)
+		}
+	}
+	// The file has no line feed at the end, because nats.js and older versions of
+	// nats.py refuse one.
+	return key, a.WriteFile(path, seed, 0o600, force)
+}
+
+// ReadKey returns the public key of a seed file.
+func ReadKey(file string) (bus.UserKey, error) {
+	pair, err := bus.ReadSeed(file)
+	if err != nil {
+		return bus.UserKey{}, err
+	}
+	return UserKeyOf(pair)
+}
+
+func UserKeyOf(pair nkeys.KeyPair) (bus.UserKey, error) {
+	pub, err := pair.PublicKey()
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("cannot derive the public key: %w", err)
+	}
+	return bus.ParseUserKey(pub)
+}
+
+// OwnKey returns the public key of --identity.
+func OwnKey(a *App) (bus.UserKey, error) {
+	if !a.HasIdentity() {
+		return bus.UserKey{}, &term.UsageError{
+			Problem: "this command needs your identity: set --identity FILE or UNIBUS_IDENTITY",
+			Next:    "unibusctl identity new --out FILE",
+		}
+	}
+	id, err := a.Signer()
+	if err != nil {
+		return bus.UserKey{}, err
+	}
+	return id.Key(), nil
+}

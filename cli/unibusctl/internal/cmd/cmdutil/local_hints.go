@@ -1,0 +1,67 @@
+package cmdutil
+
+import (
+	"cmp"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// FindLocalCluster returns the local cluster whose addresses are in use, or nil. It looks in the profile's directory, and then
+// in UNIBUS_LOCAL, which the file env of a local cluster sets.
+func FindLocalCluster(a *App) *local.Cluster {
+	if p := a.Settings.Profile; slices.Equal(nodes.SplitURLs(a.Settings.APIURL), p.APIURLs) {
+		if cluster := local.Find(&a.Console, p.Dir); cluster != nil {
+			return cluster
+		}
+	}
+	if a.Settings.APIURL != a.Getenv("UNIBUS_API_URL") {
+		return nil
+	}
+	return local.Find(&a.Console, a.Getenv("UNIBUS_LOCAL"))
+}
+
+// LocalStartCommand returns the command that starts stopped nodes if the cluster in use is a local one, and otherwise "".
+func LocalStartCommand(a *App) string {
+	if cluster := FindLocalCluster(a); cluster != nil {
+		return cluster.StartCommand()
+	}
+	return ""
+}
+
+// ApplyHint returns the command that makes the nodes of the cluster in use match its files.
+func ApplyHint(a *App) string { return cmp.Or(LocalStartCommand(a), "unibusctl cluster apply") }
+
+// hintRewriter makes the commands in a text about a node fit the cluster in use.
+type hintRewriter func(node, text string) string
+
+func NewHintRewriter(a *App) hintRewriter {
+	if cluster := FindLocalCluster(a); cluster != nil {
+		return cluster.RewriteHint
+	}
+	return func(_, text string) string { return text }
+}
+
+func (rewrite hintRewriter) ApplyToHealth(health []nodes.Health) {
+	for i, h := range health {
+		health[i].Error = rewrite(h.Node, h.Error)
+		health[i].Hint = rewrite(h.Node, h.Hint)
+		health[i].Fix = rewrite(h.Node, h.Fix)
+	}
+}
+
+func (rewrite hintRewriter) ApplyToReport(report *bus.Cluster) {
+	for i, n := range report.Nodes {
+		report.Nodes[i].Why = rewrite(n.Node, n.Why)
+		for _, problems := range [][]bus.NodeFault{n.Faults, n.Warnings} {
+			for j, p := range problems {
+				problems[j].Next = rewrite(n.Node, p.Next)
+			}
+		}
+	}
+	for i, l := range report.Limits {
+		report.Limits[i].Next = rewrite("", l.Next)
+	}
+}

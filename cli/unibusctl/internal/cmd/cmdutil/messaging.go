@@ -1,0 +1,55 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+)
+
+// NewMessagingSession returns a session for publishing and subscribing. name is the client name of its NATS connections.
+func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session {
+	cfg := client.DialConfig{
+		URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: name, API: m.API,
+		Keys: m.Keys, Once: true,
+		OnRotated: func(to bus.UserKey) {
+			a.Infof("WARNING: your key was replaced by %s. If that is not your key, tell an admin at once: unibusctl user revoke YOU", to)
+		},
+		OnCrowded: func(most int) {
+			a.Infof("WARNING: you have more than %d connections, and the servers close the oldest: stop some of your programs that use this key, or ask an admin for keys of their own", most)
+		},
+	}
+	return &messaging.Session{
+		Console: &a.Console, API: m.API, Keys: m.Keys,
+		Dial: func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error) {
+			ctx, cancel := a.WithTimeout(ctx, 15*time.Second)
+			defer cancel()
+			InheritRooms(ctx, a, m)
+			cfg := cfg
+			listen(&cfg)
+			conn, err := client.Dial(ctx, cfg)
+			return conn, addNATSURLHint(a, err)
+		},
+	}
+}
+
+// addNATSURLHint adds a hint about the source of the NATS URLs to a connection error. They may be the default, or come
+// from an environment variable that was set for another program.
+func addNATSURLHint(a *App, err error) error {
+	e := new(bus.Error)
+	if !errors.As(err, &e) || e.Code != bus.Unavailable {
+		return err
+	}
+	switch from := a.SettingSource("nats-url"); from {
+	case "default":
+		return e.WithHint("set --nats-url URLS or UNIBUS_NATS_URL: the default address does not answer")
+	case "env NATS_URL":
+		return e.WithHint("unset NATS_URL, or set UNIBUS_NATS_URL, which goes before it")
+	default:
+		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.ShellLiteral(from))
+	}
+}

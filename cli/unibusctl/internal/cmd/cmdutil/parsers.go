@@ -1,0 +1,166 @@
+package cmdutil
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Each command is one function that returns a cli.Command. Its arguments and flags name the
+// variables into which they are parsed, so that what runs afterwards has only typed values:
+//
+//	Before  parses the arguments: see parseArgs
+//	Flags   Destination for a text, number or switch, and Action with parseInto for all others
+//	Action  needs a cluster, nodes or files, calls one function for them, and prints
+
+// InstallParsers wraps each command's Action so that it first runs Before and the flag actions. cli.Command.Run would do
+// this, but unibusctl does not use it.
+func InstallParsers(commands []*cli.Command) {
+	for _, command := range commands {
+		InstallParsers(command.Subcommands)
+		run := command.Action
+		command.Action = func(c *cli.Context) error {
+			if command.Before != nil {
+				if err := command.Before(c); err != nil {
+					return err
+				}
+			}
+			for _, f := range command.Flags {
+				s, text := f.(*cli.StringFlag)
+				if text && !c.IsSet(s.Name) && s.Value == "" {
+					continue
+				}
+				if parsed, ok := f.(cli.ActionableFlag); ok {
+					if err := parsed.RunAction(c); err != nil {
+						return err
+					}
+				}
+			}
+			if err := refuseSecrets(c); err != nil { // last, because a parser can say better what it expects
+				return err
+			}
+			return run(c)
+		}
+	}
+}
+
+// ValueParser parses one argument or flag value.
+type ValueParser = func(c *cli.Context, s string) error
+
+// ParseInto returns a parser that stores its result in *to.
+func ParseInto[T any](to *T, parse func(string) (T, error)) ValueParser {
+	return func(_ *cli.Context, s string) (err error) {
+		*to, err = parse(s)
+		return err
+	}
+}
+
+// SkipIfEmpty wraps parse so that an empty value is ignored, as if the flag were not set. Filter flags use it.
+func SkipIfEmpty(parse ValueParser) ValueParser {
+	return func(c *cli.Context, s string) error {
+		if s == "" {
+			return nil
+		}
+		return parse(c, s)
+	}
+}
+
+// ParseIntoNew is like ParseInto for an optional value: *to stays nil if the flag is not set.
+func ParseIntoNew[T any](to **T, parse func(string) (T, error)) ValueParser {
+	return func(c *cli.Context, s string) error {
+		*to = new(T)
+		return ParseInto(*to, parse)(c, s)
+	}
+}
+
+// ParseIntoList parses each value of a flag that can be repeated.
+func ParseIntoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Context, []string) error {
+	return func(_ *cli.Context, values []string) error {
+		for _, s := range values {
+			v, err := parse(s)
+			if err != nil {
+				return err
+			}
+			*to = append(*to, v)
+		}
+		return nil
+	}
+}
+
+// ChoiceParser returns a parser that accepts only the given words. what names the value in the error.
+func ChoiceParser(what string, words ...string) func(string) (string, error) {
+	return func(s string) (string, error) {
+		if !slices.Contains(words, s) {
+			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, term.Quote(s), what, joinWithOr(words))
+		}
+		return s, nil
+	}
+}
+
+// OneOf is like ChoiceParser, but reports any other word as a usage error.
+func OneOf(flag string, words ...string) func(string) (string, error) {
+	return func(s string) (string, error) {
+		if !slices.Contains(words, s) {
+			return "", term.Usagef("%s must be %s, not %s", flag, joinWithOr(words), term.Quote(s))
+		}
+		return s, nil
+	}
+}
+
+func joinWithOr(words []string) string {
+	last := len(words) - 1
+	return strings.Join(words[:last], ", ") + " or " + words[last]
+}
+
+// StringArg returns a parser that stores an argument unchanged.
+func StringArg(to *string) ValueParser { return ParseInto(to, ParseString) }
+
+func ParseString(s string) (string, error) { return s, nil }
+
+// ParseArgs returns a Before hook that parses a command's positional arguments in order, one with each parser. Arguments that
+// ArgsUsage shows in brackets are optional. If ArgsUsage ends in "...", the last parser handles all remaining arguments.
+func ParseArgs(parsers ...ValueParser) cli.BeforeFunc {
+	return func(c *cli.Context) error {
+		usage := strings.Fields(c.Command.ArgsUsage)
+		if n := c.NArg(); n < len(usage) && !strings.HasPrefix(usage[n], "[") {
+			return term.MissingError(strings.TrimSuffix(usage[n], "..."))
+		}
+		for i, s := range c.Args().Slice() {
+			if err := parsers[min(i, len(parsers)-1)](c, s); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// AppendArg returns a parser that appends each parsed argument to *to.
+func AppendArg[T any](to *[]T, parse func(string) (T, error)) ValueParser {
+	return func(_ *cli.Context, s string) error {
+		v, err := parse(s)
+		*to = append(*to, v)
+		return err
+	}
+}
+
+// NumberParser returns a parser for a whole number from low to high.
+func NumberParser(flag string, low, high int) func(string) (int, error) {
+	return func(s string) (int, error) {
+		n, err := strconv.Atoi(s)
+		if err != nil || n < low || n > high {
+			return 0, term.Usagef("%s must be a number from %d to %d, not %s", flag, low, high, term.Quote(s))
+		}
+		return n, nil
+	}
+}
+
+// ParseFrom parses --from, the start position in a room.
+func (a *App) ParseFrom(s string) (messaging.From, error) {
+	return messaging.ParseFrom(s, a.ParsePastTime)
+}

@@ -1,0 +1,71 @@
+package cmdutil
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// FetchBackupStatus returns nil unless the caller is an admin or auditor, and a node answers.
+func (a *App) FetchBackupStatus(ctx context.Context) *bus.BackupStatus {
+	if report := FetchReports(ctx, a, false).Cluster; report != nil {
+		return report.Backups
+	}
+	return nil
+}
+
+// ReportTimeout is the default limit of FetchReports.
+const ReportTimeout = 3 * time.Second
+
+// SignedReports are what a node tells only a user, and only while it has a quorum. Either may be nil.
+type SignedReports struct {
+	Cluster   *bus.Cluster // only for admins and auditors
+	Attention *bus.Attention
+
+	clusterErr, attentionErr error
+}
+
+// FetchReports fetches one node's report on all nodes, and optionally what needs attention.
+func FetchReports(ctx context.Context, a *App, withAttention bool) (r SignedReports) {
+	if !a.HasIdentity() {
+		return r
+	}
+	api, err := a.OpenAPI()
+	if err != nil {
+		return SignedReports{clusterErr: err}
+	}
+	defer api.Close()
+	ctx, cancel := a.WithTimeout(ctx, ReportTimeout)
+	defer cancel()
+	var requests sync.WaitGroup
+	if withAttention {
+		requests.Go(func() {
+			attention, err := api.Attention(ctx)
+			if r.attentionErr = err; err == nil {
+				r.Attention = &attention
+			}
+		})
+	}
+	cluster, err := api.Cluster(ctx)
+	if r.clusterErr = err; err == nil {
+		NewHintRewriter(a).ApplyToReport(&cluster)
+		r.Cluster = &cluster
+	}
+	requests.Wait()
+	return r
+}
+
+func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {
+	code := bus.CodeOf(r.clusterErr)
+	isInSummary := code == bus.Unavailable && a.IsBrief() && !isAnyReady
+	isOlderNode := bus.CodeOf(r.attentionErr) == bus.NotFound
+	switch {
+	case code == bus.Forbidden, isInSummary:
+	case r.clusterErr != nil:
+		a.Infof("WARNING: no node reports the state of the others: %v", r.clusterErr)
+	case r.attentionErr != nil && isAnyReady && !isOlderNode:
+		a.Infof("WARNING: no node reports the state of the application accounts: %v", r.attentionErr)
+	}
+}

@@ -1,0 +1,351 @@
+package cmdutil
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/setting"
+	"unibus.internal/bus/sig"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Settings holds the values of the global flags. Each is taken from the first of these sources that has a value: the flag, the
+// Profile named by --profile, a UNIBUS_ environment variable, the selected profile, a nats CLI environment variable, the
+// default.
+type Settings struct {
+	Direct   bool
+	NATSURL  string // comma-separated URLs
+	APIURL   string // comma-separated URLs
+	CA       string // path of the CA file; empty means the system's roots
+	Identity string // file with one seed line SU...
+	Trust    string // file with the keys that the identity trusts; empty: next to the identity
+	OpsSeed  string // file with the seed of the ops nkey, for direct
+
+	Profile client.Profile // the selected profile; zero if there is none
+	// CredentialKey is the key of the profile if that is a credential. Otherwise it is nil.
+	CredentialKey *sig.Identity
+	Origins       []SettingOrigin
+}
+
+// SettingOrigin says where the value of one setting came from.
+type SettingOrigin struct {
+	Name  string `json:"name"`
+	Value string `json:"value"`
+	From  string `json:"from"` // "flag --x", "env X", "profile X" or "default"
+}
+
+// globalSetting is the single definition of a global flag: its name, environment variables and default. A setting never holds
+// a secret itself, only the path of a file that contains it.
+type globalSetting struct {
+	name, alias  string
+	env          []string
+	defaultValue string
+	usage        string
+	profileValue *string // the value in a profile; nil: profiles do not have this setting
+	stringDest   *string // destination of a string flag; nil if parse stores the value
+	parse        func(string) error
+	boolDest     *bool // destination of a boolean flag
+}
+
+func globalSettings(a *App) []globalSetting {
+	p := a.Settings.Profile
+	natsURLs := strings.Join(p.NATSURLs, ",")
+	apiURLs := strings.Join(p.APIURLs, ",")
+	return []globalSetting{
+		{
+			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &p.Name,
+			usage: "`PROFILE` with your key and the addresses of a cluster: a name, a directory, " +
+				"or a file with a credential ($UNIBUS_CREDENTIAL holds one itself)",
+		},
+		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", boolDest: &a.JSON},
+		{name: "quiet", usage: "print only errors on stderr", boolDest: &a.Quiet},
+		{name: "yes", alias: "y", usage: "do not ask for confirmation", boolDest: &a.Yes},
+		{name: "no-input", usage: "never ask for confirmation: fail instead", boolDest: &a.NoInput},
+		{name: "direct", usage: "bypass the API: change the control-plane state with the ops seed", boolDest: &a.Settings.Direct},
+		{
+			name: "color", defaultValue: "auto", usage: "`auto|always|never`; NO_COLOR means never",
+			parse: func(v string) (err error) {
+				a.Color, err = ChoiceParser("color", "auto", "always", "never")(v)
+				return err
+			},
+		},
+		{
+			name: "timeout", env: []string{"UNIBUS_TIMEOUT", "NATS_TIMEOUT"},
+			usage: "give up after `DURATION` (5s, 1m); default: each command's own",
+			parse: func(v string) (err error) {
+				if v == "" {
+					return nil
+				}
+				if a.Timeout, err = time.ParseDuration(v); err != nil || a.Timeout <= 0 {
+					return fmt.Errorf("%q is not a positive duration such as 5s or 1m", v)
+				}
+				return nil
+			},
+		},
+		{
+			name: "nats-url", env: []string{"UNIBUS_NATS_URL", "NATS_URL"}, defaultValue: "tls://127.0.0.1:4250",
+			usage:        "NATS servers, a comma list of `URLS`",
+			profileValue: &natsURLs, stringDest: &a.Settings.NATSURL,
+		},
+		{
+			name: "api-url", env: []string{"UNIBUS_API_URL"}, defaultValue: "https://127.0.0.1:8470",
+			usage:        "membership APIs, a comma list of `URLS`",
+			profileValue: &apiURLs, stringDest: &a.Settings.APIURL,
+		},
+		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates, or the word system", profileValue: &p.CA, stringDest: &a.Settings.CA},
+		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", profileValue: &p.Identity, stringDest: &a.Settings.Identity},
+		{
+			name: "trust", env: []string{"UNIBUS_TRUST"},
+			usage:        "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
+			profileValue: &p.Trust, stringDest: &a.Settings.Trust,
+		},
+		{name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the seed of the ops nkey, for --direct", profileValue: &p.OpsSeed, stringDest: &a.Settings.OpsSeed},
+		{
+			name: "kv-replicas", defaultValue: "3", usage: "`3`, the only number that survives the loss of a node",
+			parse: func(v string) error {
+				if v != "3" {
+					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything", v)
+				}
+				return nil
+			},
+		},
+	}
+}
+
+func GlobalFlags(a *App) []cli.Flag {
+	var flags []cli.Flag
+	for _, g := range globalSettings(a) {
+		var aliases []string
+		if g.alias != "" {
+			aliases = []string{g.alias}
+		}
+		usage := g.usage
+		for i, e := range g.env {
+			usage += [2]string{" ($", ", $"}[min(i, 1)] + e
+		}
+		if len(g.env) > 0 {
+			usage += ")"
+		}
+		if g.boolDest != nil {
+			flags = append(flags, &cli.BoolFlag{Name: g.name, Aliases: aliases, Usage: usage})
+		} else {
+			flags = append(flags, &cli.StringFlag{
+				Name: g.name, Aliases: aliases, Usage: usage, Value: g.defaultValue,
+				TakesFile: strings.HasPrefix(usage, "`FILE`"),
+			})
+		}
+	}
+	return flags
+}
+
+// Configure resolves each global setting from its highest-priority source. An error about an invalid value names that source.
+func (a *App) Configure(c *cli.Context) error {
+	a.Quiet = c.Bool("quiet")
+	warnAboutUnknownVariables(a)
+	if err := hideSecretVariables(a); err != nil {
+		return err
+	}
+	if err := refuseSecrets(c); err != nil {
+		return err
+	}
+	if err := openProfile(a, c.String("profile")); err != nil {
+		return err
+	}
+	for _, g := range globalSettings(a) {
+		o := findOrigin(a, c, g)
+		if g.boolDest != nil {
+			*g.boolDest = c.Bool(g.name)
+		}
+		if g.stringDest != nil {
+			*g.stringDest = o.Value
+		}
+		if g.parse != nil {
+			if err := g.parse(o.Value); err != nil {
+				return term.Usagef("%s: %v", o.From, err)
+			}
+		}
+		o.Value = nodes.WithoutUserinfo(o.Value)
+		switch {
+		case bus.IsInlineCA(o.Value):
+			o.Value = inCredential
+		case g.name == "identity" && a.UsesCredentialKey():
+			o.Value = inCredential
+			o.From = "profile " + a.Settings.Profile.Name
+		}
+		a.Settings.Origins = append(a.Settings.Origins, o)
+	}
+	if p := a.Settings.Profile; p.Dir != "" {
+		warnIfWorldWritable(a, filepath.Join(p.Dir, "profile.json"), p.CA)
+		warnIfSSOExpiresSoon(a, p)
+	}
+	return nil
+}
+
+// warnAboutUnknownVariables names each UNIBUS_ variable that resembles a setting and is none. A script may have variables of its
+// own with that prefix, so other unknown variables are named only by unibusctl env.
+func warnAboutUnknownVariables(a *App) {
+	for _, m := range setting.CheckEnviron(term.Program, a.Environ) {
+		if m.IsTypo || a.Command == term.Program+" env" {
+			a.Infof("WARNING: %s", m.Problem)
+		}
+	}
+}
+
+// warnIfSSOExpiresSoon warns a single sign-on user that their session expires soon. Otherwise the first sign would be a denied
+// request.
+func warnIfSSOExpiresSoon(a *App, p client.Profile) {
+	s, err := client.ReadSignIn(p.SignIn())
+	if err != nil || !s.ExpiresSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
+		return
+	}
+	why := ""
+	if s.Why != "" {
+		why = " (" + s.Why + ")"
+	}
+	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
+}
+
+// openProfile loads a credential, the named profile or the selected one into a.settings. The commands join, local, profile
+// and version work without a profile: they ignore its errors, and all but profile save ignore a credential. The proxy never has one,
+// because it lends its user to others.
+func openProfile(a *App, name string) (err error) {
+	if a.Command == term.Program+" proxy" {
+		return nil
+	}
+	words := strings.Fields(a.Command)
+	isOptional := len(words) > 1 && slices.Contains([]string{"join", "local", "profile", "version"}, words[1])
+	if !isOptional || a.Command == term.Program+" profile save" {
+		if isFound, err := openCredential(a, name); isFound {
+			return err
+		}
+	}
+	a.Settings.Profile, err = client.OpenProfile(a.Getenv, name)
+	if isOptional {
+		return nil
+	}
+	return err
+}
+
+// findOrigin returns a setting's value and where it came from. The profile takes precedence over other programs' environment
+// variables, which may be set for another cluster. If --profile is given, environment variables are ignored for the settings
+// that a profile has, because they could redirect the command to another cluster or identity.
+func findOrigin(a *App, c *cli.Context, g globalSetting) SettingOrigin {
+	if c.IsSet(g.name) {
+		return SettingOrigin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
+	}
+	kept := ""
+	env := g.env
+	if g.profileValue != nil {
+		kept = *g.profileValue
+		if c.String("profile") != "" {
+			env = nil
+		}
+	}
+	for _, e := range env {
+		if v := strings.TrimRight(a.Getenv(e), "\r\n"); v != "" && (kept == "" || strings.HasPrefix(e, "UNIBUS_")) {
+			return SettingOrigin{g.name, v, "env " + e}
+		}
+	}
+	switch {
+	case g.name == "profile" && a.Settings.CredentialKey != nil:
+		return SettingOrigin{g.name, "(a credential)", "env " + client.CredentialVariable}
+	case kept != "" && g.name == "profile":
+		return SettingOrigin{g.name, kept, "unibusctl profile use"}
+	case kept != "":
+		return SettingOrigin{g.name, kept, "profile " + a.Settings.Profile.Name}
+	case g.boolDest != nil:
+		return SettingOrigin{g.name, "false", "default"}
+	}
+	return SettingOrigin{g.name, g.defaultValue, "default"}
+}
+
+// SettingSource returns where the named setting's value came from, in the form of SettingOrigin.From.
+func (a *App) SettingSource(name string) string {
+	for _, o := range a.Settings.Origins {
+		if o.Name == name {
+			return o.From
+		}
+	}
+	return ""
+}
+
+// Endpoints returns the cluster's URLs, CA and ops seed from the settings. It does not set the sys seed.
+func (a *App) Endpoints() nodes.Reach {
+	r := nodes.Reach{
+		CA: a.Settings.CA, OpsSeed: a.Settings.OpsSeed, NATS: nodes.SplitURLs(a.Settings.NATSURL),
+		API: nodes.SplitURLs(a.Settings.APIURL), Timeout: a.Timeout,
+	}
+	for i, u := range r.API {
+		r.API[i] = strings.TrimRight(u, "/")
+	}
+	return r
+}
+
+// EndpointsWithSysSeed is like endpoints, and also sets the sys seed: --sys-seed, or else sys.nk next to the ops seed.
+func EndpointsWithSysSeed(a *App, seed string) (nodes.Reach, error) {
+	r := a.Endpoints()
+	if seed == "" && r.OpsSeed == "" {
+		return r, &term.UsageError{Problem: "only the sys key may do this: set --sys-seed FILE or UNIBUS_SYS_SEED", Next: "unibusctl env"}
+	}
+	r.SysSeed = cmp.Or(seed, filepath.Join(filepath.Dir(r.OpsSeed), "sys.nk"))
+	return r, nil
+}
+
+func SysSeedFlag(to *string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
+		Usage: "`FILE` of the sys nkey; default: sys.nk beside the ops seed", Destination: to,
+	}
+}
+
+func SSHConfigFlag(to *remote.Access) cli.Flag {
+	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &to.SSHConfig}
+}
+
+// warnIfWorldWritable warns about world-writable files. Anyone who can change the CA or the URLs in a profile can
+// impersonate the cluster.
+func warnIfWorldWritable(a *App, files ...string) {
+	for _, file := range files {
+		if file == "" {
+			continue
+		}
+		if info, err := os.Stat(file); err == nil && info.Mode().Perm()&0o002 != 0 {
+			a.Infof("WARNING: everybody on this machine can change %s, and so impersonate the cluster: %s", file,
+				bus.Command("chmod o-w %s", file))
+		}
+	}
+}
+
+// natsContextOverrideVars lists the variables that the stock nats CLI prefers to its contexts
+// (natscli v0.5.1, main.go).
+var natsContextOverrideVars = []string{
+	"NATS_URL", "NATS_CA", "NATS_USER", "NATS_PASSWORD", "NATS_TOKEN", "NATS_CREDS", "NATS_NKEY", "NATS_JWT", "NATS_SEED", "NATS_CERT", "NATS_KEY", "NATS_SOCKS_PROXY", "NATS_CONTEXT",
+}
+
+// WarnIfNATSVarsSet warns if any environment variable is set that would override a nats CLI context.
+func WarnIfNATSVarsSet(a *App) {
+	if set := filterSetEnvVars(a, natsContextOverrideVars); len(set) > 0 {
+		a.Infof("WARNING: the nats CLI prefers %s to its contexts: unset %s", strings.Join(set, ", "), strings.Join(set, " "))
+	}
+}
+
+// filterSetEnvVars returns the names of the variables that are set.
+func filterSetEnvVars(a *App, names []string) (set []string) {
+	for _, name := range names {
+		if a.Getenv(name) != "" {
+			set = append(set, name)
+		}
+	}
+	return set
+}

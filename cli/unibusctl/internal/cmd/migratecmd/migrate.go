@@ -1,0 +1,75 @@
+package migratecmd
+
+import (
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
+	"unibus.internal/cli/unibusctl/internal/join"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func MigrateCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "migrate", Usage: "move a plain NATS installation to unibus",
+		Description: "Its accounts become application accounts, with their users, rights and streams. Nothing changes in\n" +
+			"the old cluster. The steps are in unibusctl help moving-an-application.\n\n" +
+			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222",
+		Subcommands: []*cli.Command{
+			migratePlanCommand(a),
+			migrateTokensCommand(a),
+			migrateCopyCommand(a),
+			migrateCheckCommand(a),
+		},
+	}
+}
+
+// oldClusterFlags name the logins to the old cluster. Each login is for one of its accounts.
+type oldClusterFlags struct {
+	from  cmdutil.WholeValues
+	creds string
+	ca    string
+}
+
+func (o *oldClusterFlags) flags() []cli.Flag {
+	return []cli.Flag{
+		&wholeValuesFlag{cli.GenericFlag{
+			Name: "from", Usage: "`LOGIN` to the old cluster: a URL with its password or token, or a context of the nats CLI", Value: &o.from,
+		}},
+		&cli.StringFlag{Name: "from-creds", TakesFile: true, Usage: "creds `FILE` or nkey seed for --from", Destination: &o.creds},
+		&cli.StringFlag{Name: "from-ca", TakesFile: true, Usage: "`FILE` with the CA of the old cluster", Destination: &o.ca},
+	}
+}
+
+// logins returns one login for each --from.
+func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err error) {
+	if len(o.from) == 0 && o.creds+o.ca != "" {
+		return nil, term.Usagef("--from-creds and --from-ca need --from")
+	}
+	contexts, _ := join.ContextDir(a.Getenv) // without a home there are no contexts, and a URL needs none
+	for _, from := range o.from {
+		login, err := oldcluster.Source{From: from, Creds: o.creds, CA: o.ca}.Resolve(contexts)
+		if err != nil {
+			return nil, err
+		}
+		logins = append(logins, login)
+	}
+	return logins, nil
+}
+
+// login is like logins, for a command that needs exactly one.
+func (o *oldClusterFlags) login(a *cmdutil.App) (oldcluster.Login, error) {
+	if len(o.from) != 1 {
+		return oldcluster.Login{}, term.Usagef("this command needs one --from: a login to the account in the old cluster")
+	}
+	logins, err := o.logins(a)
+	if err != nil {
+		return oldcluster.Login{}, err
+	}
+	return logins[0], nil
+}
+
+// wholeValuesFlag can be repeated. A cli.StringSliceFlag would split a list of servers, or a password, at its commas.
+type wholeValuesFlag struct{ cli.GenericFlag }
+
+func (*wholeValuesFlag) IsSliceFlag() bool { return true }

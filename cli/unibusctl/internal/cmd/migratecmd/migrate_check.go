@@ -1,0 +1,150 @@
+package migratecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func migrateCheckCommand(a *cmdutil.App) *cli.Command {
+	var sides sidesFlags
+	return &cli.Command{
+		Name: "check", ArgsUsage: "ACCOUNT", Usage: "compare both sides, and list the users who have not come yet",
+		Description: "Shows the messages and the consumers' positions of each stream, and what each side has stored since\n" +
+			"the copy. Exits with 1 if unibus lacks something, or if programs still use the old streams.\n\n" +
+			"   unibusctl migrate check shop --from nats://app:PASSWORD@old:4222",
+		Flags:  sides.flags(),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&sides.account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error {
+			return sides.open(c.Context, a, func(s streamcopy.Sides, m cmdutil.MemberClient) error {
+				return runMigrateCheck(c.Context, a, s, m.Id.Key().NKey())
+			})
+		},
+	}
+}
+
+type moveCheck struct {
+	Account bus.AppAccount          `json:"app_account"`
+	OK      bool                    `json:"ok"`
+	Streams []streamcopy.Comparison `json:"streams"`
+	streamcopy.Users
+}
+
+func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides, self string) (err error) {
+	check := moveCheck{Account: sides.Account}
+	if check.Streams, err = streamcopy.Check(ctx, sides); err != nil {
+		return err
+	}
+	check.Users, err = cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (streamcopy.Users, error) {
+		return streamcopy.FindUsers(ctx, b, sides.Account, self)
+	})
+	if err != nil { // the streams are worth showing all the same, also to somebody who is no admin
+		a.WarnAlways("cannot tell which users have connected: %v", err)
+		check.Users = streamcopy.Users{Users: []streamcopy.User{}, Partial: true}
+	}
+	failure := streamcopy.Differences(check.Streams)
+	check.OK = failure == nil
+	if a.JSON {
+		return cmp.Or(a.Print(check, nil), failure)
+	}
+	if err := printComparisons(a, check.Streams); err != nil {
+		return err
+	}
+	if failure == nil {
+		a.Printf("%s", summarizeComparisons(check.Streams, len(sides.Streams) > 0))
+		a.Infof("compared: the counts, the first and last message, and the consumers' positions")
+	}
+	if err == nil {
+		printMovedUsers(a, check.Users)
+	}
+	return failure
+}
+
+// summarizeComparisons returns the verdict for streams without a problem. People switch their old cluster off on it.
+func summarizeComparisons(streams []streamcopy.Comparison, isSelection bool) string {
+	switch {
+	case slices.ContainsFunc(streams, func(c streamcopy.Comparison) bool { return len(c.Notes) > 0 }):
+		return "no other difference was found"
+	case isSelection:
+		return "unibus has all that the old cluster has in these streams; no others were compared"
+	}
+	return "unibus has all that the old cluster has"
+}
+
+func printComparisons(a *cmdutil.App, streams []streamcopy.Comparison) error {
+	if len(streams) == 0 {
+		return a.Printf("this account of the old cluster has no streams")
+	}
+	err := a.Print(nil, func(t table.Writer) {
+		t.AppendHeader(table.Row{"stream, consumer", "old cluster", "unibus"})
+		for _, s := range streams {
+			t.AppendRow(table.Row{s.Stream, describeExtent(s.Old), describeExtent(s.New)})
+			for _, c := range s.Consumers {
+				t.AppendRow(table.Row{s.Stream + " " + c.Consumer, describePosition(&c.Old), describePosition(c.New)})
+			}
+		}
+	})
+	for _, s := range streams {
+		for _, problem := range slices.Concat(s.Problems, s.Notes) {
+			a.Printf("%s: %s", s.Stream, problem)
+		}
+	}
+	return err
+}
+
+func describeExtent(e *streamcopy.Extent) string {
+	if e == nil {
+		return "-"
+	}
+	text := fmt.Sprintf("%d, last %d", e.Messages, e.LastSeq)
+	if e.StoredSince != nil && *e.StoredSince > 0 {
+		text += fmt.Sprintf(", %d new", *e.StoredSince)
+	}
+	return text
+}
+
+func describePosition(p *streamcopy.Position) string {
+	switch {
+	case p == nil:
+		return "-"
+	case p.Unacknowledged > 0:
+		return fmt.Sprintf("at %d, %d unacknowledged", p.Delivered, p.Unacknowledged)
+	}
+	return fmt.Sprintf("at %d", p.Delivered)
+}
+
+func printMovedUsers(a *cmdutil.App, found streamcopy.Users) {
+	var absent []string
+	connected := 0
+	for _, user := range found.Users {
+		switch {
+		case user.Connected:
+			connected++
+		case user.LastLogin == nil:
+			absent = append(absent, string(user.Handle))
+		}
+	}
+	a.Printf("%d of %d users are connected to unibus", connected, len(found.Users))
+	for _, user := range found.Users {
+		if user.LastLogin != nil {
+			a.Printf("not connected now: %s, last login %s", user.Handle, term.FormatTime(user.LastLogin))
+		}
+	}
+	if len(absent) == 0 {
+		return
+	}
+	a.Printf("not yet connected: %s", strings.Join(absent, ", "))
+	if found.Partial {
+		a.WarnAlways("some of them may have connected: a node does not answer, or the audit log was not read to its end")
+	}
+}

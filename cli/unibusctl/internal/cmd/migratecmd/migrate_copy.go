@@ -1,0 +1,232 @@
+package migratecmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	// ledgerSuffix forms the path of an account's ledger of copies: the identity's path, then ledgerSuffix,
+	// then the account's name.
+	ledgerSuffix = ".copied-"
+	// moveGrantTerm is how long the grant lasts that an admin gets for a move.
+	moveGrantTerm = 24 * time.Hour
+)
+
+// sidesFlags name an account in the old cluster, and one in unibus.
+type sidesFlags struct {
+	old     oldClusterFlags
+	account bus.AppAccount
+	streams []string
+	writes  bool // the command needs the account's lock
+}
+
+func (s *sidesFlags) flags() []cli.Flag {
+	return append(s.old.flags(),
+		&cli.StringSliceFlag{Name: "stream", Usage: "only the stream `NAME` (repeat)", Action: cmdutil.ParseIntoList(&s.streams, streamio.ParseStreamName)})
+}
+
+func migrateCopyCommand(a *cmdutil.App) *cli.Command {
+	sides := sidesFlags{writes: true}
+	var o streamcopy.Options
+	return &cli.Command{
+		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy the streams of an old account into an account of unibus",
+		Description: "Copies streams, buckets and objects with their consumers and positions, at three replicas. Without\n" +
+			"--final it is a rehearsal while the programs run, whose copies take and deliver nothing. Repeat an\n" +
+			"interrupted run: it does only what is left. It replaces no stream that a program has used in unibus.\n\n" +
+			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222\n" +
+			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222 --final",
+		Flags: append(sides.flags(),
+			&cli.BoolFlag{Name: "final", Usage: "the programs are stopped: make the copies active", Destination: &o.Final},
+			&cli.StringSliceFlag{
+				Name: "keep-replicas", Usage: "the stream `NAME` keeps its number of replicas (repeat, or write all)",
+				Action: cmdutil.ParseIntoList(&o.KeepReplicas, streamio.ParseStreamName),
+			},
+		),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&sides.account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error {
+			return sides.open(c.Context, a, func(s streamcopy.Sides, m cmdutil.MemberClient) error {
+				o.Sides = s
+				return runMigrateCopy(c.Context, a, m, o)
+			})
+		},
+	}
+}
+
+// open calls do with the clients of both sides.
+func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcopy.Sides, cmdutil.MemberClient) error) error {
+	login, err := s.old.login(a)
+	if err != nil {
+		return err
+	}
+	if a.UsesCredentialKey() {
+		return &term.UsageError{Problem: "the list of copies is kept beside your key file, and a credential has none", Next: "unibusctl profile list"}
+	}
+	return cmdutil.WithMemberClient(a, "streams are written with a grant for their account", func(m cmdutil.MemberClient) error {
+		old := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
+		defer old.Close()
+		if _, err := old.Conn(ctx); err != nil { // before anything is granted
+			return err
+		}
+		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
+			a.WarnAlways("--from is a login to the old account %s, and you have named %s", term.Quote(name), s.account)
+		}
+		if err := ensureGrant(ctx, a, s.account); err != nil {
+			return err
+		}
+		if s.writes {
+			lock, err := dialForMove(a, m, s.account, nats.NoEcho())
+			if err != nil {
+				return err
+			}
+			defer lock.Close()
+			if err := streamcopy.Lock(ctx, lock, s.account); err != nil {
+				return err
+			}
+		}
+		here, ledger, err := openCopies(a, m, s.account)
+		if err != nil {
+			return err
+		}
+		defer here.Close()
+		return do(streamcopy.Sides{Old: old, New: here, Account: s.account, Ledger: ledger, Streams: s.streams}, m)
+	})
+}
+
+func dialForMove(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
+	cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: term.Program + " migrate"}
+	// The default error handler writes to stderr.
+	return client.ConnectAccount(cfg, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
+}
+
+// openCopies returns a client of an account, which connects at its first use, and the list of the account's copies.
+func openCopies(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount) (*streamio.Client, *streamcopy.Ledger, error) {
+	ledger, err := streamcopy.OpenLedger(a.Settings.Identity + ledgerSuffix + string(account))
+	dial := func(context.Context) (*nats.Conn, error) { return dialForMove(a, m, account, nats.NoReconnect()) }
+	return streamio.NewClient(dial), ledger, err
+}
+
+func fetchSharesOf(ctx context.Context, a *cmdutil.App, account bus.AppAccount) ([]bus.AppShare, error) {
+	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (shares []bus.AppShare, err error) {
+		list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+		for _, info := range list.Accounts {
+			for _, share := range info.Shares {
+				shares = append(shares, share.AppShare)
+			}
+		}
+		return shares, err
+	})
+}
+
+// ensureGrant returns nil if the caller may do everything in the account. It offers an admin who has no grant one that expires.
+func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) error {
+	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	if err != nil {
+		return err
+	}
+	grant, isGranted := cmdutil.FindGrant(me.Grants, account)
+	if isGranted && grant.Mode == bus.AccountFull {
+		return nil
+	}
+	if isGranted || me.Role != bus.Admin {
+		return bus.E(bus.Forbidden, "%s needs a full grant for account %s", me.Handle, account).
+			WithHint("an admin runs: unibusctl account grant %s %s --full --expires 24h", account, me.Handle)
+	}
+	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 24 hours?", account)); err != nil {
+		return err
+	}
+	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+		until := a.Now().Add(moveGrantTerm).UTC().Truncate(time.Second)
+		if _, err := b.GrantAccount(ctx, account, me.NKey, bus.GrantChange{Expires: true, ExpiresAt: &until}); err != nil {
+			return err
+		}
+		a.Infof("granted account %s to %s until %s", account, me.Handle, term.FormatTime(&until))
+		return nil
+	})
+}
+
+func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o streamcopy.Options) (err error) {
+	if o.Shares, err = fetchSharesOf(ctx, a, o.Account); err != nil {
+		return err
+	}
+	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
+		if err = ensureGrant(ctx, a, account); err == nil {
+			e.Client, e.Ledger, err = openCopies(a, m, account)
+		}
+		return e, err
+	}
+	progress := a.Progress("account " + string(o.Account))
+	o.Progress = progress.Update
+	o.Done = func(r streamcopy.Result) {
+		progress.Clear()
+		printCopyResult(a, r, o.Final)
+	}
+	report, err := streamcopy.Copy(ctx, o)
+	progress.Clear()
+	if ctx.Err() != nil {
+		return &term.OutcomeError{Err: errors.New("interrupted: finished copies stay, and the same command does the rest")}
+	}
+	if err != nil {
+		return err
+	}
+	for _, note := range report.Notes {
+		a.WarnAlways("%s", note)
+	}
+	if a.JSON {
+		return cmp.Or(a.Print(report, nil), report.Err())
+	}
+	took := (time.Duration(report.ElapsedMS) * time.Millisecond).Round(time.Second)
+	switch err := report.Err(); {
+	case err != nil:
+		return err
+	case len(report.Streams) == 0:
+		a.Infof("this account of the old cluster has no streams")
+	case o.Final:
+		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
+	default:
+		a.Infof("rehearsed in %s; the copies are inert. Stop the programs, and add --final", took)
+		if report.DowntimeMS > 0 {
+			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second
+			a.Infof("expect a downtime of about %s for the final run at today's size: it copies each stream again whole that has changed by then", downtime)
+		}
+	}
+	return nil
+}
+
+func printCopyResult(a *cmdutil.App, r streamcopy.Result, isFinal bool) {
+	if a.JSON {
+		return
+	}
+	outcome := string(r.Action)
+	switch {
+	case r.Action == streamcopy.Copied:
+		outcome = "copied, read back"
+	case r.Action == streamcopy.Activated:
+		outcome = "unchanged, now active"
+	case r.Action == streamcopy.Unchanged && isFinal:
+		outcome = "there already"
+	case r.Action == streamcopy.InUse:
+		outcome = "in use: " + r.Reason
+	case r.Reason != "":
+		outcome += ": " + r.Reason
+	}
+	a.Printf("%s: %s, %s: %s", r.Stream, term.Pluralize(r.Messages, "message"), term.Pluralize(r.Consumers, "consumer"), outcome)
+	for _, note := range r.Notes {
+		a.WarnAlways("%s: %s", r.Stream, note)
+	}
+}

@@ -1,0 +1,129 @@
+package migratecmd
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+type migratePlanOptions struct {
+	files   []string
+	old     oldClusterFlags
+	renames cmdutil.WholeValues
+	out     string
+	force   bool
+}
+
+func migratePlanCommand(a *cmdutil.App) *cli.Command {
+	var o migratePlanOptions
+	return &cli.Command{
+		Name: "plan", ArgsUsage: "FILE...", Usage: "show what moves and what cannot, and write the files",
+		Description: "Reads a nats-server.conf of at most 8 MiB with its includes, or JWTs, creds files and nsc's directory. It needs no\n" +
+			"unibus cluster and no old password, and changes nothing. With --from the limits follow from the real\n" +
+			"usage: give a login of the system account, or repeat it for each account.\n\n" +
+			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222 --out move\n" +
+			"   unibusctl migrate plan ~/.local/share/nats/nsc/stores/acme --from old-sys",
+		Flags: append(o.old.flags(),
+			&cli.StringFlag{Name: "out", Usage: "write accounts.env, access.yaml and nats.conf into `DIR`", Destination: &o.out},
+			&cli.BoolFlag{Name: "force", Usage: "replace the files of an earlier plan", Destination: &o.force},
+			&wholeValuesFlag{cli.GenericFlag{
+				Name: "rename", Value: &o.renames, Usage: "`OLD=NEW` names an account or user; OLD may be a public key, or ACCOUNT/USER",
+			}},
+		),
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if o.out == "" && (o.force || c.IsSet("out")) {
+				return term.Usagef("the files need a directory: --out DIR")
+			}
+			return runMigratePlan(c.Context, a, o)
+		},
+	}
+}
+
+func runMigratePlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) error {
+	p, err := makePlanUntilInterrupt(ctx, a, o)
+	if err != nil {
+		return err
+	}
+	written := []string{}
+	if o.out != "" {
+		if written, err = p.Write(o.out, o.force); err != nil {
+			return err
+		}
+	}
+	if a.JSON {
+		return a.Print(map[string]any{"plan": p, "files": written}, nil)
+	}
+	if err := p.Print(&a.Console); err != nil {
+		return err
+	}
+	printMigrationSteps(a, p, o.out, written)
+	return nil
+}
+
+// makePlanUntilInterrupt leaves the work behind at an interrupt, because nothing can stop the parser of nats-server. It writes no file.
+func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
+	var p *plan.Plan
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		p, err = makeMigrationPlan(ctx, a, o)
+	}()
+	select {
+	case <-done:
+		return p, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
+	options := plan.Options{Names: map[string]string{}, Dir: o.out}
+	for _, rename := range o.renames {
+		at := strings.LastIndex(rename, "=") // the name of a certificate's user contains = too
+		if at < 1 || at == len(rename)-1 {
+			return nil, term.Usagef("--rename needs OLD=NEW, not %s", term.Quote(rename))
+		}
+		options.Names[rename[:at]] = rename[at+1:]
+	}
+	logins, err := o.old.logins(a)
+	if err != nil {
+		return nil, err
+	}
+	old, err := oldconf.Read(a.Now(), o.files...)
+	if err != nil {
+		return nil, err
+	}
+	for _, login := range logins {
+		usage, err := login.ReadUsage(ctx)
+		if err != nil {
+			return nil, err
+		}
+		options.Usage = append(options.Usage, usage)
+	}
+	return plan.Make(old, options)
+}
+
+func printMigrationSteps(a *cmdutil.App, p *plan.Plan, dir string, written []string) {
+	if dir == "" {
+		a.Infof("Nothing was changed. To write the files, add --out DIR.")
+		return
+	}
+	a.Infof("Wrote %s.", strings.Join(written, ", "))
+	if len(p.ServerSettings) > 0 {
+		a.Infof("First add the lines of %s to the nats.conf of the cluster: unibusctl help maintenance", filepath.Join(dir, plan.ServerFile))
+	}
+	users := filepath.Join(dir, plan.AccessFile)
+	a.Infof("Next: %s", bus.Command("unibusctl account import %s", filepath.Join(dir, plan.AccountsFile)))
+	a.Infof("Next: %s", bus.Command("unibusctl apply %s --yes", users))
+	a.Infof("Next: %s", bus.Command("unibusctl migrate tokens %s --out tokens", users))
+}

@@ -1,0 +1,127 @@
+package migratecmd
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/tokens"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+type migrateTokensOptions struct {
+	files   []string
+	out     string
+	expires cmdutil.Deadline
+
+	hasExpires bool
+}
+
+func migrateTokensCommand(a *cmdutil.App) *cli.Command {
+	var o migrateTokensOptions
+	return &cli.Command{
+		Name: "tokens", ArgsUsage: "FILE...", Usage: "create the login tokens, and say what each program sets",
+		Description: "Each machine that has generate_key in the access file gets a login token, in a private file. Apply\n" +
+			"the access file first. A second run creates only the missing tokens.\n\n" +
+			"   unibusctl migrate tokens move/access.yaml --out tokens",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "out", Required: true, Usage: "write the tokens into `DIR`", Destination: &o.out},
+			&cli.StringFlag{
+				Name: "expires", Usage: "`TIME` or duration after which new tokens expire; default: never",
+				Action: cmdutil.ParseInto(&o.expires, a.ParseDeadlineOrNever),
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if o.out == "" {
+				return term.Usagef("--out needs the name of a directory")
+			}
+			o.hasExpires = c.IsSet("expires")
+			return runMigrateTokens(c.Context, a, o)
+		},
+	}
+}
+
+func runMigrateTokens(ctx context.Context, a *cmdutil.App, o migrateTokensOptions) error {
+	f, err := cmdutil.ReadAccessFiles(a, o.files)
+	if err != nil {
+		return err
+	}
+	b, err := a.OpenBackend(ctx)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	options := tokens.Options{Dir: o.out, Timeout: cmp.Or(a.Timeout, term.ChangeTimeout)}
+	if options.TTL, err = o.expires.Remaining(ctx, a, b); err != nil {
+		return err
+	}
+	logins, err := tokens.Issue(ctx, b, f, options)
+	if err != nil {
+		return err
+	}
+	err = printProgramLogins(a, logins)
+	printTokenExpiry(a, logins, o.hasExpires)
+	return err
+}
+
+// printTokenExpiry says when the first program will be locked out, and names the tokens that --expires has not changed.
+func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
+	var first *time.Time
+	var kept []string
+	for _, l := range logins {
+		if l.ExpiresAt != nil && (first == nil || l.ExpiresAt.Before(*first)) {
+			first = l.ExpiresAt
+		}
+		if l.NKey == "" && !l.IsNew {
+			kept = append(kept, string(l.Handle))
+		}
+	}
+	if first != nil {
+		a.Infof("The first token expires at %s. For all: unibusctl token list", term.FormatTime(first))
+	}
+	if hasExpires && len(kept) > 0 {
+		a.WarnAlways("--expires applies only to new tokens. These keep the expiry that they had: %s", strings.Join(kept, ", "))
+	}
+}
+
+func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
+	url := cmp.Or(a.Settings.NATSURL, "tls://HOST:4250 of each node")
+	ca := a.Settings.CA
+	if ca == "" || ca == bus.SystemCA {
+		ca = "that of the system"
+	}
+	if !a.JSON {
+		if err := a.PrintText("Addresses: " + term.OneLine(url) + "\nCA:        " + term.OneLine(ca) + "\n\n"); err != nil {
+			return err
+		}
+	}
+	result := map[string]any{"nats_url": a.Settings.NATSURL, "ca": a.Settings.CA, "logins": logins}
+	err := term.PrintRows(&a.Console, result, logins, table.Row{"program", "account", "logs in with"}, func(l tokens.Login) table.Row {
+		switch {
+		case l.NKey != "":
+			return table.Row{l.Handle, l.Account, "its key " + l.NKey}
+		case l.File == "":
+			return table.Row{l.Handle, l.Account, "token " + l.TokenID + ", of an earlier run"}
+		}
+		return table.Row{l.Handle, l.Account, "the token in " + l.File}
+	})
+	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey != "" }) {
+		a.Infof("A program with a creds file needs its key in each address, as KEY@HOST:PORT")
+	}
+	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
+		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")
+	}
+	if i := slices.IndexFunc(logins, func(l tokens.Login) bool { return l.File != "" }); i >= 0 {
+		a.Infof("A program without TLS or a login gets its own proxy, such as: %s",
+			bus.Command("unibusctl proxy --account %s --token-file %s --nats-url ADDRESSES --ca CA", logins[i].Account, logins[i].File))
+	}
+	return err
+}

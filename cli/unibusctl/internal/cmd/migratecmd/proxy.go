@@ -1,0 +1,122 @@
+package migratecmd
+
+import (
+	"context"
+	"net/netip"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/proxy"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ProxyCommand(a *cmdutil.App) *cli.Command {
+	var listener proxy.Listener
+	var login proxy.Login
+	var listen string
+	var check bool
+	return &cli.Command{
+		Name: "proxy", Usage: "connect programs that have no TLS or login",
+		Description: "Takes each connection to one application account, and adds TLS and the login of one user. Whoever reaches\n" +
+			"its port is that user, whatever password they send. It never uses your profile, and reads its files again\n" +
+			"for each connection. See: unibusctl help sidecar\n\n" +
+			"   unibusctl proxy --account shop --credential orders.credential\n" +
+			"   unibusctl proxy --account shop --token-file orders.token --nats-url tls://n1:4250 --ca client-ca.crt\n" +
+			"   unibusctl proxy --check",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT`", Action: cmdutil.ParseInto(&login.Account, bus.ParseAppAccount)},
+			&cli.StringFlag{Name: "credential", TakesFile: true, Usage: "`FILE` with a machine's credential", Destination: &login.CredentialFile},
+			&cli.StringFlag{
+				Name: "token-file", TakesFile: true, Destination: &login.TokenFile,
+				Usage: "`FILE` with a login token or a platform's token; needs --nats-url and --ca",
+			},
+			&cli.StringFlag{Name: "listen", Value: proxy.DefaultAddress, Usage: "`ADDRESS:PORT` for the programs", Destination: &listen},
+			&cli.BoolFlag{Name: "allow-remote", Usage: "let other machines in without a certificate", Destination: &listener.AllowRemote},
+			&cli.StringFlag{Name: "tls-cert", TakesFile: true, Usage: "demand TLS, with the certificate in `FILE`", Destination: &listener.CertFile},
+			&cli.StringFlag{Name: "tls-key", TakesFile: true, Usage: "`FILE` with the key of --tls-cert", Destination: &listener.KeyFile},
+			&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: "demand a client certificate of the CA in `FILE`", Destination: &listener.ClientCA},
+			&cli.StringSliceFlag{Name: "client-name", Usage: "admit certificates for `NAME`: a common name, DNS name, email address or URI (repeat)"},
+			&cli.BoolFlag{Name: "check", Usage: "start no proxy: exit with 0 if the one at --listen works, and else with 1", Destination: &check},
+		},
+		Action: func(c *cli.Context) (err error) {
+			if listener.Address, err = proxy.ParseAddress(listen); err != nil {
+				return term.Usagef("--listen: %v", err)
+			}
+			if check {
+				return runProxyCheck(c.Context, a, listener.Address)
+			}
+			listener.ClientNames = c.StringSlice("client-name")
+			if err := listener.Validate(); err != nil {
+				return term.Usagef("%v", err)
+			}
+			if isSetForUnibus(a, "nats-url") {
+				login.URLs = nodes.SplitURLs(a.Settings.NATSURL)
+			}
+			if isSetForUnibus(a, "ca") {
+				login.CA = a.Settings.CA
+			}
+			if err := checkProxyLogin(c, login); err != nil {
+				return err
+			}
+			return runProxy(c.Context, a, listener, login)
+		},
+	}
+}
+
+// isSetForUnibus reports whether a setting is from a flag or a UNIBUS_ variable. Beside a program, NATS_URL names the proxy itself.
+func isSetForUnibus(a *cmdutil.App, name string) bool {
+	from := a.SettingSource(name)
+	return strings.HasPrefix(from, "flag ") || strings.HasPrefix(from, "env UNIBUS_")
+}
+
+func checkProxyLogin(c *cli.Context, login proxy.Login) error {
+	for _, name := range []string{"profile", "identity", "direct", "ops-seed"} {
+		if c.IsSet(name) {
+			return term.Usagef("the proxy takes no --%s, because it lends its user to others: give it --credential or --token-file", name)
+		}
+	}
+	lacksCluster := len(login.URLs) == 0 || login.CA == ""
+	switch {
+	case login.CredentialFile == "" && login.TokenFile == "":
+		return &term.UsageError{
+			Problem: "the proxy never uses your profile: give it --credential FILE or --token-file FILE",
+			Next:    "unibusctl credential create HANDLE --account ACCOUNT --out FILE",
+		}
+	case login.CredentialFile != "" && login.TokenFile != "":
+		return term.Usagef("a proxy is one user: give either --credential or --token-file")
+	case login.Account == "":
+		return term.MissingError("--account")
+	case login.TokenFile != "" && lacksCluster:
+		return &term.UsageError{Problem: "a token names no cluster: add --nats-url and --ca", Next: "unibusctl env shows those of your profile"}
+	}
+	return nil
+}
+
+func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, login proxy.Login) error {
+	p, err := proxy.Listen(ctx, listener, login, &a.Console)
+	if err != nil {
+		return err
+	}
+	// The programs are served even if nobody reads stdout.
+	_ = a.PrintResult(map[string]any{"url": p.URL(), "app_account": login.Account}, "%s", p.URL())
+	p.Serve(ctx)
+	return nil
+}
+
+// runProxyCheck fails with exit code 1 in every case, because Docker knows no other for a health check.
+func runProxyCheck(ctx context.Context, a *cmdutil.App, address netip.AddrPort) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	health, err := proxy.Check(ctx, address)
+	switch {
+	case err != nil:
+		return bus.E(bus.Invalid, "the proxy at %s does not work: %w", address, err)
+	case health.Account == "":
+		return a.PrintResult(health, "The proxy reaches %s. It demands TLS, so its login was not tried.", health.Node)
+	}
+	return a.PrintResult(health, "The proxy leads to account %s, through %s.", health.Account, health.Node)
+}

@@ -1,0 +1,176 @@
+package opscmd
+
+import (
+	"fmt"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// AccountCommands returns the subcommands of account that change the inventory.
+func AccountCommands(a *cmdutil.App) []*cli.Command {
+	return []*cli.Command{
+		accountAddCommand(a, withInventory),
+		accountSetCommand(a),
+		accountImportCommand(a, withInventory),
+		accountRemoveCommand(a, withInventory),
+	}
+}
+
+func localAccountCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "account", Usage: "add, import or remove application accounts",
+		Description: "These are the commands of unibusctl account, for the cluster in --dir instead of that of your profile.\n\n" +
+			"   unibusctl local account add shop\n   unibusctl local account remove shop",
+		Subcommands: []*cli.Command{
+			accountAddCommand(a, withLocalInventory),
+			accountImportCommand(a, withLocalInventory),
+			accountRemoveCommand(a, withLocalInventory),
+		},
+	}
+}
+
+// limitFlags returns a flag for each limit of an account. It has the name of its key in the inventory.
+func limitFlags(showsDefaults bool) []cli.Flag {
+	defaults := inventory.NewAccountLimits()
+	limit := func(name, usage string, value any) cli.Flag {
+		if showsDefaults {
+			usage += fmt.Sprintf("; default: %v", value)
+		}
+		return &cli.StringFlag{Name: name, Usage: usage}
+	}
+	return []cli.Flag{
+		limit("disk", "`SIZE` of its file streams, with all replicas", inventory.FormatAccountSize(defaults.Disk)),
+		limit("memory", "`SIZE` of its memory streams, with all replicas", inventory.FormatAccountSize(defaults.Memory)),
+		limit("streams", "`N` streams and buckets", defaults.Streams),
+		limit("consumers", "`N` consumers for each stream", defaults.Consumers),
+		limit("connections", "`N` connections", defaults.Connections),
+	}
+}
+
+func givenLimits(c *cli.Context) map[string]string {
+	limits := map[string]string{}
+	for _, f := range limitFlags(false) {
+		if key := f.Names()[0]; c.IsSet(key) {
+			limits[key] = c.String(key)
+		}
+	}
+	return limits
+}
+
+func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+	var name bus.AppAccount
+	return with(a, cli.Command{
+		Name: "add", ArgsUsage: "ACCOUNT", Usage: "add an account",
+		Description: "It writes a row into the inventory, and applies that. Nobody is disconnected. For an account that\n" +
+			"exists, only the given limits change.\n\n" +
+			"   unibusctl account add shop\n   unibusctl account add shop --disk 5GB --streams 100",
+		Flags:  limitFlags(true),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
+	}, func(c *cli.Context, cluster declare.Cluster) error {
+		return runAccountPut(c, a, cluster, name, true)
+	})
+}
+
+func accountSetCommand(a *cmdutil.App) *cli.Command {
+	var name bus.AppAccount
+	return withInventory(a, cli.Command{
+		Name: "set", ArgsUsage: "ACCOUNT", Usage: "change the limits of an account",
+		Description: "It changes the account's row in the inventory, and applies that. A lower limit deletes no data.\n\n" +
+			"   unibusctl account set shop --disk 30GB",
+		Flags:  limitFlags(false),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
+	}, func(c *cli.Context, cluster declare.Cluster) error {
+		if len(givenLimits(c)) == 0 {
+			return term.Usagef("name a limit: --disk, --memory, --streams, --consumers or --connections")
+		}
+		return runAccountPut(c, a, cluster, name, false)
+	})
+}
+
+func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name bus.AppAccount, mayAdd bool) error {
+	var account inventory.Account
+	var isNew bool
+	err := cluster.Change(c.Context, func(d *declare.Draft) (err error) {
+		if isNew = !d.Has(name); isNew && !mayAdd {
+			return d.RequireAccount(name)
+		}
+		account, err = d.PutAccount(name, givenLimits(c))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	result := map[string]any{"name": name, "limits": account.Limits, "added": isNew}
+	if !isNew {
+		return a.PrintResult(result, "account %s", account.Row())
+	}
+	defer func() {
+		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
+		a.Infof("Or for a program: %s", bus.Command("unibusctl token create NAME --account %s", name))
+	}()
+	return a.PrintResult(result, "added %s", account.Row())
+}
+
+func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+	var name bus.AppAccount
+	return with(a, cli.Command{
+		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account without streams and shares",
+		Description: "Its connections are closed. Its grants, tokens, invites and groups stay, and work again for a new\n" +
+			"account with this name. The command lists them.\n\n" +
+			"   unibusctl account remove shop --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
+	}, func(c *cli.Context, cluster declare.Cluster) error {
+		if err := cluster.Change(c.Context, func(d *declare.Draft) error { return d.RemoveAccount(c.Context, name) }); err != nil {
+			return err
+		}
+		return a.PrintResult(map[string]any{"name": name, "removed": true}, "removed account %s", name)
+	})
+}
+
+func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
+	var file string
+	return with(a, cli.Command{
+		Name: "import", ArgsUsage: "FILE", Usage: "add the accounts and shares of a file",
+		Description: "The file has ACCOUNT and SHARE rows of an inventory, as migrate plan writes them. Nothing is removed,\n" +
+			"and nobody is disconnected. It asks before it changes the limits or shares of an account that exists,\n" +
+			"or lets a third account read the requests to a shared service.\n\n" +
+			"   unibusctl account import move/accounts.env",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
+	}, func(c *cli.Context, cluster declare.Cluster) error {
+		rows, err := inventory.ReadAccountRows(file)
+		if err != nil {
+			return err
+		}
+		if err := cluster.Change(c.Context, func(d *declare.Draft) error { return d.Import(rows) }); err != nil {
+			return err
+		}
+		return printImportedRows(a, rows)
+	})
+}
+
+func printImportedRows(a *cmdutil.App, rows inventory.AccountRows) error {
+	accounts := []map[string]any{}
+	var lines []string
+	for _, account := range rows.Accounts {
+		accounts = append(accounts, map[string]any{"name": account.Name, "limits": account.Limits})
+		lines = append(lines, "account "+account.Row())
+	}
+	for _, share := range rows.Shares {
+		lines = append(lines, "share "+share.String())
+	}
+	if a.JSON {
+		return a.Print(map[string]any{"accounts": accounts, "shares": rows.Shares}, nil)
+	}
+	for _, line := range lines {
+		if err := a.Printf("%s", line); err != nil {
+			return err
+		}
+	}
+	return nil
+}

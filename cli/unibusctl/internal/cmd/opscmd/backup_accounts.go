@@ -1,0 +1,156 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/internal/appstream"
+)
+
+// accountLogin returns the way into the application accounts for the holder of seed, which is that of ops or membership-ctrl.
+func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed string) backup.AccountLogin {
+	return backup.AccountLogin{
+		Declared: func(ctx context.Context) (map[string]sys.AppAccounts, error) {
+			return backup.DeclaredAccounts(ctx, live.View)
+		},
+		Shares: func(ctx context.Context) ([]bus.AppShare, error) { return backup.DeclaredShares(ctx, live.View) },
+		Dial: func(ctx context.Context, account bus.AppAccount) (*nats.Conn, error) {
+			// The default error handler writes to stderr.
+			return a.Endpoints().DialForBackup(ctx, seed, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+		},
+		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) {
+			return backup.AccountReplicas(ctx, live.View, account)
+		},
+		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) {
+			return backup.AccountHoldings(ctx, live.View, account)
+		},
+		Losses: sync.OnceValue(func() map[string]string {
+			names, _ := live.View.Nodes(ctx) // if that fails, so does the comparison of the replicas
+			return compare.KnownLosses(ctx, live.Conn, names)
+		}),
+	}
+}
+
+func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, account bus.AppAccount, onlyStream string, o backup.Options) error {
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return err
+	}
+	r, err := openBackupToRestore(a, from, o)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if !o.DryRun {
+		question := fmt.Sprintf("bring back streams that account %s had at %s? Its users can read them again",
+			account, r.CreatedAt.UTC().Format(time.RFC3339))
+		if err := a.Confirm(question); err != nil {
+			return err
+		}
+	}
+	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, "", func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
+		o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
+		v, err := r.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
+		if err != nil {
+			return explainInterrupt(ctx, o, err)
+		}
+		failure := v.StreamsError()
+		if onlyStream != "" {
+			failure = cmp.Or(failure, v.SkippedError())
+		}
+		defer adviseRestart(a, v)
+		if a.JSON {
+			return cmp.Or(a.Print(v, nil), failure)
+		}
+		printStreams(a, v)
+		if v.DryRun {
+			return cmp.Or(a.Printf("dry run: nothing was written"), failure)
+		}
+		return failure
+	})
+}
+
+// adviseRestart advises restarting the programs after a restore into a running cluster. A watcher whose stream was deleted
+// reports no error, and waits for sequence numbers that the restored stream may not have reached.
+func adviseRestart(a *cmdutil.App, report backup.Report) {
+	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
+	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {
+		a.Infof("restart the programs that read these streams: a watcher that was running may stay silent")
+	}
+}
+
+// warnOfOmissions names what a backup lacks. A failure is printed even with --quiet.
+func warnOfOmissions(a *cmdutil.App, accounts []*backup.AccountContents) {
+	for _, account := range accounts {
+		for _, o := range account.Omitted {
+			if o.Failed {
+				a.WarnAlways("not in the backup: %s", o.Describe(account.Account))
+			} else {
+				a.Infof("not in the backup: %s", o.Describe(account.Account))
+			}
+		}
+	}
+}
+
+func describeStream(account bus.AppAccount, s backup.StreamContents) string {
+	return fmt.Sprintf("account %s: stream %s: %d messages, %d consumers", account, s.Stream, s.Messages, s.Consumers)
+}
+
+func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
+	if a.JSON {
+		return
+	}
+	for _, account := range accounts {
+		for _, s := range account.Streams {
+			a.Printf("%s", describeStream(account.Account, s))
+		}
+	}
+}
+
+func printStreams(a *cmdutil.App, report backup.Report) {
+	for _, s := range report.Streams {
+		a.Printf("%s %s", describeStream(s.Account, s.StreamContents), describeStreamResult(s, report.DryRun))
+		for _, note := range s.Notes {
+			a.Infof("WARNING: account %s: stream %s: %s", s.Account, s.Stream, note)
+		}
+	}
+	for _, o := range report.Omitted {
+		a.Printf("not in the backup: %s", o.Describe(o.Account))
+	}
+	for _, s := range report.MissingShares {
+		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. To add it: unibusctl help sharing", s)
+	}
+}
+
+func describeStreamResult(s *backup.StreamReport, isDryRun bool) string {
+	as := ""
+	if s.As != "" {
+		as = " as " + s.As
+	}
+	switch {
+	case s.Action == backup.ActionSame && s.Verified:
+		return "there already" + as
+	case s.Action == backup.ActionSame:
+		return "there already" + as + "; " + s.Reason
+	case s.Action == backup.ActionSkip:
+		return "skipped: " + s.Reason
+	case s.Action == backup.ActionFail:
+		return "failed: " + s.Reason
+	case isDryRun:
+		return "would be written" + as
+	case s.Verified:
+		return "written" + as + ", read back"
+	}
+	return "written" + as + "; " + s.Reason
+}

@@ -1,0 +1,184 @@
+package opscmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"filippo.io/age"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func backupNowCommand(a *cmdutil.App) *cli.Command {
+	var files clusterFiles
+	return &cli.Command{
+		Name: "now", Usage: "have the nodes make their declared backups now, and verify them",
+		Description: "Over ssh, each node makes a backup, copies it off the site, and starts its timers if they have stopped.\n" +
+			"secrets/backup.key must be able to read it. If you interrupt this, the node goes on.\n\n" +
+			"   unibusctl backup now\n   unibusctl backup now --node n1",
+		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "only the node `NAME` (repeat)"}),
+		Action: func(c *cli.Context) error {
+			files.applyDefaults(a)
+			files.Only = c.StringSlice("node")
+			result, err := makeVerifiedBackup(c.Context, a, files)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(result, "%s", result)
+		},
+	}
+}
+
+// verifiedBackups is the result of `backup now`.
+type verifiedBackups struct {
+	Backups []verifiedBackup `json:"backups"`
+	Offsite bool             `json:"offsite"`
+}
+
+type verifiedBackup struct {
+	Node      string `json:"node"`
+	File      string `json:"file"`
+	Bytes     int64  `json:"bytes"`
+	Decrypted bool   `json:"decrypted"` // false if this machine has no backup key
+}
+
+func (v verifiedBackups) String() string {
+	if len(v.Backups) == 0 {
+		return "made no full backup, because BACKUP_NODES names other nodes"
+	}
+	verb, where := "made", "it stays on the site"
+	if v.Backups[0].Decrypted {
+		verb = "made and verified"
+	}
+	if v.Offsite {
+		where = "copied off the site"
+	}
+	names := cmdutil.JoinEach(v.Backups, func(b verifiedBackup) string { return b.Node })
+	return fmt.Sprintf("%s a backup of %s on %s; %s", verb, term.FormatSize(v.Backups[0].Bytes), names, where)
+}
+
+// makeVerifiedBackup has each node make and copy its declared backups. It goes on after a node has failed, because a backup matters
+// most then, and returns the first error.
+func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles) (verifiedBackups, error) {
+	result := verifiedBackups{Backups: []verifiedBackup{}}
+	inv, err := inventory.Read(files.Inventory)
+	if err != nil {
+		return result, err
+	}
+	if local.IsInventory(files.Inventory) {
+		return result, errNoBackupTimers()
+	}
+	if !inv.Backup.IsDeclared() {
+		return result, bus.E(bus.Invalid, "%s declares no backups", inv.Path).WithHint("unibusctl backup declare")
+	}
+	for _, name := range files.Only {
+		if _, err := inv.Node(name); err != nil {
+			return result, err
+		}
+	}
+	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: files.SSHConfig})
+	if err != nil {
+		return result, err
+	}
+	keys, err := readKeysOfBackups(files.Secrets)
+	if err != nil {
+		return result, err
+	}
+	if keys == nil {
+		a.WarnAlways("%s has no backup.key, so nothing checks that you can read the backups", files.Secrets)
+	}
+	result.Offsite = inv.Backup.Command != ""
+	var failure error
+	for _, h := range hosts {
+		if len(files.Only) > 0 && !slices.Contains(files.Only, h.Name) {
+			continue
+		}
+		switch err := result.backUpNode(ctx, a, h, inv, files.Secrets, keys); {
+		case ctx.Err() != nil:
+			return result, ctx.Err()
+		case failure == nil:
+			failure = err
+		case err != nil:
+			a.WarnAlways("%v", err)
+		}
+	}
+	return result, failure
+}
+
+func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *remote.Host, inv *inventory.Inventory, secrets string, keys []age.Identity) error {
+	if err := nodeconf.CheckBackupsApplied(ctx, h, inv, secrets); err != nil {
+		return err
+	}
+	if inv.Backup.KeptOn(h.Name) > 0 {
+		a.Infof("%s: making a backup", h.Name)
+		if err := h.RunBackupJob(ctx, remote.BackupJobFullNow); err != nil {
+			return err
+		}
+		stored, err := h.NewestBackup(ctx)
+		if err == nil && keys != nil {
+			err = verifyStoredBackup(stored, secrets, keys)
+		}
+		if err != nil {
+			return fmt.Errorf("verify the backup on %s: %w", h.Name, err)
+		}
+		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
+	}
+	if !v.Offsite {
+		return nil
+	}
+	return h.RunBackupJob(ctx, remote.BackupJobStateNow)
+}
+
+// readKeysOfBackups returns the keys of all backup*.key in the directory. A replaced key stays there for the older backups.
+func readKeysOfBackups(secretsDir string) (all []age.Identity, err error) {
+	names, _ := fs.Glob(os.DirFS(secretsDir), "backup*.key") // the pattern is valid
+	for _, name := range names {
+		keys, err := readIdentities(filepath.Join(secretsDir, name))
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, keys...)
+	}
+	return all, nil
+}
+
+// verifyStoredBackup checks all of a small backup. Of a large one it checks that the key fits; the node has checked its signature.
+func verifyStoredBackup(stored remote.StoredBackup, secretsDir string, keys []age.Identity) error {
+	if stored.Size > int64(len(stored.Head)) {
+		return backup.CheckDecryptable(stored.Path, stored.Head, keys)
+	}
+	signer, err := audit.SeedSigner(filepath.Join(secretsDir, "membership-ctrl.nk")).PublicKey()
+	if err != nil {
+		return err
+	}
+	fetched, err := os.CreateTemp("", "unibus-*.backup")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(fetched.Name()) //nolint:errcheck // it is encrypted
+	_, err = fetched.Write(stored.Head)
+	if err := errors.Join(err, fetched.Close()); err != nil {
+		return err
+	}
+	f, err := backup.Open(fetched.Name(), signer)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = backup.Verify(stored.Path, f, keys)
+	return err
+}

@@ -1,0 +1,62 @@
+package opscmd
+
+import (
+	"context"
+	"os"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/backups"
+)
+
+// omittedFromBackup says what keeps a backup from being complete, or returns "".
+func omittedFromBackup(summary backup.Summary, contents backup.Contents, accounts backup.AccountOptions) string {
+	var omitted []string
+	if !contents.Messages {
+		omitted = append(omitted, "messages")
+	}
+	if !contents.Files {
+		omitted = append(omitted, "files")
+	}
+	if summary.IncompleteError() != nil || len(accounts.Skip) > 0 {
+		omitted = append(omitted, "some streams of accounts")
+	}
+	return strings.Join(omitted, " and ")
+}
+
+// auditBackup records a finished backup in the audit log. A backup made with the membership service's key goes into a
+// separate hash chain, because that key may not write to the operator's chain.
+func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary backup.Summary, omitted string, isMembershipKey bool) {
+	if live.View.Level() < stream.Level7 {
+		return
+	}
+	host, _ := os.Hostname()
+	entry := bus.AuditEntry{
+		At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: admin.Direct, Result: "ok",
+		Detail: term.FormatSize(summary.Bytes) + " on " + host,
+	}
+	if omitted != "" {
+		entry.Detail += ", without " + omitted
+	}
+	if !isMembershipKey {
+		live.Config.Audit.RecordAsync(entry)
+	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
+		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, run unibusctl cluster apply: %v", err)
+	}
+}
+
+// noteInBackupRecord tells `status` and the alerts of a backup by hand. A failure is only a warning, because the backup matters more.
+func noteInBackupRecord(ctx context.Context, a *cmdutil.App, live *admin.Live, change func(*backups.Record)) {
+	if live.View.Level() < backups.MinLevel {
+		return
+	}
+	if _, err := backups.Update(ctx, live.Conn, a.Now(), change); err != nil {
+		a.Infof("WARNING: status and alerts do not know of this backup: %v", err)
+	}
+}

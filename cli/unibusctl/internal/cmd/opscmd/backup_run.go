@@ -1,0 +1,242 @@
+package opscmd
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/audit"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/backups"
+)
+
+// copyTimeout limits the command that copies a full backup off the site.
+const copyTimeout = 8 * time.Hour
+
+// backupJob is one run of unibus-backup@.service.
+type backupJob struct {
+	name, node                string
+	dir, workDir, credentials string
+	appliedPath               string
+
+	declaration *backups.Declaration
+	recipients  []age.Recipient
+	secrets     map[string][]byte
+	applied     map[string][]byte
+}
+
+func backupRunCommand(a *cmdutil.App) *cli.Command {
+	var j backupJob
+	return &cli.Command{
+		Name: "run", ArgsUsage: "JOB", Usage: "make the declared backups that are due; a node's timer runs this", Hidden: true,
+		Description: "JOB is full or state, or full-now or state-now for a backup that is not due.\n\n" +
+			"   unibusctl backup run --node n1 --credentials DIR --work-dir DIR --dir DIR full",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "node", Required: true, Usage: "`NAME` of this node", Destination: &j.node},
+			&cli.StringFlag{Name: "credentials", Required: true, Usage: "`DIR` with the declaration and the keys", Destination: &j.credentials},
+			&cli.StringFlag{Name: "work-dir", Required: true, Usage: "private `DIR` for the command and its secrets", Destination: &j.workDir},
+			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` of the backups", Destination: &j.dir},
+			&cli.StringFlag{Name: "applied", TakesFile: true, Usage: "`FILE` with the applied inventory", Destination: &j.appliedPath},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&j.name)),
+		Action: func(c *cli.Context) error {
+			if err := j.load(a); err != nil || j.declaration == nil {
+				return err
+			}
+			switch j.name {
+			case remote.BackupJobFull, remote.BackupJobFullNow:
+				return j.runFull(c.Context, a)
+			case remote.BackupJobState, remote.BackupJobStateNow:
+				return j.runState(c.Context, a)
+			}
+			return term.Usagef("JOB must be full, state, full-now or state-now")
+		},
+	}
+}
+
+// load reads the job's settings, and puts the secrets where the command finds them.
+func (j *backupJob) load(a *cmdutil.App) (err error) {
+	j.declaration, err = backups.ReadDeclaration(filepath.Join(j.credentials, backups.DeclarationFile))
+	if err != nil || j.declaration == nil {
+		return err
+	}
+	if j.recipients, err = readRecipients(j.declaration.Recipients, ""); err != nil {
+		return err
+	}
+	data, err := os.ReadFile(filepath.Join(j.credentials, path.Base(remote.OffsiteSecretsFile)))
+	if err == nil {
+		err = json.Unmarshal(data, &j.secrets)
+	}
+	if err != nil {
+		return fmt.Errorf("read the secrets of the backup command: %w", err)
+	}
+	for name, secret := range j.secrets {
+		if err := os.WriteFile(filepath.Join(j.workDir, filepath.Base(name)), secret, 0o600); err != nil {
+			return err
+		}
+	}
+	if j.applied, err = readAppliedFiles(j.appliedPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		a.WarnAlways("backups lack the inventory until the next unibusctl cluster apply: %v", err)
+	}
+	return nil
+}
+
+func readAppliedFiles(file string) (map[string][]byte, error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	record, err := applied.Parse(data)
+	if err != nil {
+		return nil, err
+	}
+	return map[string][]byte{cmdutil.InventoryName: []byte(record.Inventory), nodeconf.CommonFile: []byte(record.NATSConf)}, nil
+}
+
+func (j *backupJob) seed() string { return filepath.Join(j.credentials, "membership-ctrl.nk") }
+
+func (j *backupJob) command(timeout time.Duration) backup.Command {
+	return backup.Command{
+		Line:       bus.Command("cd %s || exit; ", j.workDir) + j.declaration.Command,
+		Environ:    cmdutil.CommandEnviron(),
+		Timeout:    timeout,
+		Supervisor: new(supervisor.Supervisor),
+		Hint:       "check BACKUP_COMMAND, its secrets and the other site; the node tries again",
+	}
+}
+
+// digestOfSettings returns a text that changes when one of the values does.
+func digestOfSettings(values ...any) string {
+	data, _ := json.Marshal(values) // they were read from JSON
+	return fmt.Sprintf("%x", sha256.Sum256(data))
+}
+
+func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
+	isForced := j.name == remote.BackupJobFullNow
+	switch isListed := slices.Contains(j.declaration.Nodes, j.node); {
+	case !isListed && isForced:
+		return bus.E(bus.Conflict, "the applied inventory declares no full backups on %s", j.node).WithHint("unibusctl cluster apply")
+	case !isListed:
+		return nil
+	}
+	lock, err := backup.LockDir(j.dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close() //nolint:errcheck // nothing was written to it
+	return backup.Scheduler{
+		Declaration: j.declaration,
+		Node:        j.node,
+		Dir:         j.dir,
+		Settings:    digestOfSettings(j.declaration, j.secrets),
+		Destination: digestOfSettings(j.declaration.Command, j.secrets),
+		IsForced:    isForced,
+		Now:         a.Now,
+		Create:      func(ctx context.Context, to backup.Target) (backup.Summary, error) { return j.create(ctx, a, to) },
+		Upload: func(ctx context.Context, name string, file io.Reader, size int64) error {
+			if err := j.command(copyTimeout).UploadFrom(ctx, name, file, size); err != nil {
+				return err
+			}
+			return a.Printf("copied %s: %d bytes", name, size)
+		},
+		Report: func(ctx context.Context, report backups.NodeReport, offsite *bus.BackupInfo) error {
+			return j.report(ctx, a, report, offsite)
+		},
+	}.Run(ctx)
+}
+
+func (j *backupJob) create(ctx context.Context, a *cmdutil.App, to backup.Target) (summary backup.Summary, err error) {
+	to.Applied = j.applied
+	busSeed := filepath.Join(j.credentials, "membership-bus.nk")
+	hasBegun := false
+	err = withRawState(ctx, a, backupTimeout, cmdutil.DialMembership(a, j.seed()), busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+		if live.View.State().UserRecordCount() == 0 {
+			return backup.ErrNoUsers
+		}
+		hasBegun = true
+		everything := backup.Contents{Messages: true, Files: true}
+		accounts := backup.AccountOptions{Login: accountLogin(ctx, a, live, j.seed())}
+		summary, err = backup.Create(ctx, to, live.View, rooms, everything, accounts, j.recipients, audit.SeedSigner(j.seed()))
+		if err != nil {
+			return err
+		}
+		auditBackup(ctx, a, live, summary, omittedFromBackup(summary, everything, accounts), true)
+		return printBackup(a, summary, "wrote")
+	})
+	if err != nil && !hasBegun {
+		err = &backup.NotBegunError{Err: err}
+	}
+	return summary, err
+}
+
+func (j *backupJob) report(ctx context.Context, a *cmdutil.App, report backups.NodeReport, offsite *bus.BackupInfo) error {
+	nc, level, err := dialForLevel(ctx, cmdutil.DialMembership(a, j.seed()))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	if level < backups.MinLevel {
+		return nil
+	}
+	_, err = backups.Update(ctx, nc, a.Now(), func(r *backups.Record) {
+		if r.Nodes == nil {
+			r.Nodes = map[string]backups.NodeReport{}
+		}
+		r.Nodes[j.node] = report
+		r.Offsite = backups.Newer(r.Offsite, offsite, a.Now())
+		r.Timer = nil // the declaration has taken its place
+	})
+	return err
+}
+
+// runState also makes a backup after a change of the inventory, the key or the destination, which the cursor does not show.
+func (j *backupJob) runState(ctx context.Context, a *cmdutil.App) error {
+	if j.declaration.Command == "" {
+		return nil
+	}
+	dir := filepath.Join(j.dir, ".state")
+	lock, err := backup.LockDir(dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close() //nolint:errcheck // nothing was written to it
+	settingsFile := filepath.Join(dir, "settings")
+	settings := digestOfSettings(j.declaration, j.secrets, j.applied)
+	copied, _ := os.ReadFile(settingsFile) // without it, one more copy is made
+	hasChanged := string(copied) != settings
+	return runBackupState(ctx, a, backupStateOptions{
+		command:        j.command(stateExecTimeout),
+		membershipSeed: j.seed(),
+		cursorFile:     filepath.Join(dir, "cursor"),
+		always:         hasChanged || j.name == remote.BackupJobStateNow,
+		declaration:    j.declaration,
+		node:           j.node,
+		applied:        j.applied,
+		afterCopy: func() error {
+			if !hasChanged {
+				return nil
+			}
+			return term.WriteFile(settingsFile, []byte(settings), 0o600, true)
+		},
+	}, j.declaration.Recipients)
+}

@@ -1,0 +1,234 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/backups"
+)
+
+const (
+	// stateExecTimeout limits the --exec command that uploads a state backup. It leaves time for a second attempt within five
+	// minutes of a change.
+	stateExecTimeout = 90 * time.Second
+	// stateReadTimeout bounds a state backup, excluding the time of the --exec command.
+	stateReadTimeout = 3 * time.Minute
+)
+
+type backupStateOptions struct {
+	command         backup.Command
+	membershipSeed  string
+	recipientsFile  string
+	cursorFile      string
+	always, disable bool
+
+	// These are set for the backups that the inventory declares.
+	declaration *backups.Declaration
+	node        string
+	applied     map[string][]byte
+	afterCopy   func() error
+}
+
+func backupStateCommand(a *cmdutil.App) *cli.Command {
+	var o backupStateOptions
+	return &cli.Command{
+		Name: "state", Usage: "copy the control-plane state off-site if it has changed",
+		Description: "Makes a small backup without messages and files, and pipes it into COMMAND, which gets its name in\n" +
+			"UNIBUS_BACKUP_NAME. unibus-backup-state.timer runs this every minute on each node, so that a lost\n" +
+			"site undoes at most five minutes of access changes. restore --state-backup takes the newest file.\n\n" +
+			"   unibusctl --direct backup state --recipients-file backup.key.pub \\\n" +
+			"      --exec 'rclone rcat offsite:unibus/$UNIBUS_BACKUP_NAME'",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name:        "exec",
+				Usage:       "shell `COMMAND` that reads the file from stdin, and exits with 0 when it is stored",
+				Destination: &o.command.Line,
+			},
+			&cli.DurationFlag{
+				Name: "exec-timeout", Value: stateExecTimeout,
+				Usage: "stop the command after this `TIME`", Destination: &o.command.Timeout,
+			},
+			&cli.StringFlag{
+				Name: "membership-seed", TakesFile: true,
+				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
+			},
+			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
+			&cli.StringFlag{
+				Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"},
+				Usage: "`FILE` with one recipient a line", Destination: &o.recipientsFile,
+			},
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "`FILE` that remembers what is copied while the cluster is below level 8", Destination: &o.cursorFile,
+			},
+			&cli.BoolFlag{Name: "always", Usage: "copy even if nothing has changed, to try a new command", Destination: &o.always},
+			&cli.BoolFlag{
+				Name:  "disable",
+				Usage: "copy nothing, and end the alert about uncopied changes; stop the timers first", Destination: &o.disable,
+			},
+		},
+		Action: func(c *cli.Context) error {
+			switch {
+			case o.disable && (c.IsSet("exec") || o.always):
+				return term.Usagef("--disable copies nothing: leave out --exec and --always")
+			case !o.disable && strings.TrimSpace(o.command.Line) == "":
+				return term.Usagef("--exec COMMAND is missing or empty: the command that stores the file")
+			case o.command.Timeout <= 0:
+				return term.Usagef("--exec-timeout must be a positive duration, such as 90s")
+			}
+			return runBackupState(c.Context, a, o, c.StringSlice("recipient"))
+		},
+	}
+}
+
+func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, recipients []string) (err error) {
+	o.command.Environ = cmdutil.CommandEnviron()
+	o.command.Supervisor = new(supervisor.Supervisor)
+	copier := backup.StateCopier{Upload: o.command.Upload, Applied: o.applied, Node: o.node, Always: o.always, Now: a.Now, Warn: a.WarnAlways}
+	if !o.disable {
+		if copier.Recipients, err = readRecipients(recipients, o.recipientsFile); err != nil {
+			return err
+		}
+	}
+	seed := o.membershipSeed
+	dial := cmdutil.DialMembership(a, o.membershipSeed)
+	if seed == "" {
+		if err := cmdutil.RequireDirect(a); err != nil {
+			return err
+		}
+		seed = a.Settings.OpsSeed
+		dial = a.Endpoints().DialOps
+	}
+	ctx, cancel := a.WithTimeout(ctx, stateReadTimeout+o.command.Timeout)
+	defer cancel()
+	nc, level, err := dialForLevel(ctx, dial)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	switch {
+	case level < stream.Level8:
+		copier.Cursors = backup.FileCursor(o.cursorFile)
+	case o.declaration != nil:
+		copier.Cursors = backups.StateCursor{Conn: nc, Declaration: o.declaration}
+	default:
+		copier.Cursors = backup.ClusterCursor{Conn: nc}
+	}
+	if o.disable {
+		return disableStateBackups(ctx, a, copier.Cursors)
+	}
+	copier.Signer = audit.SeedSigner(seed)
+	copier.Writes = func(ctx context.Context, c rescue.StateCursor) (rescue.Writes, error) { return c.WritesAfter(ctx, nc) }
+	var live *cmdutil.DirectBackend
+	copier.Source = func(ctx context.Context) (_ backup.StateSource, err error) {
+		if live, err = a.OpenLive(ctx, cmdutil.LiveOptions{Dial: dial, Raw: true, SyncTimeout: initialSyncTimeout}); err != nil {
+			return nil, err
+		}
+		return backup.ViewSource{View: live.View}, nil
+	}
+	v, err := copier.Run(ctx)
+	if live != nil {
+		live.Close()
+	}
+	if err == nil && v.Copied && o.afterCopy != nil {
+		err = o.afterCopy()
+	}
+	if err != nil {
+		return err
+	}
+	if v.Copied && level < stream.Level8 {
+		a.WarnAlways("this cluster has level %d: until unibusctl cluster rollout finish, each node copies every change, and no alert watches that", level)
+	}
+	return printStateBackup(a, v)
+}
+
+// dialForLevel connects to the cluster and returns its storage format level. It keeps retrying during a leader election.
+func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, error)) (*nats.Conn, stream.Level, error) {
+	ctx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
+	defer cancel()
+	nc, err := dial(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	for {
+		attempt, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		level, err := stream.ClusterLevel(attempt, stream.JetStream(nc))
+		cancel()
+		if err == nil {
+			return nc, level, nil
+		}
+		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+			nc.Close()
+			return nil, 0, err
+		}
+	}
+}
+
+func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.CursorStore) error {
+	cursor, err := cursors.Load(ctx)
+	if err == nil && cursor.Enabled() {
+		cursor.Disabled = true
+		cursor.PendingSince = time.Time{}
+		_, err = cursors.Store(ctx, cursor)
+	}
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
+}
+
+// printStateBackup prints the result of a state backup. Without --json it writes to stdout only if a new file was made, so
+// that a timer running with --quiet logs one line per backup.
+func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
+	switch {
+	case result.Copied || a.JSON:
+		return a.PrintResult(result, "copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)
+	case result.Name == "":
+		a.Infof("nothing to copy: the cluster has no users yet")
+	default:
+		a.Infof("nothing has changed since %s", result.Name)
+	}
+	return nil
+}
+
+// stateBackupFlags returns the flags that name a newer state backup to use in `restore` and `backup drill`.
+func stateBackupFlags(source *backupSource) []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: "state-backup", TakesFile: true, Usage: "take users, rooms, members and room keys from this newer `FILE` of backup state",
+			Action: func(_ *cli.Context, path string) error {
+				source.statePath = path
+				if path == "" { // an unset variable must not restore last night's access
+					return term.Usagef("--state-backup is empty: name a file, or leave the flag out")
+				}
+				return nil
+			},
+		},
+		&cli.StringFlag{
+			Name:  "state-signer",
+			Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &source.stateSigner,
+		},
+	}
+}
+
+// overlayState verifies the state backup, and replaces the records of r with its records.
+func overlayState(a *cmdutil.App, r *backup.Restorable, source backupSource) error {
+	state, err := openRestorableBackup(a, backupSource{path: source.statePath, signer: cmp.Or(source.stateSigner, r.Signer), keys: source.keys})
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	return r.Overlay(state)
+}

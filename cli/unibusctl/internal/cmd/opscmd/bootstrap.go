@@ -1,0 +1,69 @@
+package opscmd
+
+import (
+	"context"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+type bootstrapOptions struct {
+	handle              bus.Handle
+	publicKey, seedFile string
+}
+
+func BootstrapCommand(a *cmdutil.App) *cli.Command {
+	var o bootstrapOptions
+	return &cli.Command{
+		Name: "bootstrap", Usage: "register the first admin of a new cluster",
+		Description: "Needs --direct and the ops seed. Refused if a user exists or has ever existed. If several\n" +
+			"run at once, exactly one succeeds.\n\n" +
+			"   unibusctl --direct bootstrap --handle admin --out admin.nk\n" +
+			"   unibusctl --direct bootstrap --handle admin --sign-pub UA...",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "handle", Required: true, Usage: "short `NAME` of the admin",
+				Action: cmdutil.ParseInto(&o.handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.publicKey},
+			&cli.StringFlag{
+				Name: "out", TakesFile: true,
+				Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.seedFile,
+			},
+		},
+		Action: func(c *cli.Context) error {
+			if (o.publicKey == "") == (o.seedFile == "") {
+				return term.Usagef("set either --sign-pub KEY for an existing identity, or --out FILE for a new one")
+			}
+			if !a.Settings.Direct {
+				return &term.UsageError{
+					Problem: "bootstrap needs --direct and the ops seed",
+					Next:    a.Command + " --direct ..., with --ops-seed FILE",
+				}
+			}
+			key, err := loadOrCreateAdminKey(a, o.publicKey, o.seedFile)
+			if err != nil {
+				return err
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				return b.(*cmdutil.DirectBackend).Bootstrap(ctx, key, o.handle)
+			})
+		},
+	}
+}
+
+// loadOrCreateAdminKey returns the first admin's public key: public if out is empty, and otherwise the key in the seed file
+// out. If that file does not exist, it creates a new key and saves it before anything is registered, because an admin whose
+// seed is lost is useless. An existing file is left from a failed attempt, and is reused.
+func loadOrCreateAdminKey(a *cmdutil.App, public, out string) (bus.UserKey, error) {
+	if out == "" {
+		return bus.ParseUserKey(public)
+	}
+	if !term.Exists(out) {
+		return cmdutil.MakeIdentity(a, out, false)
+	}
+	return cmdutil.ReadKey(out)
+}

@@ -1,0 +1,60 @@
+package opscmd
+
+import (
+	"context"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const balanceTimeout = 10 * time.Minute
+
+func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
+	var busSeed string
+	var dryRun bool
+	return &cli.Command{
+		Name: "balance", Usage: "spread the leaders of all streams over the nodes",
+		Description: "Covers the control plane, the rooms and every application account, and needs the ops seed. It moves one\n" +
+			"leader at a time, and only to a current replica. Writes to that stream pause for a moment. Consumers keep\n" +
+			"their leaders. Exit code 3 if a leader did not move; repeat the command then.\n\n" +
+			"   unibusctl cluster balance --yes",
+		Flags:  []cli.Flag{cmdutil.BusSeedFlag(&busSeed), term.DryRunFlag(&dryRun)},
+		Action: func(c *cli.Context) error { return runClusterBalance(c.Context, a, busSeed, dryRun) },
+	}
+}
+
+func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryRun bool) error {
+	reach := a.Endpoints()
+	if reach.OpsSeed == "" {
+		return &term.UsageError{Problem: "moving leaders needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+	}
+	busSeed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")
+	if err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, balanceTimeout)
+	defer cancel()
+	result, failure := rollout.Balance(ctx, &a.Console, reach, busSeed, dryRun)
+	if len(result.Nodes) == 0 {
+		return failure
+	}
+	err = term.PrintRows(&a.Console, result, result.Nodes, table.Row{"node", "led before", "leads after"}, func(n rollout.NodeLeads) table.Row {
+		return table.Row{n.Node, n.Before, n.After}
+	})
+	switch {
+	case failure != nil:
+		return failure
+	case result.Moves == 0:
+		a.Infof("The leaders are spread as evenly as their replicas allow.")
+	case dryRun:
+		a.Infof("Dry run: %s would move.", term.Pluralize(result.Moves, "leader"))
+	default:
+		a.Infof("Moved %s.", term.Pluralize(result.Moves, "leader"))
+	}
+	return err
+}

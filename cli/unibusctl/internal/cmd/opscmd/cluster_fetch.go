@@ -1,0 +1,128 @@
+package opscmd
+
+import (
+	"context"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// shownRevisions is how many revisions `cluster fetch` lists without --verbose.
+const shownRevisions = 5
+
+type clusterFetchOptions struct {
+	clusterFiles
+	from   string
+	dryRun bool
+}
+
+// clusterFetchResult is the JSON of `cluster fetch`.
+type clusterFetchResult struct {
+	Revision int                `json:"revision"`
+	History  []applied.Revision `json:"history"`
+	Changes  []applied.Change   `json:"changes"` // of the files in this directory
+	Copies   []string           `json:"copies"`  // of the replaced files
+	Done     bool               `json:"done"`
+}
+
+func clusterFetchCommand(a *cmdutil.App) *cli.Command {
+	var o clusterFetchOptions
+	return &cli.Command{
+		Name: "fetch", Usage: "get the files that were last applied, and see by whom",
+		Description: "Writes nodes.env, nats.conf and nodes.env.seen from the newest record on any node, and keeps a copy of\n" +
+			"each file that it replaces. It needs only ssh, changes no node, and fetches no key.\n\n" +
+			"   unibusctl cluster fetch\n   unibusctl cluster fetch --dry-run\n   unibusctl cluster fetch --from root@bus1.lan",
+		Flags: []cli.Flag{
+			term.DryRunFlag(&o.dryRun),
+			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of a node, if you have no inventory", Destination: &o.from},
+			o.inventoryFlag(),
+			o.sshFlag(),
+		},
+		Action: func(c *cli.Context) error { return runClusterFetch(c.Context, a, o) },
+	}
+}
+
+func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions) error {
+	if o.from != "" && o.Inventory == "" { // the profile's directory may be that of another cluster
+		o.Inventory = cmdutil.InventoryName
+	}
+	o.applyDefaults(a)
+	record, err := o.fetchRecord(ctx, a)
+	if err != nil {
+		return err
+	}
+	if record == nil {
+		return bus.E(bus.NotFound, "the nodes have no record yet of what was applied").
+			WithHint("the operator with the newest files creates it with: unibusctl cluster apply")
+	}
+	recorded, err := inventory.Parse("the recorded inventory", []byte(record.Inventory))
+	if err != nil {
+		return err
+	}
+	result := clusterFetchResult{Revision: record.Revision(), History: record.History, Changes: []applied.Change{}, Copies: []string{}}
+	if inv, texts, err := o.ReadFiles(); err == nil {
+		result.Changes = append(result.Changes, applied.Diff(texts.Items(inv), record.Files.Items(recorded))...)
+	}
+	if !o.dryRun {
+		copies, err := record.WriteFiles(o.Inventory)
+		if err != nil {
+			return err
+		}
+		result.Copies = append(result.Copies, copies...)
+		result.Done = true
+	}
+	if last := record.Last().Changes; len(last) > 0 && last[0].Item.Kind() == applied.Rollback {
+		a.WarnAlways("the last change was a rollback, and these files still have what it has undone")
+	}
+	if a.JSON {
+		return a.Print(result, nil)
+	}
+	return printFetched(a, result)
+}
+
+func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*applied.Record, error) {
+	if o.from == "" {
+		if _, _, err := o.ReadFiles(); err != nil {
+			return nil, bus.E(bus.Invalid, "%w", err).WithHint("name a node instead: unibusctl cluster fetch --from USER@HOST")
+		}
+		return deploy.FetchRecord(ctx, &a.Console, o.Options)
+	}
+	h, err := remote.HostAt(o.from, remote.Access{SSHConfig: o.SSHConfig})
+	if err != nil {
+		return nil, err
+	}
+	return deploy.FetchRecordFrom(ctx, &a.Console, []*remote.Host{h})
+}
+
+func printFetched(a *cmdutil.App, result clusterFetchResult) error {
+	list := func(heading string, changes []applied.Change) {
+		_ = a.PrintWrapped("%s", heading) // the last line fails too
+		for _, c := range changes {
+			_ = a.PrintWrapped("- %s", c.Text)
+		}
+	}
+	history := result.History
+	if !a.Verbose {
+		history = history[max(0, len(history)-shownRevisions):]
+	}
+	for _, revision := range history {
+		list(revision.String()+": "+revision.Command, revision.Changes)
+	}
+	if len(result.Changes) > 0 {
+		list("In your files:", result.Changes)
+	}
+	if !result.Done {
+		return a.Printf("Nothing was changed.")
+	}
+	for _, name := range result.Copies {
+		a.Infof("Your former file is %s, with any edit that you have not applied.", name)
+	}
+	return a.Printf("This directory has revision %d.", result.Revision)
+}

@@ -1,0 +1,147 @@
+package opscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// finishUpgradeResult is the result of cluster rollout finish.
+type finishUpgradeResult struct {
+	Verb             string       `json:"verb"`
+	PreviousLevel    stream.Level `json:"was"`
+	Level            stream.Level `json:"level"`
+	OutdatedServices []string     `json:"older"`  // services of an older release
+	DownNodes        []string     `json:"away"`   // nodes on which a service does not run
+	RaisedStreams    []string     `json:"raised"` // streams with new settings
+	Done             bool         `json:"done"`
+}
+
+func clusterFinishCommand(a *cmdutil.App) *cli.Command {
+	var without []string
+	return &cli.Command{
+		Name: "finish", Usage: "finalize an upgrade; no node can be rolled back after it",
+		Description: "After an upgrade the cluster goes on writing as the older release did, so that any node can go back.\n" +
+			"This command ends that, and new features begin. It refuses while a node runs an older release.\n" +
+			"Without --yes it changes nothing.\n\n" +
+			"   unibusctl cluster rollout finish --yes",
+		Flags: []cli.Flag{
+			&cli.StringSliceFlag{
+				Name:   "without",
+				Usage:  "although `NODE` is down (repeat); it needs the new release to serve again",
+				Action: cmdutil.ParseIntoList(&without, cmdutil.ParseString),
+			},
+		},
+		Action: func(c *cli.Context) error { return runClusterFinish(c.Context, a, without) },
+	}
+}
+
+func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) error {
+	if a.Settings.OpsSeed == "" {
+		return &term.UsageError{
+			Problem: "finishing an upgrade needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
+	}
+	d, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps})
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	all, err := d.View.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	upgrade := d.View.Upgrade(all)
+	result := finishUpgradeResult{
+		Verb: "finish", PreviousLevel: upgrade.Level, Level: upgrade.Level,
+		OutdatedServices: append([]string{}, upgrade.Older...), DownNodes: append([]string{}, upgrade.Away...), RaisedStreams: []string{},
+	}
+	if err := checkCanFinishUpgrade(upgrade, without); err != nil {
+		return err
+	}
+	serving := slices.DeleteFunc(slices.Clone(all), func(n string) bool { return slices.Contains(without, n) })
+	if upgrade.Level < stream.Level8 {
+		if err := rollout.CheckGateways(ctx, d.Conn, serving); err != nil {
+			return err
+		}
+	}
+	if upgrade.Level < stream.Level9 {
+		if err := rollout.CheckAccountEvents(ctx, d.Conn, serving); err != nil {
+			return err
+		}
+	}
+	if !a.Yes {
+		return printFinishResult(a, result)
+	}
+	_, err = d.Record(ctx, "cluster.finish",
+		bus.AuditEntry{Detail: fmt.Sprintf("level %d becomes %d", upgrade.Level, stream.NewestLevel)},
+		func() (bus.Change, error) {
+			return bus.Change{}, d.View.RaiseLevel(ctx, func(name string) { result.RaisedStreams = append(result.RaisedStreams, name) })
+		})
+	if err != nil {
+		return err
+	}
+	result.Level = d.View.Level()
+	result.Done = true
+	return printFinishResult(a, result)
+}
+
+// checkCanFinishUpgrade returns an error if the cluster's storage level cannot be raised yet. That is the case if a service
+// still runs an older release, which would then have to stop, or if a node is down and not named by --without.
+func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
+	if len(upgrade.Older) > 0 {
+		return bus.E(bus.Conflict, "%s run an older release, which would stop working", strings.Join(upgrade.Older, ", ")).
+			WithHint("unibusctl cluster apply --programs")
+	}
+	for _, n := range without {
+		if !slices.Contains(upgrade.Away, n) {
+			return term.Usagef("--without %s: that node is not down", n)
+		}
+	}
+	left := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
+	if len(left) > 0 {
+		return bus.E(bus.Unavailable,
+			"%s is not serving, so its release is unknown. It can also come back later, with the new release only: --without %s",
+			strings.Join(left, ", "), strings.Join(left, " --without ")).WithHint("unibusctl cluster status")
+	}
+	return nil
+}
+
+func printFinishResult(a *cmdutil.App, result finishUpgradeResult) error {
+	switch {
+	case a.JSON:
+		return a.Print(result, nil)
+	case result.Done && len(result.RaisedStreams) == 0:
+		return a.Printf("nothing is left to finish: the cluster has level %d", result.Level)
+	case result.Done:
+		return a.Printf("finished: the cluster has level %d instead of %d. Back up now: an older backup is the only way back", result.Level,
+			result.PreviousLevel)
+	case result.PreviousLevel == stream.NewestLevel:
+		return a.Printf("the cluster has level %d, the newest of this release", result.PreviousLevel)
+	}
+	if err := a.Printf("every service can go from level %d to %d. Then these end:", result.PreviousLevel, stream.NewestLevel); err != nil {
+		return err
+	}
+	for _, line := range []string{
+		"older releases on nodes: a node that returns with one answers 503 until it has this release",
+		"--direct, backup, restore, doctor, cluster gate and rollout of an older unibusctl",
+		"the way back: only a backup from before restores the older release",
+	} {
+		if err := a.Printf("  - %s", line); err != nil {
+			return err
+		}
+	}
+	a.Infof("Nothing was changed. The same command with --yes does it")
+	return nil
+}

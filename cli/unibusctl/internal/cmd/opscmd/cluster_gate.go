@@ -1,0 +1,57 @@
+package opscmd
+
+import (
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+)
+
+func clusterGateCommand(a *cmdutil.App) *cli.Command {
+	var o rolloutOptions
+	return &cli.Command{
+		Name: "gate", Usage: "wait until it is safe to take one node down",
+		Description: "The gate is open if every node is ready, every stream has three current replicas and accepts a\n" +
+			"write, no node warns of damage, and doctor finds no failure. Exit code 0 when it opens, 3 with the\n" +
+			"reason after --timeout. Without one it waits for as long as a copy advances, and otherwise 120 s.\n" +
+			"For replicas in application accounts it waits until they have the messages from before its start,\n" +
+			"or stand still for 30 s; if one is still not current then, it opens with a warning.\n\n" +
+			"   unibusctl cluster gate --inventory nodes.env",
+		Flags: gateFlags(&o),
+		Action: func(c *cli.Context) error {
+			if err := o.applySettings(a); err != nil {
+				return err
+			}
+			o.findInventory(a, c)
+			o.useLocalCluster(a, c)
+			started := a.Now()
+			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
+			if err != nil {
+				return err
+			}
+			return printOpenGate(a, gate, a.Now().Sub(started))
+		},
+	}
+}
+
+// printOpenGate calls the replicas current only if the gate has seen nothing against that.
+func printOpenGate(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration) error {
+	isCurrent := len(gate.Warnings) == 0
+	doc := map[string]any{
+		"open": true, "nodes": gate.Nodes, "elapsed_ms": elapsed.Milliseconds(),
+		"current": isCurrent, "warnings": append([]string{}, gate.Warnings...),
+	}
+	switch {
+	case a.IsPretty() && isCurrent:
+		return a.PrintWrapped("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
+	case a.IsPretty():
+		return a.PrintWrapped("All %d nodes serve, but not every replica is known to be current. Read the warning before you take a node down.",
+			gate.Nodes)
+	case isCurrent:
+		return a.PrintResult(doc, "open: all of %d nodes serve, every stream is current and takes writes, doctor finds nothing broken", gate.Nodes)
+	}
+	return a.PrintResult(doc, "open: all of %d nodes serve, doctor finds nothing broken, but %s", gate.Nodes, strings.Join(gate.Warnings, "; "))
+}

@@ -1,0 +1,29 @@
+package opscmd
+
+import (
+	"strings"
+	"testing"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+)
+
+// A gate that opens with a warning calls no replica current, in a terminal or in a pipe.
+func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
+	for _, warnings := range [][]string{nil, {"n3 is copying shop/A"}} {
+		inTerminal, screen := cmdtest.NewTerminalApp()
+		piped, out, _ := cmdtest.NewApp()
+		for _, a := range []*cmdutil.App{inTerminal, piped} {
+			if err := printOpenGate(a, rollout.OpenGate{Nodes: 3, Warnings: warnings}, 0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		shown := strings.Join(strings.Fields(screen.String()+out.String()), " ")
+		for _, claim := range []string{"every replica is current", "can be taken down", "every stream is current"} {
+			if strings.Contains(shown, claim) != (warnings == nil) {
+				t.Errorf("with the warnings %q: %s", warnings, shown)
+			}
+		}
+	}
+}

@@ -1,0 +1,285 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// clusterInit is one run of cluster init. This file decides what it does, and cluster_init_steps.go does it.
+type clusterInit struct {
+	app      *cmdutil.App
+	files    clusterFiles
+	logins   []string
+	recovery recoveryTarget
+	backups  backupSetup
+
+	dir           string
+	name          string
+	routeNetwork  string
+	handle        bus.Handle
+	dryRun        bool
+	inventoryOnly bool
+	skipsChecks   bool
+
+	cluster      *install.Cluster
+	newInventory []byte // nil if the inventory exists
+}
+
+func clusterInitCommand(a *cmdutil.App) *cli.Command {
+	c := &clusterInit{app: a, handle: "admin"}
+	return &cli.Command{
+		Name: "init", ArgsUsage: "[HOST...]", Usage: "install a cluster on three machines",
+		Description: "Each HOST is an ssh login, as root or with sudo. Without any, it installs the nodes of nodes.env.\n" +
+			"It checks the machines, shows its plan and asks. Then it makes the inventory, the keys and a recovery\n" +
+			"file, installs and starts the nodes, makes you the first admin, tests the cluster, and backs it up.\n" +
+			"After an interruption, repeat the command. It never overwrites a cluster or a key.\n\n" +
+			"   unibusctl cluster init root@bus1 root@bus2 root@bus3 --dir bus\n" +
+			"   unibusctl cluster init --inventory bus/nodes.env",
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` for the inventory and the keys; default: the working directory", Destination: &c.dir},
+			&cli.StringFlag{Name: "name", Usage: "`NAME` of the cluster, and of your profile; default: unibus", Action: cmdutil.ParseInto(&c.name, parseClusterName)},
+			&cli.StringFlag{Name: "handle", Usage: "your `NAME` as the first admin; default: admin", Action: cmdutil.ParseInto(&c.handle, bus.ParseHandle)},
+			&cli.StringFlag{
+				Name: "route-network", Usage: "`private|public` addresses between the nodes; default: private, if they have any",
+				Action: cmdutil.ParseInto(&c.routeNetwork, cmdutil.OneOf("--route-network", "private", "public")),
+			},
+			term.DryRunFlag(&c.dryRun),
+			&cli.BoolFlag{Name: "inventory-only", Usage: "only write the inventory, so that you can edit it first", Destination: &c.inventoryOnly},
+			&cli.BoolFlag{Name: "skip-checks", Usage: "do not check system, clock, memory, disk and ports", Destination: &c.skipsChecks},
+		}, c.backups.flags(), c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&c.logins, cmdutil.ParseString)),
+		Action: func(line *cli.Context) error {
+			switch {
+			case c.dir != "" && c.files.Inventory != "":
+				return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
+			case c.inventoryOnly && c.backups.command != "":
+				return term.Usagef("--inventory-only declares no backups: give --backup-command to the run that installs")
+			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
+				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
+			}
+			// Unlike other commands, this one never follows the profile, which is that of another cluster.
+			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, cmdutil.InventoryName))
+			c.files.applyDefaults(a)
+			c.cluster = &install.Cluster{Console: &a.Console, Options: c.files.Options, Sources: c.files.Sources, Rand: a.Rand}
+			return c.run(line.Context)
+		},
+	}
+}
+
+func parseClusterName(s string) (string, error) {
+	if !inventory.IsName(s) {
+		return "", term.Usagef("%s is not a name of up to 32 small letters, digits and dashes", term.Quote(s))
+	}
+	return s, nil
+}
+
+func (c *clusterInit) run(ctx context.Context) error {
+	a := c.app
+	if err := c.backups.check(); err != nil {
+		return err
+	}
+	if err := c.findInventory(ctx); err != nil {
+		return err
+	}
+	if err := c.cluster.Inspect(ctx); err != nil {
+		return err
+	}
+	isUnfinished := term.Exists(c.unfinishedFile())
+	switch {
+	case c.cluster.HasStarted() && c.newInventory != nil:
+		return bus.E(bus.Conflict, "this cluster is installed already, but %s is missing", c.files.Inventory).
+			WithHint("take it from Git, or: unibusctl cluster fetch")
+	case c.inventoryOnly:
+		return c.writeInventoryOnly()
+	case c.cluster.HasStarted() && !isUnfinished:
+		return c.reportInstalled(ctx)
+	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
+		return bus.E(bus.Conflict, "%s belongs to a cluster that was installed before, and these machines have none of its data", c.files.Inventory).
+			WithHint("to bring it back: unibusctl recovery restore; after deploy stage: unibusctl deploy start; for a new cluster: another --dir")
+	}
+	// Only a file of an interrupted run is known to have these keys.
+	if isOwn := isUnfinished && install.HasFiles(c.files.Secrets); !isOwn {
+		if err := c.recovery.refuseExisting(c.files); err != nil {
+			return err
+		}
+	}
+	if c.addsBackups() { // the check of the disks counts them
+		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
+	}
+	if !c.skipsChecks {
+		if err := c.cluster.Check(ctx); err != nil {
+			return err
+		}
+	}
+	steps, err := c.steps()
+	if err != nil {
+		return err
+	}
+	what, details := c.describePlan(steps, isUnfinished)
+	if c.dryRun {
+		return a.PrintPlan(what, details...)
+	}
+	a.Infof("This will %s:", what)
+	for _, line := range details {
+		a.Infof("%s", line)
+	}
+	if err := a.Confirm(what + "?"); err != nil {
+		return err
+	}
+	if c.needsRecoveryFile() {
+		if err := c.recovery.prepare(a); err != nil {
+			return err
+		}
+	}
+	if err := c.runSteps(ctx, steps); err != nil {
+		return err
+	}
+	return c.reportReady()
+}
+
+// unfinishedFile exists from the first change to the last. Without it, a cluster that has started is left alone.
+func (c *clusterInit) unfinishedFile() string {
+	return filepath.Join(c.files.dir(), install.UnfinishedPrefix+filepath.Base(c.files.Inventory))
+}
+
+// findInventory reads the inventory, or asks the machines for what a new one needs.
+func (c *clusterInit) findInventory(ctx context.Context) (err error) {
+	const progress = "Checking the machines."
+	if term.Exists(c.files.Inventory) {
+		if c.cluster.Inventory, err = inventory.Read(c.files.Inventory); err != nil {
+			return err
+		}
+		if err = c.checkWrittenInventory(); err == nil {
+			c.app.Infof(progress)
+		}
+		return err
+	}
+	if len(c.logins) == 0 {
+		return &term.UsageError{
+			Problem: fmt.Sprintf("there is no %s, so name the three machines", c.files.Inventory),
+			Next:    "unibusctl cluster init USER@HOST USER@HOST USER@HOST",
+		}
+	}
+	c.app.Infof(progress)
+	by := remote.Access{SSHConfig: c.files.SSHConfig}
+	network, err := install.FindNodes(ctx, &c.app.Console, by, c.logins, install.Layout{RouteNetwork: c.routeNetwork})
+	if err != nil {
+		return err
+	}
+	c.newInventory = network.Inventory(cmp.Or(c.name, "unibus"))
+	c.cluster.Inventory, err = inventory.Parse(c.files.Inventory, c.newInventory)
+	return err
+}
+
+// checkWrittenInventory refuses a command line that the inventory contradicts.
+func (c *clusterInit) checkWrittenInventory() error {
+	inv := c.cluster.Inventory
+	if len(inv.Nodes) < stream.Replicas {
+		return bus.E(bus.Invalid, "%s has %s, and a cluster needs three", inv.Path, term.Pluralize(len(inv.Nodes), "node"))
+	}
+	var logins []string
+	for _, n := range inv.Nodes {
+		logins = append(logins, n.SSH)
+	}
+	inAnyOrder := func(list []string) string { return strings.Join(slices.Sorted(slices.Values(list)), " ") }
+	for _, s := range []struct{ what, given, written string }{
+		{"the machines", inAnyOrder(c.logins), inAnyOrder(logins)},
+		{"the name", c.name, inv.Cluster},
+		{"the route network", c.routeNetwork, inv.RouteNetwork},
+	} {
+		if s.given != "" && s.given != s.written {
+			return bus.E(bus.Conflict, "%s exists already, and has %s %s", inv.Path, s.what, s.written).
+				WithHint("edit that file; or for another cluster: --dir DIR")
+		}
+	}
+	return c.checkBackupFlags()
+}
+
+func (c *clusterInit) writeInventoryOnly() error {
+	path := c.files.Inventory
+	switch {
+	case c.newInventory == nil:
+		return c.printResult(false, "%s exists already.", path)
+	case c.dryRun:
+		return c.app.PrintPlan("write "+path, c.describeNodes()...)
+	}
+	if err := os.MkdirAll(c.files.dir(), 0o755); err != nil {
+		return fmt.Errorf("make the cluster directory: %w", err)
+	}
+	if err := term.WriteFile(path, c.newInventory, 0o644, false); err != nil {
+		return err
+	}
+	err := c.printResult(true, "Wrote %s.", path)
+	c.app.Infof("Next: edit it, and run %s", bus.Command("unibusctl cluster init --inventory %s", path))
+	return err
+}
+
+func (c *clusterInit) describePlan(steps []initStep, isUnfinished bool) (what string, details []string) {
+	inv := c.cluster.Inventory
+	what = fmt.Sprintf("install the cluster %s on %d machines", inv.Cluster, len(inv.Nodes))
+	if isUnfinished {
+		what = fmt.Sprintf("finish installing the cluster %s", inv.Cluster)
+	}
+	details = append(c.describeNodes(), c.describeBackups()...)
+	for i, step := range steps {
+		details = append(details, fmt.Sprintf("%d. %s", i+1, step.plan))
+	}
+	return what, details
+}
+
+func (c *clusterInit) describeNodes() (lines []string) {
+	inv := c.cluster.Inventory
+	for _, m := range c.cluster.Machines {
+		h := m.Host
+		lines = append(lines,
+			fmt.Sprintf("%s: %s, for clients %s, for nodes %s", h.Name, h.SSH, h.Public, inv.RouteHost(h.Node)),
+			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
+				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
+	}
+	if note := inventory.ExtraNodesNote(len(inv.Nodes)); note != "" {
+		lines = append(lines, note)
+	}
+	return lines
+}
+
+func (c *clusterInit) reportInstalled(ctx context.Context) error {
+	name := c.cluster.Inventory.Cluster
+	if err := c.cluster.Reach().AllReady(ctx); err != nil {
+		return bus.E(bus.CodeOf(err), "the cluster %s is installed already, but not healthy: %w", name, err).WithHint("unibusctl status")
+	}
+	err := c.printResult(false, "The cluster %s is installed already. Nothing was changed.", name)
+	c.app.Infof("To apply a change of %s: unibusctl cluster apply", c.files.Inventory)
+	return err
+}
+
+func (c *clusterInit) reportReady() error {
+	a := c.app
+	err := c.printResult(true, "The cluster %s is ready, and you are its admin.", c.cluster.Inventory.Cluster)
+	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
+	a.Infof("Next: unibusctl account add NAME")
+	return err
+}
+
+func (c *clusterInit) printResult(hasChanged bool, format string, args ...any) error {
+	reach := c.cluster.Reach()
+	return c.app.PrintResult(map[string]any{
+		"changed": hasChanged, "cluster": c.cluster.Inventory.Cluster, "inventory": c.files.Inventory,
+		"nats_urls": reach.NATS, "api_urls": reach.API, "ca": reach.CA,
+	}, format, args...)
+}

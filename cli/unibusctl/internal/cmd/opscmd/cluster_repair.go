@@ -1,0 +1,328 @@
+package opscmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/history"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	repairTimeout   = 5 * time.Minute
+	replicasTimeout = 2 * time.Minute
+)
+
+func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
+	var number string
+	return &cli.Command{
+		Name: "replicas", ArgsUsage: "3", Usage: "give every stream three replicas, and verify them",
+		Description: "Afterwards every stream has a leader and two current followers, and accepts writes. A stream that\n" +
+			"differs from its definition in anything else is refused, before any is changed.\n\n" +
+			"   unibusctl --direct cluster replicas 3",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&number)),
+		Action: func(c *cli.Context) error {
+			if number != "3" {
+				return bus.E(bus.Invalid, "%s is refused: unibus keeps three replicas of everything", term.Quote(number))
+			}
+			return runClusterReplicas(c.Context, a)
+		},
+	}
+}
+
+// dialOps connects with the ops seed. It returns a usage error without --direct.
+func dialOps(ctx context.Context, a *cmdutil.App) (*nats.Conn, error) {
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return nil, err
+	}
+	dctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
+	defer cancel()
+	return a.Endpoints().DialOps(dctx)
+}
+
+func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
+	ctx, cancel := a.WithTimeout(ctx, replicasTimeout)
+	defer cancel()
+	nc, err := dialOps(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	streams, err := rescue.RaiseReplicas(ctx, nc, func(what string) { a.Infof("%s", what) })
+	if streams != nil {
+		doc := map[string]any{"streams": streams, "proven": err == nil}
+		shown := term.PrintRows(&a.Console, doc, streams,
+			table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"},
+			func(s rescue.ReplicaResult) table.Row {
+				return table.Row{s.Stream, s.Was, s.Replicas, s.Leader, fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Written}
+			})
+		err = errors.Join(err, shown)
+	}
+	return err
+}
+
+func clusterAcceptCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "accept", Usage: "resume after control-plane state was lost",
+		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. Once\n" +
+			"the services notice, they fail closed, to keep revoked users out. After snapshots, first empty the store of\n" +
+			"the third node. Restore a backup with --merge, and repeat with --direct what took access away since:\n" +
+			"see unibusctl help troubleshooting. Then this command makes the services resume.\n\n" +
+			"   unibusctl --direct user revoke mallory --yes\n" +
+			"   unibusctl --direct cluster accept",
+		Action: func(c *cli.Context) error { return runClusterAccept(c.Context, a) },
+	}
+}
+
+func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
+	d, err := a.OpenDirect(ctx)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	lost, _ := d.View.DetectedRollback()
+	if lost != "" {
+		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
+			return bus.E(bus.Conflict,
+				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, "+
+					"and must be moved away first. Keep it: only it has the node's newer messages, and its streams and consumers with one replica", node, in).
+				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
+		}
+		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
+	defer cancel()
+	_, err = d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
+		err := d.View.AcceptRollback(ctx)
+		return bus.Change{Verified: err == nil}, err
+	})
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
+		cmdutil.LabelForOutput(a, "decide again", "resume"))
+}
+
+// findLaggingNode waits up to 15 s for all replicas to catch up. It returns a running node that still lags and the
+// stream, or empty strings.
+func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	for node, in = "a server", "UNIBUS_users"; ; {
+		all := stream.HealthOfAll(ctx, nc)
+		if i := slices.IndexFunc(all, stream.Health.IsCatchingUp); i >= 0 {
+			node = all[i].Behind[0]
+			in = all[i].Stream
+		} else if ctx.Err() == nil {
+			return "", ""
+		}
+		if stream.Pause(ctx, 250*time.Millisecond) != nil {
+			return node, in
+		}
+	}
+}
+
+type clusterRepairOptions struct {
+	stream, saveFile, sourceFile string
+	sysSeed, busSeed             string
+	empty, dryRun                bool
+	reviveTokens                 *rescue.TokenChoice // nil: the operator has not chosen
+}
+
+func clusterRepairCommand(a *cmdutil.App) *cli.Command {
+	var o clusterRepairOptions
+	var tokens rescue.TokenChoice
+	return &cli.Command{
+		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate a frozen or lost stream",
+		Description: "A frozen stream can be read but accepts no writes. First the server that leads it must be restarted,\n" +
+			"which often helps. If not, the stream must be recreated. The command copies it to --save from its\n" +
+			"most complete replica, deletes it, recreates it from the copy, and compares. Meanwhile nobody new\n" +
+			"can connect. A stream that accepts writes is refused. If the command is interrupted after the\n" +
+			"deletion, continue with --from. Use --empty for a lost stream only: it recreates that of a room\n" +
+			"(ROOM_<room>) if there is no backup, and any other one before a restore --merge.\n\n" +
+			"   unibusctl --direct cluster repair users --save FILE\n" +
+			"   unibusctl --direct cluster repair users --from FILE",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.saveFile},
+			&cli.StringFlag{
+				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
+				Destination: &o.sourceFile,
+			},
+			reviveTokensFlag(&tokens),
+			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream without its records", Destination: &o.empty},
+			cmdutil.SysSeedFlag(&o.sysSeed),
+			cmdutil.BusSeedFlag(&o.busSeed),
+			&cli.BoolFlag{Name: "dry-run", Usage: "only show the state of the stream", Destination: &o.dryRun},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.stream, parseRepairStream)),
+		Action: func(c *cli.Context) error {
+			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
+			if c.IsSet("revive-tokens") {
+				o.reviveTokens = &tokens
+			}
+			switch {
+			case o.reviveTokens != nil && o.sourceFile == "":
+				return term.Usagef("--revive-tokens needs --from")
+			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
+				return term.Usagef("--empty cannot be combined with a copy")
+			case ofRoom && !o.dryRun && !o.empty:
+				return term.Usagef("the stream of a room is restored from a backup, or recreated with --empty")
+			case ofRoom:
+				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
+			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
+				return term.Usagef("set exactly one of --save FILE and --from FILE")
+			}
+			return runClusterRepair(c.Context, a, o)
+		},
+	}
+}
+
+// parseRepairStream validates the stream name given to `cluster repair`. It accepts the control-plane streams (account CTRL)
+// and the streams of rooms.
+func parseRepairStream(word string) (string, error) {
+	room, ofRoom := strings.CutPrefix(word, bus.RoomStream(""))
+	if !ofRoom {
+		return rescue.StreamNameOf(word)
+	}
+	_, err := bus.ParseRoomID(room)
+	return word, err
+}
+
+// runRoomRepair recreates a room's lost stream as an empty stream. It never modifies an existing stream.
+func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o clusterRepairOptions) error {
+	d, err := a.OpenDirect(ctx)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	room, _, ok := d.View.State().Room(id)
+	if !ok || !room.Durable || room.Purged {
+		return bus.E(bus.NotFound, "no room %s that stores messages", id).WithHint("unibusctl room list")
+	}
+	seed, err := cmdutil.FindBusSeed(o.busSeed, a.Settings.OpsSeed, "")
+	if err != nil {
+		return err
+	}
+	nc, err := cmdutil.DialMembership(a, seed)(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	repair := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
+	_, err = history.InitialSequence(ctx, nc, id)
+	if errors.Is(err, history.ErrLost) {
+		repair.State = rescue.StreamMissing
+		err = nil
+	}
+	if err != nil || o.dryRun {
+		return errors.Join(err, printRepair(a, repair))
+	}
+	question := fmt.Sprintf("give room %s an empty stream? Once that has a new message, no backup can bring the old ones back into it", id)
+	if err := a.Confirm(question); err != nil {
+		return err
+	}
+	_, err = d.Record(ctx, "cluster.repair",
+		bus.AuditEntry{Room: id, Detail: repair.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
+			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, d.View.Level(), a.Now())
+		})
+	if err != nil {
+		return err
+	}
+	repair.Restored = &stream.Extent{}
+	return a.PrintResult(repair, "room %s has an empty stream, and takes messages again within 20 s", id)
+}
+
+func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOptions) error {
+	ctx, cancel := a.WithTimeout(ctx, repairTimeout)
+	defer cancel()
+	nc, err := dialOps(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	r, err := backup.InspectStream(ctx, nc, o.stream)
+	switch {
+	case err != nil:
+	case o.dryRun:
+		err = diagnoseFrozenStream(ctx, a, nc, r, o.sysSeed)
+	case o.empty:
+		err = r.RecreateEmpty(ctx, &a.Console, nc)
+	case o.saveFile == "":
+		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
+		if err != nil {
+			for _, t := range r.Tokens {
+				a.Infof("the copy has %s", describeRestoredToken(t))
+			}
+		}
+	default:
+		var reach nodes.Reach
+		if reach, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil {
+			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return printRepair(a, *r)
+}
+
+// diagnoseFrozenStream asks the servers whether a restart may fix a frozen stream, and records the answer in r. Without the
+// system account's seed it skips this check, which the repair itself makes later.
+func diagnoseFrozenStream(ctx context.Context, a *cmdutil.App, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
+	reach, err := cmdutil.EndpointsWithSysSeed(a, sysSeed)
+	if r.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
+		return nil // the check is optional
+	}
+	system, err := reach.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer system.Close()
+	return r.CheckRestart(ctx, nc, system)
+}
+
+func printRepair(a *cmdutil.App, repair backup.Repair) error {
+	if a.JSON {
+		return a.Print(repair, nil)
+	}
+	printRestoredTokens(a, repair.Tokens)
+	if repair.Restored == nil {
+		if repair.Restart != "" {
+			restart := cmdutil.NewHintRewriter(a)(repair.Restart, "systemctl restart unibus-nats")
+			return a.Printf("%s: frozen: first restart the server that leads it, on %s: %s", repair.Stream, repair.Restart, restart)
+		}
+		missing := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
+		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
+			missing = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
+		}
+		err := a.Printf("%s: %s", repair.Stream, map[rescue.StreamState]string{
+			rescue.StreamWritable: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
+			rescue.StreamMissing: missing,
+		}[repair.State])
+		return err
+	}
+	err := a.Reportf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
+		repair.Stream, repair.Restored.Messages, repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
+	if repair.Copy == "" {
+		a.Infof("Next: unibusctl --direct restore FILE --merge")
+		return err
+	}
+	a.Infof("%s is not needed any more once every node is healthy: unibusctl cluster wait", repair.Copy)
+	return err
+}

@@ -1,0 +1,83 @@
+package opscmd
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
+	var o applyOptions
+	var lost string
+	var given inventory.Node
+	flags := []cli.Flag{
+		&cli.StringFlag{Name: "name", Usage: "`NAME` of the new node; default: that of the lost one", Action: cmdutil.ParseInto(&given.Name, parseNode)},
+		&cli.StringFlag{Name: "public", Usage: "its `ADDRESS` for clients; default: that of HOST", Action: cmdutil.ParseInto(&given.Public, parseNodeAddress)},
+		&cli.StringFlag{
+			Name: "private", Usage: "its `ADDRESS` for the other nodes; default: the one in their network",
+			Action: cmdutil.ParseInto(&given.Private, parseNodeAddress),
+		},
+		&cli.BoolFlag{Name: "discard-last-copies", Usage: "with --yes: give up streams that only the lost node had", Destination: &o.DiscardsLastCopies},
+		term.DryRunFlag(&o.DryRun),
+		&cli.BoolFlag{Name: "programs", Usage: "give all nodes the programs of this release, or those of --bin", Destination: &o.Programs},
+		overwriteFlag(&o.Overwrite),
+	}
+	return &cli.Command{
+		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a lost node by an empty machine",
+		Description: "HOST is the [USER@]HOST of the new machine for ssh, at the old address or another. It gets the programs\n" +
+			"of the other nodes, and copies their data while they serve. The command refuses while NODE answers or\n" +
+			"another node is unhealthy. It names the streams that only NODE had, and has you confirm that the old\n" +
+			"machine stays off. After an interruption, repeat it.\n\n" +
+			"   unibusctl cluster replace n3 root@host4\n   unibusctl cluster replace n3 root@host4 --name n4",
+		Flags:  append(flags, append(o.flags(), o.programFlags()...)...),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&lost, parseNode), cmdutil.StringArg(&given.SSH)),
+		Action: func(c *cli.Context) error { return runClusterReplace(c.Context, a, o, lost, given) },
+	}
+}
+
+func parseNodeAddress(s string) (string, error) {
+	if err := inventory.CheckHost(s); err != nil {
+		return "", bus.E(bus.Invalid, "%s %w", term.Quote(s), err)
+	}
+	return s, nil
+}
+
+func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost string, given inventory.Node) (err error) {
+	o.applyDefaults(a)
+	if local.IsInventory(o.Inventory) {
+		return bus.E(bus.Conflict, "%s is a cluster on one machine", o.dir()).WithHint("to move it to three: unibusctl local grow --help")
+	}
+	if o.Draft, err = inventory.Open(o.Inventory); err != nil {
+		return err
+	}
+	inv, err := o.Draft.Parse()
+	if err != nil {
+		return err
+	}
+	old, next, err := install.FindSuccessor(ctx, &a.Console, remote.Access{SSHConfig: o.SSHConfig}, inv, lost, given)
+	if err != nil {
+		return err
+	}
+	for _, row := range inv.Nodes {
+		if row.Name != lost && row.SSH != next.SSH {
+			continue
+		}
+		if err := o.Draft.ReplaceNode(row, next); err != nil {
+			return err
+		}
+	}
+	o.Lost = old
+	o.Successor = next.Name
+	o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
+	o.Question = fmt.Sprintf("replace %s? Confirm that the old machine stays off, or that its disk is erased", lost)
+	return applyCluster(ctx, a, o)
+}

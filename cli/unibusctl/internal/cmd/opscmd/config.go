@@ -1,0 +1,397 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ConfigCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "config", Usage: "make and check the configuration of the nodes",
+		Description: "Keys are made once, on the machine that administers the cluster; each node's configuration is\n" +
+			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n" +
+			"cluster init and cluster apply do that for you. To change a setting, edit nodes.env or nats.conf, and apply it.\n\n" +
+			"   unibusctl config init --dir secrets\n" +
+			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
+		Subcommands: []*cli.Command{
+			configInitCommand(a), configRecoverCommand(a), configRenderCommand(a),
+			configCheckCommand(a), configRotateCommand(a),
+		},
+	}
+}
+
+func configInitCommand(a *cmdutil.App) *cli.Command {
+	var dir string
+	var force bool
+	return &cli.Command{
+		Name: "init", Usage: "create the service keys, break-glass keys and route password",
+		Description: "DIR gets one file per key, mode 0600, and is all that a cluster keeps secret besides the two CAs:\n" +
+			"back it up, and keep it off the nodes. Whoever holds issuer.nk owns the bus.\n" +
+			"If the keys of a cluster that runs are lost, use config recover instead. --force keeps the former\n" +
+			"keys in DIR/replaced.\n\n" +
+			"   unibusctl config init --dir secrets",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "dir", Required: true, Usage: "directory for the keys", Destination: &dir},
+			cmdutil.ForceFlag(&force),
+		},
+		Action: func(*cli.Context) error {
+			var public map[string]string
+			err := changeKeysIf(a, force, dir, func() (err error) {
+				public, err = nodeconf.Init(dir, a.Rand, force)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			a.Infof("The seeds are in %s and nowhere else: back them up, and keep them off the nodes.", dir)
+			a.Infof("Next: unibusctl pki init --dir pki --inventory nodes.env")
+			return term.PrintRows(&a.Console, map[string]any{"dir": dir, "public_keys": public}, nodeconf.Keys(),
+				table.Row{"key", "public"}, func(k nodeconf.Key) table.Row {
+					return table.Row{k.File(), public[k.Name]}
+				})
+		},
+	}
+}
+
+func configRecoverCommand(a *cmdutil.App) *cli.Command {
+	var secrets, inventoryPath, node string
+	var by remote.Access
+	var force bool
+	return &cli.Command{
+		Name: "recover", Usage: "recover lost keys and the route password from a node",
+		Description: "Completes DIR with what the node has. ops.nk and sys.nk are on no node: if they are missing, they are\n" +
+			"recreated, and the servers know them after a restart.\n\n" +
+			"   unibusctl config recover --secrets secrets --inventory nodes.env --node n1",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "secrets", Required: true, Usage: "`DIR` to complete", Destination: &secrets},
+			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &inventoryPath},
+			&cli.StringFlag{Name: "node", Required: true, Usage: "a `NODE` that runs", Destination: &node},
+			&cli.BoolFlag{Name: "force", Usage: "also replace those that the node does not know", Destination: &force},
+			cmdutil.SSHConfigFlag(&by),
+			localFlag(&by),
+		},
+		Action: func(c *cli.Context) error {
+			inv, err := inventory.Read(inventoryPath)
+			if err != nil {
+				return err
+			}
+			if _, err := inv.Node(node); err != nil {
+				return err
+			}
+			hosts, err := remote.Hosts(inv, by)
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })
+			files, err := hosts[i].Read(c.Context, append(nodeconf.NodeSecretFiles(), nodeconf.AccountsConf)...)
+			if err != nil {
+				return err
+			}
+			var got []nodeconf.Recovered
+			var open []string
+			_, err = preserveKeys(a, secrets, func() (err error) {
+				got, open, err = nodeconf.ParseNodeSecrets(files).Recover(secrets, a.Rand, force)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			if len(open) > 0 {
+				a.Infof("the replacement of %s was interrupted at an unknown stage. Next: %s; if somebody stole the old one, replace it once more",
+					strings.Join(open, ", "),
+					bus.Command("unibusctl config rotate %s --stage retire ...", open))
+			}
+			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
+				warnRecoveryOutdated(a)
+				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats unibus-authcallout, and unibusctl cluster wait")
+			} else {
+				warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
+			}
+			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got,
+				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
+					return table.Row{r.Secret, r.State}
+				})
+		},
+	}
+}
+
+// warnOfUnknownOperatorKeys warns of an ops or sys key that a node's accounts.conf does not list. No node can give these back, and
+// deploying the wrong ones would lock out all other operators.
+func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []byte) {
+	for _, name := range []string{"ops.nk", "sys.nk"} {
+		path := filepath.Join(secrets, name)
+		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
+			a.WarnAlways("the node does not know %s. Unless you mean to replace it, get the right one before you deploy: "+
+				"from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+		}
+	}
+}
+
+func configRenderCommand(a *cmdutil.App) *cli.Command {
+	var n nodeconf.Node
+	var out string
+	var dryRun bool
+	return &cli.Command{
+		Name: "render", Usage: "write the configuration of one node",
+		Description: "Writes a node's whole /etc/unibus to --out: nats/, tls/, creds/ and the services' environment files.\n" +
+			"Writes only the files that differ, and lists them; nats/conf.d/local.conf belongs to the operator and\n" +
+			"is never replaced.\n\n" +
+			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env",
+				Action: cmdutil.ParseInto(&n.Inventory, inventory.Read),
+			},
+			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
+			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
+			&cli.StringFlag{Name: "out", Required: true, Usage: "directory to write", Destination: &out},
+			&cli.StringFlag{
+				Name:  "etc",
+				Usage: "the directory's path on the node, written into the files (default: --out)", Destination: &n.Etc,
+			},
+			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},
+			&cli.BoolFlag{Name: "dry-run", Usage: "name what would change and write nothing", Destination: &dryRun},
+		},
+		Action: func(*cli.Context) error {
+			n.Etc = cmp.Or(n.Etc, out)
+			return runConfigRender(a, n, out, dryRun)
+		},
+	}
+}
+
+func runConfigRender(a *cmdutil.App, r nodeconf.Node, out string, dryRun bool) error {
+	if former, err := os.ReadFile(filepath.Join(out, nodeconf.JetStreamConf)); err == nil {
+		r.Inventory = nodeconf.KeepSpace(r.Inventory, former)
+	}
+	files, err := r.Files()
+	if err != nil {
+		return err
+	}
+	changes, err := remote.Install(files, out, dryRun)
+	if err != nil {
+		return err
+	}
+	changed := remote.Names(changes)
+	verb := "wrote"
+	if dryRun {
+		verb = "would write"
+	}
+	for _, name := range changed {
+		a.Infof("%s %s", verb, filepath.Join(out, name))
+	}
+	if len(changed) == 0 {
+		a.Infof("nothing changed in %s", out)
+	} else if !dryRun {
+		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
+	}
+	inventory.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
+	if note := inventory.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
+		a.Infof("%s", note)
+	}
+	if !a.JSON {
+		return nil
+	}
+	return a.Print(map[string]any{"node": r.Name, "dir": out, "dry_run": dryRun, "files": len(files), "changed": changed}, nil)
+}
+
+func configCheckCommand(a *cmdutil.App) *cli.Command {
+	var o lint.Options
+	return &cli.Command{
+		Name: "check", Usage: "check a node's configuration before a server loads it",
+		Description: "Runs nats-server -t, and then finds errors that nats-server accepts: settings that stop a server at\n" +
+			"its start, let clients bypass the auth callout, lose data, or do not fit the keys and certificates.\n" +
+			"One line per finding: file:line: what is wrong; fix: how. Exit code 0 ok, 1 warning, 2 critical,\n" +
+			"3 not all could be read or tried.\n\n" +
+			"With --against and the configuration that runs now, it also reports changes that a reload cannot\n" +
+			"apply, that take the node out of its cluster, or that close user connections.\n\n" +
+			"   unibusctl config check --dir /etc/unibus\n" +
+			"   unibusctl config check --dir n1 --inventory nodes.env --against n1.old",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` that config render wrote", Destination: &o.Dir},
+			&cli.StringFlag{
+				Name: "inventory", TakesFile: true,
+				Usage:  "compare names, ports and addresses with `nodes.env`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Inventory, inventory.Read)),
+			},
+			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.RunningDir},
+			&cli.StringFlag{
+				Name: "nats-server", TakesFile: true,
+				Usage: "nats-server `BINARY` (default: beside unibusctl, or on PATH)", Destination: &o.Server,
+			},
+		},
+		Action: func(c *cli.Context) error {
+			o.Now = a.Now()
+			findings := lint.Check(c.Context, o)
+			dir := filepath.Clean(o.Dir)
+			s := findings.Worst()
+			if !a.JSON {
+				for _, f := range findings {
+					a.Reportf("%s", f.String())
+				}
+			}
+			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
+				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
+		},
+	}
+}
+
+func secretsFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "secrets", Required: true, Usage: "directory of config init", Destination: to}
+}
+
+func pkiSourceFlag(to *pki.Dir) cli.Flag {
+	return &cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: (*string)(to)}
+}
+
+func secretNames() []string {
+	var out []string
+	for _, s := range nodeconf.Secrets() {
+		out = append(out, s.Name)
+	}
+	return out
+}
+
+type configRotateOptions struct {
+	secrets   []nodeconf.Secret
+	stage     string
+	node      nodeconf.Node // the settings of every node; Name is not set
+	inventory string
+	sysSeed   string
+	access    remote.Access
+}
+
+func configRotateCommand(a *cmdutil.App) *cli.Command {
+	var o configRotateOptions
+	var named [][]nodeconf.Secret
+	return &cli.Command{
+		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
+		Description: "The stages, for issuer and xkey, for the key of a service, ops or sys, and for route-password:\n\n" +
+			"  trust   auth services or servers accept both; routes need only certificates\n" +
+			"  issue   servers, the service or all nodes use the new one\n" +
+			"  retire  the old one is refused; routes require the new password\n\n" +
+			"SECRET is all, or one of: " + strings.Join(secretNames(), ", ") + ".\n" +
+			"Several secrets can go through a stage together. Changes only the secrets directory; `cluster apply`\n" +
+			"brings the stage to the nodes. The next stage is refused until every\n" +
+			"node has the one before, on its disk and running. Without --yes it only shows what it would do.\n\n" +
+			"   unibusctl config rotate issuer --stage trust --secrets secrets --pki pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
+		Flags: []cli.Flag{
+			secretsFlag(&o.node.Secrets),
+			stageFlag(&o.stage),
+			pkiSourceFlag(&o.node.PKI),
+			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.inventory},
+			cmdutil.SysSeedFlag(&o.sysSeed),
+			cmdutil.SSHConfigFlag(&o.access),
+			localFlag(&o.access),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
+		Action: func(c *cli.Context) error {
+			o.secrets = slices.Concat(named...)
+			return runConfigRotate(c.Context, a, o)
+		},
+	}
+}
+
+func parseSecrets(name string) ([]nodeconf.Secret, error) {
+	if name == "all" {
+		return nodeconf.Secrets(), nil
+	}
+	for _, s := range nodeconf.Secrets() {
+		if s.Name == name {
+			return []nodeconf.Secret{s}, nil
+		}
+	}
+	return nil, term.Usagef("%s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+}
+
+// rotatedSecret is one secret in the JSON output of config rotate.
+type rotatedSecret struct {
+	Secret         string `json:"secret"`
+	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
+}
+
+func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
+	for _, s := range o.secrets {
+		if err := s.ApplyStage(o.node.Secrets, o.stage, a.Rand); err != nil {
+			return err
+		}
+		if s.Name == "membership-ctrl" && o.stage == pki.StageRetire {
+			a.Infof("The old membership-ctrl has signed the backups so far, and a new recovery file does not accept them: make a new full backup.")
+		}
+	}
+	return nil
+}
+
+func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
+	stage := o.stage
+	dir := o.node.Secrets
+	if err := nodeconf.Check(dir); err != nil {
+		return err
+	}
+	var out []rotatedSecret
+	begins := false
+	for _, s := range o.secrets {
+		due, err := s.IsStagePending(dir, stage)
+		if err != nil {
+			return err
+		}
+		out = append(out, rotatedSecret{s.Name, !due})
+		begins = begins || due
+	}
+	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
+		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		if err != nil {
+			return err
+		}
+		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
+			return err
+		}
+		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {
+			return err
+		}
+	}
+	act := ""
+	for _, s := range o.secrets {
+		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
+	}
+	if a.Yes {
+		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
+			return err
+		}
+	}
+	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
+	if a.Yes {
+		a.Infof("Next: unibusctl cluster apply. Then go on with the next stage, if one is left")
+	} else {
+		a.Infof("Nothing was changed. Next: the same with --yes")
+	}
+	if a.IsPretty() {
+		return cmdutil.ShowList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
+			if a.Yes || s.AlreadyAtStage {
+				return table.Row{s.Secret, stage, "done in this directory"}
+			}
+			return table.Row{s.Secret, stage, "planned"}
+		})
+	}
+	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
+		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
+			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, next}
+		})
+}

@@ -1,0 +1,2 @@
+// Package opscmd has the commands of operators: they install, change, repair, back up and restore a cluster.
+package opscmd

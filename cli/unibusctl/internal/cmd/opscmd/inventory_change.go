@@ -1,0 +1,99 @@
+package opscmd
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// inventoryFinder completes a command that changes an inventory with the flags that say whose, and with its action.
+type inventoryFinder func(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command
+
+// withLocalInventory is the inventoryFinder for the subcommands of local.
+func withLocalInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+	command.Description = strings.ReplaceAll(command.Description, "   unibusctl ", "   unibusctl local ")
+	return withLocalCluster(a, command, func(c *cli.Context, cluster *local.Cluster) error { return run(c, cluster) })
+}
+
+// withInventory is the inventoryFinder for the cluster in use, on one machine or on three.
+func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+	var files clusterFiles
+	command.Flags = append(command.Flags, files.flags()...)
+	command.Action = func(c *cli.Context) error {
+		cluster, err := findInventory(a, &files)
+		if err != nil {
+			return err
+		}
+		return run(c, cluster)
+	}
+	return &command
+}
+
+// findInventory completes files, and returns the cluster to which they belong.
+func findInventory(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
+	isNamed := files.Inventory != ""
+	if inUse := cmdutil.FindLocalCluster(a); inUse != nil && !isNamed {
+		files.Inventory = inUse.InventoryFile()
+		if term.Exists(cmdutil.InventoryName) && !isSameFile(cmdutil.InventoryName, files.Inventory) {
+			return nil, term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
+				inUse.ShortDir(), cmdutil.InventoryName)
+		}
+	}
+	files.applyDefaults(a)
+	switch {
+	case !isNamed && !term.Exists(files.Inventory):
+		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", cmdutil.InventoryName).
+			WithHint("run it in the cluster directory, or add --inventory FILE")
+	case local.IsInventory(files.Inventory):
+		return local.Open(&a.Console, local.Options{Dir: filepath.Dir(files.Inventory), Rand: a.Rand, Live: a.OpenLiveAt, IsInUse: !isNamed})
+	}
+	return deployedCluster{a, files}, nil
+}
+
+// deployedCluster is a declare.Cluster whose nodes have machines of their own.
+type deployedCluster struct {
+	app   *cmdutil.App
+	files *clusterFiles
+}
+
+func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
+	d, err := declare.Edit(&c.app.Console, c, c.files.Inventory, edit)
+	if err != nil {
+		return err
+	}
+	o := applyOptions{clusterFiles: *c.files, AsksOnlyIfHarmful: true, NoResult: true}
+	o.Draft = d.File
+	return applyCluster(ctx, c.app, o)
+}
+
+func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
+	inv, err := inventory.Read(c.files.Inventory)
+	if err != nil {
+		return loaded, err
+	}
+	for _, n := range inv.Nodes {
+		varz, err := c.files.reach(c.app, inv).VarzOf(ctx, n)
+		if err != nil {
+			return loaded, bus.E(bus.Unavailable, "%s lacks it, but %s may still have it: %w", inv.Path, n.Name, err).
+				WithHint("unibusctl cluster apply")
+		}
+		loaded.AddLoaded(varz.Metadata)
+	}
+	return loaded, nil
+}
+
+func (c deployedCluster) Command(words string) bus.ShellLiteral {
+	if c.files.Inventory != cmdutil.DefaultInventory(c.app) {
+		words += bus.Command(" --inventory %s", c.files.Inventory)
+	}
+	return bus.ShellLiteral(term.Program + " " + words)
+}

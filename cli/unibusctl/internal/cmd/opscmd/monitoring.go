@@ -1,0 +1,174 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"slices"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/monitoring"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func MonitoringCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "monitoring", Usage: "set up Prometheus and Grafana",
+		Description: "Prometheus scrapes the nodes over the API's port, with a secret that opens nothing else. That is off\n" +
+			"until the operator turns it on: unibusctl help monitoring.",
+		Subcommands: []*cli.Command{monitoringConfigCommand(a), monitoringOffCommand(a)},
+	}
+}
+
+type monitoringOptions struct {
+	clusterFiles
+	out                  string
+	manual               monitoring.ManualURL
+	newSecret, addSecret bool
+}
+
+func (o *monitoringOptions) secretChange() (monitoring.SecretChange, error) {
+	switch {
+	case o.newSecret && o.addSecret:
+		return 0, term.Usagef("--new-secret ends the other secrets, and --add-secret keeps them: choose one")
+	case o.newSecret:
+		return monitoring.ReplaceSecrets, nil
+	case o.addSecret:
+		return monitoring.AddSecret, nil
+	}
+	return monitoring.KeepSecrets, nil
+}
+
+func monitoringConfigCommand(a *cmdutil.App) *cli.Command {
+	var o monitoringOptions
+	return &cli.Command{
+		Name: "config", Usage: "turn on scrapes, and write the files for Prometheus",
+		Description: "Makes a secret, adds its hash to the inventory, and applies that, which needs no restart. Then it writes\n" +
+			"the scrape configuration, alert rules and Grafana dashboards, and tries each scrape. Run it again after\n" +
+			"an upgrade, a new node or a new CA: the secret and your prometheus.yml stay.\n\n" +
+			"   unibusctl monitoring config\n   unibusctl monitoring config --new-secret",
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "out", Usage: "`DIR` for the files; default: monitoring, beside the inventory", Destination: &o.out},
+			&cli.BoolFlag{Name: "new-secret", Usage: "make a new secret, and end all others", Destination: &o.newSecret},
+			&cli.BoolFlag{Name: "add-secret", Usage: "make a new secret, and let the others go on", Destination: &o.addSecret},
+			&cli.StringFlag{
+				Name: "runbook-url", Usage: "`URL` of your copy of the manual, for the links in alerts",
+				Action: cmdutil.ParseInto(&o.manual, monitoring.ParseManualURL),
+			},
+		}, o.flags()...),
+		Action: func(c *cli.Context) error { return runMonitoringConfig(c.Context, a, &o) },
+	}
+}
+
+func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptions) error {
+	change, err := o.secretChange()
+	if err != nil {
+		return err
+	}
+	cluster, err := findInventory(a, &o.clusterFiles)
+	if err != nil {
+		return err
+	}
+	inv, err := inventory.Read(o.Inventory)
+	if err != nil {
+		return err
+	}
+	ca, err := bus.ReadText(pki.Dir(o.PKI).CACert(pki.ClientCA))
+	if err != nil {
+		return bus.E(bus.NotFound, "cannot read the client CA: %w", err).WithHint("name its directory: --pki DIR")
+	}
+	dir := monitoring.Dir(cmp.Or(o.out, filepath.Join(o.dir(), "monitoring")))
+	secret, err := dir.ApplySecret(ctx, cluster, change, a.Rand)
+	if err != nil {
+		return err
+	}
+	written, err := remote.Install(monitoring.Files(inv, ca, cmp.Or(o.manual, dir.ManualURL())), string(dir), false)
+	if err != nil {
+		return err
+	}
+	result := monitoringResult{Dir: dir, Changed: remote.Names(written), Targets: []monitoring.Target{}}
+	if secret.IsNew {
+		result.Changed = append(result.Changed, monitoring.SecretFile)
+	}
+	if secret.Value != "" {
+		result.HasSecret = true
+		result.Targets = monitoring.TryTargets(ctx, inv, ca, secret.Value)
+	}
+	return printMonitoringResult(a, result)
+}
+
+// monitoringResult is the JSON of monitoring config.
+type monitoringResult struct {
+	Dir       monitoring.Dir      `json:"dir"`
+	Changed   []string            `json:"changed"`
+	HasSecret bool                `json:"has_secret"`
+	Targets   []monitoring.Target `json:"targets"`
+}
+
+func printMonitoringResult(a *cmdutil.App, r monitoringResult) error {
+	headline := "Wrote the files for Prometheus to %s."
+	if len(r.Changed) == 0 {
+		headline = "The files in %s are up to date."
+	}
+	if err := a.PrintResult(r, headline, r.Dir); err != nil {
+		return err
+	}
+	if !r.HasSecret {
+		a.Warn(bus.E(bus.NotFound, "the cluster already has a secret for its metrics, and it is not in %s", r.Dir.Path(monitoring.SecretFile)).
+			WithHint("copy that file from your Prometheus, or repeat this with --add-secret or --new-secret"))
+		return nil
+	}
+	failed := slices.DeleteFunc(slices.Clone(r.Targets), func(t monitoring.Target) bool { return t.Error == "" })
+	a.Infof("%d of %d targets answer from this machine.", len(r.Targets)-len(failed), len(r.Targets))
+	isRefused := false
+	for _, t := range slices.CompactFunc(failed, func(x, y monitoring.Target) bool { return x.Node == y.Node }) {
+		a.Warn(bus.E(bus.Unavailable, "%s: %s", t.Node, t.Error))
+		isRefused = isRefused || t.IsRefused
+	}
+	if isRefused {
+		return bus.E(bus.Unavailable, "Prometheus cannot scrape every node yet").WithHint("unibusctl help monitoring")
+	}
+	printMonitoringSteps(a, r)
+	return nil
+}
+
+func printMonitoringSteps(a *cmdutil.App, r monitoringResult) {
+	config := r.Dir.Path(monitoring.ConfigFile)
+	switch {
+	case !r.Dir.HasJobs():
+		a.Infof("Next: add the jobs of %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
+	case slices.Contains(r.Changed, monitoring.ConfigFile):
+		a.Infof("Next: name your Alertmanager in %s, import %s/, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
+		a.Infof("%s", bus.Command("prometheus --config.file %s", config))
+	case slices.Contains(r.Changed, monitoring.RulesFile):
+		a.Infof("Next: give Prometheus these files and reload it, and import %s/ again.", monitoring.DashboardsDir)
+	case len(r.Changed) > 0:
+		a.Infof("Next: if Prometheus has a copy of these files, give it %s.", term.JoinFirst(r.Changed, 3, len(r.Changed)))
+	}
+}
+
+func monitoringOffCommand(a *cmdutil.App) *cli.Command {
+	return withInventory(a, cli.Command{
+		Name: "off", Usage: "end all secrets for scrapes",
+		Description: "Removes their hashes from the inventory, and applies that. Agents on the nodes need no secret, and go on.\n\n" +
+			"   unibusctl monitoring off",
+	}, func(c *cli.Context, cluster declare.Cluster) error {
+		ended := 0
+		err := cluster.Change(c.Context, func(d *declare.Draft) error {
+			ended = len(d.Before.MetricsHashes)
+			d.File.Delete(inventory.MetricsHashesKey)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		return a.PrintResult(map[string]int{"ended_secrets": ended}, "The nodes serve their metrics only on loopback.")
+	})
+}

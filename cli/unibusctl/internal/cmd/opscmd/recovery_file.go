@@ -1,0 +1,206 @@
+package opscmd
+
+import (
+	"cmp"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"filippo.io/age"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file has the flags and questions with which commands write and read a recovery file.
+
+const recoveryFileName = "recovery.age"
+
+// minPassphraseLength is in characters. A thief of the file can guess without any limit.
+const minPassphraseLength = 12
+
+// recoveryTarget says where a recovery file goes, and who can open it.
+type recoveryTarget struct {
+	file           string
+	publicKeys     []string
+	recipientsFile string
+	passphraseFile string
+
+	flagPrefix string
+	recipients []age.Recipient // set by prepare
+}
+
+// flags returns the flags. A command that does more than write the file gives them a prefix.
+func (t *recoveryTarget) flags(prefix string) []cli.Flag {
+	t.flagPrefix = prefix
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: t.fileFlag(), TakesFile: true,
+			Usage: "recovery `FILE` to write; default: recovery.age, beside the inventory", Destination: &t.file,
+		},
+		&cli.StringSliceFlag{
+			Name: prefix + "recipient", Usage: "age recipient `age1...` that can open the recovery file (repeat)",
+			Action: cmdutil.ParseIntoList(&t.publicKeys, cmdutil.ParseString),
+		},
+		&cli.StringFlag{
+			Name: prefix + "recipients-file", TakesFile: true,
+			Usage: "`FILE` with one such recipient a line", Destination: &t.recipientsFile,
+		},
+		passphraseFileFlag(prefix, &t.passphraseFile),
+	}
+}
+
+func (t *recoveryTarget) fileFlag() string {
+	if t.flagPrefix == "" {
+		return "out"
+	}
+	return t.flagPrefix + "file"
+}
+
+func passphraseFileFlag(prefix string, to *string) cli.Flag {
+	return &cli.StringFlag{
+		Name: prefix + "passphrase-file", TakesFile: true,
+		Usage: "`FILE` with the passphrase of the recovery file; default: ask", Destination: to,
+	}
+}
+
+func (t *recoveryTarget) path(files clusterFiles) string {
+	return cmp.Or(t.file, filepath.Join(files.dir(), recoveryFileName))
+}
+
+func (t *recoveryTarget) hasPublicKeys() bool { return len(t.publicKeys) > 0 || t.recipientsFile != "" }
+
+// prepare reads the recipients, or asks for a passphrase. Call it before the command changes anything.
+func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
+	var passphrase string
+	switch {
+	case a.IsStdin(t.file):
+		return term.Usagef("--%s needs the name of a file", t.fileFlag())
+	case t.hasPublicKeys() && t.passphraseFile != "":
+		return term.Usagef("a recovery file has either a passphrase or recipients")
+	case t.hasPublicKeys():
+		if t.recipients, err = readRecipients(t.publicKeys, t.recipientsFile); err != nil {
+			return bus.E(bus.Invalid, "for the recovery file: %w", err).WithHint("age-keygen makes a key, and prints its recipient")
+		}
+		return nil
+	case t.passphraseFile != "":
+		passphrase, err = readPassphraseFile(t.passphraseFile)
+	case a.CanAsk():
+		passphrase, err = askNewPassphrase(a)
+	default:
+		return term.Usagef("cannot ask for a passphrase for the recovery file: set --%[1]spassphrase-file or --%[1]srecipient", t.flagPrefix)
+	}
+	if err != nil {
+		return err
+	}
+	if utf8.RuneCountInString(passphrase) < minPassphraseLength {
+		return bus.E(bus.Invalid, "the passphrase has fewer than %d characters", minPassphraseLength).WithHint("take six random words")
+	}
+	recipient, err := age.NewScryptRecipient(passphrase)
+	t.recipients = []age.Recipient{recipient}
+	return err
+}
+
+func askNewPassphrase(a *cmdutil.App) (string, error) {
+	for {
+		passphrase, err := a.ReadPassphrase("Choose a passphrase for the recovery file")
+		if err != nil {
+			return "", err
+		}
+		if utf8.RuneCountInString(passphrase) < minPassphraseLength {
+			a.Infof("It needs at least %d characters. Six random words are good.", minPassphraseLength)
+			continue
+		}
+		repeated, err := a.ReadPassphrase("Repeat it")
+		if err != nil || repeated == passphrase {
+			return passphrase, err
+		}
+		a.Infof("The two differ.")
+	}
+}
+
+func readPassphraseFile(path string) (string, error) {
+	text, err := bus.ReadSecret(path)
+	line, _, _ := strings.Cut(string(text), "\n")
+	return line, err
+}
+
+// write writes the recovery file, after prepare. It replaces no file: an older one may have the only key of older backups.
+func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
+	f, err := collectKeys(a, files)
+	if err != nil {
+		return err
+	}
+	isOutside := func(r age.Recipient) bool { return !f.Secrets.HasKeyFor(r) }
+	if t.hasPublicKeys() && !slices.ContainsFunc(t.recipients, isOutside) {
+		return bus.E(bus.Invalid, "the key that opens the recovery file is in %s, and would be lost with it", files.Secrets).
+			WithHint("use a passphrase, or a key that you keep elsewhere")
+	}
+	text, err := f.Encrypt(t.recipients)
+	if err != nil {
+		return err
+	}
+	if err := t.refuseExisting(files); err != nil {
+		return err
+	}
+	if err := a.WriteFile(t.path(files), text, 0o600, false); err != nil {
+		return err
+	}
+	if len(f.Secrets.BackupKeys()) == 0 {
+		a.WarnAlways("%s has no backup key, so this file cannot read your backups. If you have one, move it there, and make a new file", files.Secrets)
+	}
+	a.Infof("The recovery file %s holds all keys of the cluster. Keep a copy away from this machine, the nodes and the backups.", t.path(files))
+	return nil
+}
+
+func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
+	if path := t.path(files); path != "-" && term.Exists(path) {
+		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("--%s FILE, with another name", t.fileFlag())
+	}
+	return nil
+}
+
+func collectKeys(a *cmdutil.App, files clusterFiles) (*recovery.File, error) {
+	return recovery.Collect(files.Inventory, files.Secrets, pki.Dir(files.PKI), a.Now())
+}
+
+// recoverySource says which recovery file to read, and with what.
+type recoverySource struct {
+	path           string
+	identities     []age.Identity
+	passphraseFile string
+}
+
+func (s *recoverySource) flags() []cli.Flag {
+	return []cli.Flag{
+		passphraseFileFlag("", &s.passphraseFile),
+		&cli.StringFlag{
+			Name: "age-identity", TakesFile: true, Usage: "`FILE` with the key of a recipient of the recovery file",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&s.identities, readIdentities)),
+		},
+	}
+}
+
+func (s *recoverySource) read(a *cmdutil.App) (*recovery.File, error) {
+	path, err := a.InputPath(s.path)
+	if err != nil {
+		return nil, err
+	}
+	if s.identities != nil {
+		return recovery.Read(path, s.identities)
+	}
+	return recovery.Read(path, []age.Identity{recovery.Passphrase(func() (string, error) {
+		switch {
+		case s.passphraseFile != "":
+			return readPassphraseFile(s.passphraseFile)
+		case a.CanAsk():
+			return a.ReadPassphrase("Passphrase of the recovery file")
+		}
+		return "", term.Usagef("cannot ask for the passphrase of the recovery file: set --passphrase-file FILE")
+	})})
+}

@@ -1,0 +1,40 @@
+package opscmd
+
+import (
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// changeKeys runs change, which may add, overwrite or delete keys in dir. Every command that does so goes through it, so that no key
+// is lost, and the operator learns that the recovery file is outdated.
+func changeKeys(a *cmdutil.App, dir string, change func() error) error {
+	isChanged, err := preserveKeys(a, dir, change)
+	if isChanged {
+		warnRecoveryOutdated(a)
+	}
+	return err
+}
+
+// changeKeysIf is changeKeys for a command that replaces keys only with --force or --yes.
+func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() error) error {
+	if !mayReplace {
+		return change()
+	}
+	return changeKeys(a, dir, change)
+}
+
+// preserveKeys runs change, and says where the keys are that it has replaced.
+func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bool, err error) {
+	result, err := recovery.Preserve(dir, a.Now(), change)
+	if len(result.Kept) > 0 {
+		a.Infof("%s keeps the former %s. Delete it when you are sure that nothing needs them.",
+			result.KeptIn, term.JoinFirst(result.Kept, 4, len(result.Kept)))
+	}
+	return result.IsChanged, err
+}
+
+func warnRecoveryOutdated(a *cmdutil.App) {
+	a.Infof("WARNING: a key has changed, so your recovery file is outdated. Make a new one, also for the other operators: " +
+		"unibusctl recovery create --out FILE")
+}

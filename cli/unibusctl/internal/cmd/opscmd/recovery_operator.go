@@ -1,0 +1,173 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// newOperator is what recovery use and recovery restore share: a recovery file becomes a cluster directory, and its reader an admin.
+type newOperator struct {
+	app    *cmdutil.App
+	source recoverySource
+	files  clusterFiles
+	dir    string
+	handle bus.Handle
+	dryRun bool
+
+	file *recovery.File // set by open
+}
+
+func (o *newOperator) flags() []cli.Flag {
+	return slices.Concat([]cli.Flag{
+		&cli.StringFlag{Name: "handle", Required: true, Usage: "your `NAME` as an admin", Action: cmdutil.ParseInto(&o.handle, bus.ParseHandle)},
+		&cli.StringFlag{Name: "dir", Usage: "`DIR` for the inventory and the keys; default: the working directory", Destination: &o.dir},
+		term.DryRunFlag(&o.dryRun),
+	}, o.source.flags(), o.files.flags())
+}
+
+// open decrypts the recovery file.
+func (o *newOperator) open() (err error) {
+	if o.dir != "" && o.files.Inventory != "" {
+		return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
+	}
+	// The selected profile may be that of another cluster, so it does not choose the directory.
+	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, cmdutil.InventoryName))
+	o.files.applyDefaults(o.app)
+	o.file, err = o.source.read(o.app)
+	return err
+}
+
+func (o *newOperator) access() remote.Access { return remote.Access{SSHConfig: o.files.SSHConfig} }
+
+func (o *newOperator) settingsPath() string {
+	return filepath.Join(o.files.dir(), recovery.SettingsName)
+}
+
+func (o *newOperator) confirm(what string, details []string) error {
+	o.app.Infof("This will %s:", what)
+	for _, line := range details {
+		o.app.Infof("- %s", line)
+	}
+	return o.app.Confirm(what + "?")
+}
+
+// writeKeys writes the keys of the recovery file, where Git ignores them.
+func (o *newOperator) writeKeys() error {
+	if err := install.IgnoreKeys(o.files.dir(), o.files.Secrets, o.files.PKI); err != nil {
+		return err
+	}
+	if _, err := preserveKeys(o.app, o.files.Secrets, func() error { return o.file.Secrets.Install(o.files.Secrets) }); err != nil {
+		return err
+	}
+	_, err := preserveKeys(o.app, o.files.PKI, func() error { return o.file.CAs.Install(o.files.PKI) })
+	return err
+}
+
+// writeInventory writes nodes.env, and nats.conf unless that exists. The inventory comes last, because a repeated command takes
+// it for a sign that both are there.
+func (o *newOperator) writeInventory(inventory, settings []byte) error {
+	if len(settings) > 0 && !term.Exists(o.settingsPath()) {
+		if err := term.WriteFile(o.settingsPath(), settings, 0o644, false); err != nil {
+			return err
+		}
+	}
+	path, err := filepath.EvalSymlinks(o.files.Inventory) // a link into a Git checkout stays one
+	if err != nil {
+		path = o.files.Inventory
+	}
+	return term.WriteFile(path, inventory, 0o644, true)
+}
+
+// ensureCertificates issues those that the directory lacks.
+func (o *newOperator) ensureCertificates(inv *inventory.Inventory) error {
+	for _, n := range inv.Nodes {
+		if _, err := pki.Dir(o.files.PKI).Ensure(newMinter(o.app), inv, n); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// useProfile selects the profile of the cluster directory. Its key is that of --identity, the one that it has, or a new one.
+func (o *newOperator) useProfile(inv *inventory.Inventory) error {
+	a := o.app
+	if !strings.HasPrefix(a.SettingSource("identity"), "flag ") {
+		return useClusterProfile(a, o.files, inv)
+	}
+	if a.IsStdin(a.Settings.Identity) {
+		return term.Usagef("a profile stores file names, so --identity cannot be -")
+	}
+	if _, err := cmdutil.ReadKey(a.Settings.Identity); err != nil {
+		return err
+	}
+	p, err := clusterProfile(a, o.files, inv)
+	if err != nil {
+		return err
+	}
+	if p.Identity, err = filepath.Abs(a.Settings.Identity); err != nil {
+		return err
+	}
+	if err := p.Save(); err != nil {
+		return err
+	}
+	return useClusterProfile(a, o.files, inv)
+}
+
+// becomeAdmin registers the key of the profile, with the ops seed.
+func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recovery.AdminAction, error) {
+	a := o.app
+	key, err := cmdutil.ReadKey(a.Settings.Identity)
+	if err != nil {
+		return "", err
+	}
+	direct, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: a.Endpoints().DialOps, SyncTimeout: initialSyncTimeout})
+	if err != nil {
+		return "", err
+	}
+	defer direct.Close()
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	if own, err := direct.User(ctx, key.NKey()); err == nil && own.Status != bus.Revoked && own.Handle != o.handle {
+		return "", bus.E(bus.Conflict, "the key of this machine is already that of %s", own.Handle).
+			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", own.Handle, o.handle)
+	}
+	var holder *bus.UserInfo
+	if user, err := direct.User(ctx, string(o.handle)); err == nil {
+		holder = &user.UserInfo
+	} else if bus.CodeOf(err) != bus.NotFound {
+		return "", err
+	}
+	action, err := recovery.DecideAdmin(holder, key, mayReplace)
+	if err != nil || action == recovery.AdminKept {
+		return action, err
+	}
+	var change bus.Change
+	if action == recovery.AdminAdded {
+		change, err = direct.AddUser(ctx, key, o.handle, bus.Admin)
+	} else {
+		change, err = cmdutil.RotateKey(ctx, a, direct, holder.NKey, key)
+	}
+	if err != nil {
+		return "", err
+	}
+	if action == recovery.AdminReplaced {
+		a.Infof("The former key of %s is revoked. Warnings about what they have seen matter if somebody else may have that machine.", o.handle)
+	}
+	cmdutil.PrintExposedHooks(a, change)
+	cmdutil.PrintConsequences(a, change)
+	return action, cmdutil.CheckConfirmed(change, "unibusctl status, and repeat the command")
+}

@@ -1,0 +1,303 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// clusterRestore is one run of recovery restore. This file decides what it does, and recovery_restore_steps.go does it.
+type clusterRestore struct {
+	newOperator
+	logins       []string
+	backupsDir   string
+	fullBackup   string
+	signers      []string
+	options      backup.Options
+	filesOnly    bool
+	ownInventory bool
+	skipsChecks  bool
+
+	progress      restoreProgress
+	backup        *backup.Restorable
+	choice        recovery.Choice
+	inventoryText []byte
+	settingsText  []byte
+	cluster       *install.Cluster
+	report        *backup.Report // nil if an earlier run has restored the data
+}
+
+func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
+	r := &clusterRestore{newOperator: newOperator{app: a}}
+	r.options.Contents = backup.Contents{Messages: true, Files: true}
+	return &cli.Command{
+		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "bring a lost cluster back on empty machines",
+		Description: "FILE is the recovery file, and each HOST the ssh login of an empty machine, at any address. It takes the\n" +
+			"messages from the newest complete backup, and users, rights and the inventory from the newest backup\n" +
+			"of any kind. It shows its plan and asks. Then it installs, restores, makes you an admin, tests the\n" +
+			"cluster, and backs it up. After an interruption, repeat the command.\n\n" +
+			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --backups copies --handle alice",
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: "backups", Required: true, Usage: "`DIR` with the backups from the other site", Destination: &r.backupsDir},
+			&cli.StringFlag{Name: "backup", TakesFile: true, Usage: "take the messages from this `FILE` instead", Destination: &r.fullBackup},
+			&cli.StringSliceFlag{
+				Name: "signer", Usage: "also accept backups that the former key `U...` has signed (repeat)",
+				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
+			},
+			revokedFlag(&r.options.Revoked),
+			reviveTokensFlag(&r.options.ReviveTokens),
+			&cli.BoolFlag{Name: "files-only", Usage: "only write the keys and the inventory, so that you can edit it", Destination: &r.filesOnly},
+			&cli.BoolFlag{Name: "own-inventory", Usage: "use this directory's inventory, although the backup's differs", Destination: &r.ownInventory},
+			&cli.BoolFlag{Name: "skip-checks", Usage: "do not check system, clock, memory, disk and ports", Destination: &r.skipsChecks},
+			skipAccountFlag(&r.options.Accounts),
+			mergeFlag(&r.options.Merge),
+			replaceEmptyFlag(&r.options.Accounts),
+		}, r.flags(), r.files.programFlags()),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&r.source.path), cmdutil.AppendArg(&r.logins, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error { return r.run(c.Context) },
+	}
+}
+
+func (r *clusterRestore) run(ctx context.Context) error {
+	a := r.app
+	if !r.dryRun && !a.CanConfirm() { // before gigabytes are read
+		return a.Confirm("restore the cluster?")
+	}
+	if err := r.open(); err != nil {
+		return err
+	}
+	// Whoever was root on a node can sign a backup, so its hosts must not decide who gets the keys.
+	if len(r.logins) == 0 && !r.filesOnly && !term.Exists(r.files.Inventory) {
+		return term.Usagef("name the empty machines: one USER@HOST for each node")
+	}
+	if err := r.loadProgress(); err != nil {
+		return err
+	}
+	if err := r.refuseOtherKeys(); err != nil {
+		return err
+	}
+	if err := r.openBackups(); err != nil {
+		return err
+	}
+	defer r.backup.Close()
+	if err := r.backup.CheckUsersExist(r.options.Revoked); err != nil {
+		return err
+	}
+	if err := r.chooseInventory(); err != nil {
+		return err
+	}
+	if err := r.findMachines(ctx); err != nil {
+		return err
+	}
+	what, details := r.describePlan()
+	if r.dryRun {
+		return a.PrintPlan(what, details...)
+	}
+	if err := r.confirm(what, details); err != nil {
+		return err
+	}
+	if r.filesOnly {
+		return r.writeFilesOnly()
+	}
+	return r.runSteps(ctx)
+}
+
+// refuseOtherKeys protects the directory of another cluster, and one with newer keys: no node is left to say which are current.
+func (r *clusterRestore) refuseOtherKeys() error {
+	for dir, keys := range map[string]recovery.Keys{r.files.Secrets: r.file.Secrets, r.files.PKI: r.file.CAs} {
+		present, err := recovery.ReadKeys(dir)
+		if err != nil {
+			return err
+		}
+		if names := keys.Conflicts(present); len(names) > 0 {
+			return bus.E(bus.Conflict, "%s differs from the recovery file in %s", dir, strings.Join(names, ", ")).
+				WithHint("choose another --dir; if this directory has the newer keys, first: unibusctl recovery create --out FILE")
+		}
+	}
+	return nil
+}
+
+func (r *clusterRestore) openBackups() error {
+	trust := r.file.Trust()
+	trust.Signers = append(trust.Signers, r.signers...)
+	present, err := recovery.ReadKeys(r.files.Secrets)
+	if err != nil {
+		return err
+	}
+	if trust.Keys = append(trust.Keys, present.BackupKeys()...); len(trust.Keys) == 0 {
+		return bus.E(bus.NotFound, "the recovery file has no backup key").WithHint("put backup.key into %s", r.files.Secrets)
+	}
+	list, err := recovery.ListBackups(r.backupsDir)
+	if err != nil {
+		return err
+	}
+	list = r.progress.withoutOwnBackups(list, r.app.Now())
+	full, isFound := recovery.ChooseFull(list)
+	switch {
+	case r.fullBackup != "":
+		full, err = recovery.ReadCandidate(r.fullBackup)
+	case !isFound:
+		err = bus.E(bus.NotFound, "%s has no full backup", r.backupsDir).WithHint("copy the files *.backup and *.state of the other site there")
+	}
+	if err != nil {
+		return err
+	}
+	r.app.Infof("Verifying the backups.")
+	r.backup, r.choice, err = trust.Open(full, list)
+	return err
+}
+
+// chooseInventory takes the files that were last applied. Those of the directory may be older, and would then reopen what was
+// ended since.
+func (r *clusterRestore) chooseInventory() (err error) {
+	saved := r.backup.Applied()
+	if saved == nil {
+		r.app.WarnAlways("the backups hold no inventory: check that the one in use has the last accounts and shares")
+		saved = map[string][]byte{recovery.InventoryName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
+	}
+	r.inventoryText = saved[recovery.InventoryName]
+	r.settingsText = saved[recovery.SettingsName]
+	if term.Exists(r.files.Inventory) {
+		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
+			return err
+		}
+		r.settingsText = nil
+	}
+	if term.Exists(r.settingsPath()) {
+		if r.settingsText, err = bus.ReadText(r.settingsPath()); err != nil {
+			return err
+		}
+	}
+	changed := r.changesSince(saved[recovery.InventoryName], saved[recovery.SettingsName])
+	if len(changed) == 0 || r.ownInventory {
+		return nil
+	}
+	for _, line := range changed {
+		r.app.Infof("%s", line)
+	}
+	return bus.E(bus.Conflict, "the files in this directory (+) differ from those that the cluster last had (-)").
+		WithHint("choose an empty --dir; or, if you want these changes: --own-inventory")
+}
+
+func (r *clusterRestore) changesSince(inventory, settings []byte) []string {
+	return append(recovery.ChangedLines(inventory, r.inventoryText), recovery.ChangedLines(settings, r.settingsText)...)
+}
+
+// findMachines puts the machines of the command line into the inventory, and checks them.
+func (r *clusterRestore) findMachines(ctx context.Context) error {
+	a := r.app
+	if err := r.moveNodes(ctx); err != nil {
+		return err
+	}
+	inv, err := inventory.Parse(r.files.Inventory, r.inventoryText)
+	if err != nil {
+		return err
+	}
+	r.cluster = &install.Cluster{Console: &a.Console, Inventory: inv, Options: r.files.Options, Sources: r.files.Sources, Rand: a.Rand}
+	if r.filesOnly {
+		return nil
+	}
+	a.Infof("Checking the machines.")
+	if err := r.cluster.Inspect(ctx); err != nil {
+		return err
+	}
+	switch {
+	case r.cluster.HasStarted() && !term.Exists(r.progressFile()):
+		return bus.E(bus.Conflict, "these machines have the cluster already, and are not overwritten").
+			WithHint("unibusctl status; to operate it from here: unibusctl recovery use FILE")
+	case !r.cluster.HasStarted() && r.progress.IsRestored:
+		return bus.E(bus.Conflict, "%s is left from a restore on other machines, whose backups this one would pass over", r.progressFile()).
+			WithHint("choose an empty --dir")
+	}
+	if r.skipsChecks {
+		return nil
+	}
+	return r.cluster.Check(ctx)
+}
+
+func (r *clusterRestore) moveNodes(ctx context.Context) error {
+	text := inventory.Edit(r.files.Inventory, r.inventoryText)
+	lost, err := text.Parse()
+	if err != nil || len(r.logins) == 0 {
+		return err
+	}
+	hasSameLogins := slices.EqualFunc(lost.Nodes, r.logins, func(n inventory.Node, login string) bool { return n.SSH == login })
+	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has written the rows
+		return nil
+	}
+	const byHand = "to write the rows yourself, run it with --files-only and no HOST"
+	if len(r.logins) != len(lost.Nodes) {
+		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: name as many machines", len(lost.Nodes)), Next: byHand}
+	}
+	layout := install.Layout{Ports: lost.Nodes[0].Ports, RouteNetwork: lost.RouteNetwork}
+	for _, n := range lost.Nodes {
+		layout.Names = append(layout.Names, n.Name)
+	}
+	found, err := install.FindNodes(ctx, &r.app.Console, r.access(), r.logins, layout)
+	if bus.CodeOf(err) == bus.NotFound {
+		return bus.E(bus.NotFound, "%w", err).WithHint(byHand)
+	}
+	if err != nil {
+		return err
+	}
+	for i, n := range lost.Nodes {
+		if err := text.ReplaceNode(n, recovery.MoveNode(n, found.Nodes[i])); err != nil {
+			return err
+		}
+	}
+	r.inventoryText = text.Bytes()
+	return nil
+}
+
+func (r *clusterRestore) describePlan() (what string, details []string) {
+	inv := r.cluster.Inventory
+	add := func(format string, args ...any) { details = append(details, fmt.Sprintf(format, args...)) }
+	for _, n := range inv.Nodes {
+		add("%s: %s, with the addresses %s", n.Name, n.SSH, strings.Join(n.Addresses(), ", "))
+	}
+	if r.filesOnly {
+		return fmt.Sprintf("write %s, %s and %s", r.files.Inventory, r.files.Secrets, r.files.PKI), details
+	}
+	state := r.choice.Access()
+	add("messages of %s: %s", term.FormatTime(&r.choice.Full.CreatedAt), r.choice.Full.Path)
+	add("it holds %s", cmp.Or(r.backup.SummarizeContents(), "NO messages or files; --backup FILE chooses another one"))
+	add("users and rights of %s: %s", term.FormatTime(&state.CreatedAt), state.Path)
+	add("keys that were revoked later work again, unless --revoked names them")
+	switch tokens := r.options.ReviveTokens; {
+	case tokens.All:
+		add("all login tokens work again, also those that were revoked later")
+	case len(tokens.IDs) > 0:
+		add("only the named login tokens work again")
+	default:
+		add("no login token works, unless --revive-tokens names it")
+	}
+	admins := r.admins()
+	add("%s", recovery.DescribeTakeover(admins, r.handle))
+	if others := recovery.DescribeOtherAdmins(admins, r.handle); others != "" {
+		add("%s. If you are one of them, use that --handle", others)
+	}
+	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, inv.Backup) {
+		add("%s", change.Text)
+	}
+	for _, line := range r.changesSince(r.file.Inventory, r.file.Settings) {
+		add("since the recovery file: %s", line)
+	}
+	add("the lost machines must stay off: they have the same keys")
+	return fmt.Sprintf("restore the cluster %s on %d machines", inv.Cluster, len(inv.Nodes)), details
+}
+
+func (r *clusterRestore) admins() []bus.Handle {
+	return r.backup.Admins(r.options.Revoked, r.app.Now())
+}

@@ -1,0 +1,170 @@
+package opscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// takeover is one run of recovery use.
+type takeover struct {
+	newOperator
+	from        string
+	replacesKey bool
+
+	hasInventory bool            // the directory has one, from Git or an earlier run
+	record       *applied.Record // nil if the nodes keep none
+	inventory    *inventory.Inventory
+	nodeFiles    recovery.NodeFiles
+}
+
+func recoveryUseCommand(a *cmdutil.App) *cli.Command {
+	t := &takeover{newOperator: newOperator{app: a}}
+	return &cli.Command{
+		Name: "use", ArgsUsage: "FILE", Usage: "operate a running cluster from this machine",
+		Description: "For a new laptop, a second operator, or new keys. It unpacks the keys, gets the inventory and the\n" +
+			"certificates from the nodes over ssh, and makes you an admin with a key and a profile of your own.\n" +
+			"An inventory that is there already, as in a Git checkout, stays. An outdated file is refused.\n\n" +
+			"   unibusctl recovery use recovery.age --handle bob\n" +
+			"   unibusctl recovery use recovery.age --handle alice --replace-key",
+		Flags: append(t.flags(),
+			&cli.BoolFlag{Name: "replace-key", Usage: "revoke the key that this admin has so far", Destination: &t.replacesKey},
+			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of one node, if all have moved", Destination: &t.from}),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&t.source.path)),
+		Action: func(c *cli.Context) error {
+			if t.from != "" && !inventory.IsLogin(t.from) {
+				return term.Usagef("--from %s is not [USER@]HOST", term.Quote(t.from))
+			}
+			return t.run(c.Context)
+		},
+	}
+}
+
+func (t *takeover) run(ctx context.Context) error {
+	a := t.app
+	if err := t.open(); err != nil {
+		return err
+	}
+	if err := t.askNodes(ctx); err != nil {
+		return err
+	}
+	if err := t.file.CheckCurrent(t.nodeFiles); err != nil {
+		return err
+	}
+	what, details := t.describePlan()
+	if t.dryRun {
+		return a.PrintPlan(what, details...)
+	}
+	if err := t.confirm(what, details); err != nil {
+		return err
+	}
+	if err := t.writeFiles(); err != nil {
+		return err
+	}
+	if err := t.useProfile(t.inventory); err != nil {
+		return err
+	}
+	action, err := t.becomeAdmin(ctx, t.replacesKey)
+	if err != nil {
+		a.Infof("The keys and your profile are in place, so the commands for the nodes work. Repeat this one to become an admin.")
+		return err
+	}
+	if t.inventory.Backup.IsDeclared() && t.file.BackupKeyOf(t.inventory) == "" {
+		a.WarnAlways("the recovery file has no key that reads the backups of this cluster: ask for a newer file")
+	}
+	defer a.Infof("Next: unibusctl cluster apply --check")
+	defer cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
+	return a.PrintResult(map[string]any{
+		"cluster": t.inventory.Cluster, "inventory": t.files.Inventory, "profile": a.Settings.Profile.Name,
+		"handle": t.handle, "admin_key": action,
+	}, "You operate the cluster %s from this machine, as the admin %s.", t.inventory.Cluster, t.handle)
+}
+
+// askNodes learns from any known node where all are now, and reads their keys.
+func (t *takeover) askNodes(ctx context.Context) error {
+	t.hasInventory = term.Exists(t.files.Inventory)
+	text := t.file.Inventory
+	var err error
+	if t.hasInventory {
+		if text, err = bus.ReadText(t.files.Inventory); err != nil {
+			return err
+		}
+	}
+	if t.record, err = t.fetchRecord(ctx, text); err != nil {
+		return recovery.NoNodeError(err)
+	}
+	if t.record != nil {
+		text = []byte(t.record.Inventory)
+	}
+	if t.inventory, err = inventory.Parse(t.files.Inventory, text); err != nil {
+		return err
+	}
+	hosts, err := remote.Hosts(t.inventory, t.access())
+	if err != nil {
+		return err
+	}
+	t.nodeFiles, err = recovery.ReadNodes(ctx, &t.app.Console, hosts)
+	return err
+}
+
+func (t *takeover) fetchRecord(ctx context.Context, text []byte) (*applied.Record, error) {
+	fetch := clusterFetchOptions{clusterFiles: t.files, from: t.from}
+	fetch.Draft = inventory.Edit(t.files.Inventory, text)
+	return fetch.fetchRecord(ctx, t.app)
+}
+
+func (t *takeover) describePlan() (what string, details []string) {
+	for _, n := range t.inventory.Nodes {
+		details = append(details, fmt.Sprintf("%s: %s, for clients %s", n.Name, n.SSH, n.Public))
+	}
+	inventory := "write %s as it was last applied"
+	switch {
+	case t.hasInventory:
+		inventory = "leave %s as it is"
+	case t.record == nil:
+		inventory = "write %s from the recovery file; the nodes keep none, so it may be outdated"
+	}
+	admin := "make you the admin %s"
+	if t.replacesKey {
+		admin += ", and revoke that admin's present key"
+	}
+	return fmt.Sprintf("operate the cluster %s from this machine", t.inventory.Cluster), slices.Concat(details, []string{
+		fmt.Sprintf("write the keys to %s and %s", t.files.Secrets, t.files.PKI),
+		fmt.Sprintf(inventory, t.files.Inventory),
+		fmt.Sprintf(admin, t.handle),
+	})
+}
+
+func (t *takeover) writeFiles() error {
+	if err := t.writeKeys(); err != nil {
+		return err
+	}
+	// A node that is down gets no new certificate here, which the next change would install without need.
+	for node, files := range t.nodeFiles {
+		if _, err := pki.Dir(t.files.PKI).AdoptLeaves(node, files); err != nil {
+			return err
+		}
+	}
+	switch {
+	case t.hasInventory:
+		return nil
+	case t.record == nil:
+		return t.writeInventory(t.file.Inventory, t.file.Settings)
+	}
+	kept, err := t.record.WriteFiles(t.files.Inventory)
+	for _, path := range kept {
+		t.app.Infof("%s keeps your former file.", path)
+	}
+	return err
+}

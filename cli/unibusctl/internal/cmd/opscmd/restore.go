@@ -1,0 +1,382 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func RestoreCommand(a *cmdutil.App) *cli.Command {
+	var from backupSource
+	var o backup.Options
+	var room bus.RoomID
+	var account bus.AppAccount
+	var onlyStream, busSeed string
+	return &cli.Command{
+		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster, or one stream or room",
+		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
+			"with its present owner. Changes after the backup are lost: name with --revoked the users who were\n" +
+			"revoked since, or got a new key. Login tokens are listed, and work again only with --revive-tokens.\n" +
+			"After an interruption, repeat the command to continue.\n\n" +
+			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
+			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
+			"With --account it brings back only the streams that one application account has lost. If the\n" +
+			"one that --stream names exists with other messages, the exit code is 1; --as restores a copy beside it.\n\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --account shop --stream ORDERS\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
+			cmdutil.BusSeedFlag(&busSeed),
+			mergeFlag(&o.Merge),
+			revokedFlag(&o.Revoked),
+			reviveTokensFlag(&o.ReviveTokens),
+			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
+			&cli.StringFlag{Name: "account", Usage: "only the streams of the application account `NAME`", Action: cmdutil.ParseInto(&account, bus.ParseAppAccount)},
+			&cli.StringFlag{Name: "stream", Usage: "with --account: only the stream `NAME`", Destination: &onlyStream},
+			&cli.StringFlag{
+				Name: "as", Usage: "with --stream: restore it as a copy `NAME`, to read from",
+				Action: cmdutil.ParseInto(&o.Accounts.As, streamio.ParseStreamName),
+			},
+			replaceEmptyFlag(&o.Accounts),
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
+		}),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
+				return term.Usagef("--stream needs a name, and --account")
+			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
+				return term.Usagef("--as needs --stream, and another name than that")
+			case c.IsSet("account"):
+				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
+					if c.IsSet(other) {
+						return term.Usagef("--account restores the streams of one account and nothing else: leave out --%s", other)
+					}
+				}
+				return runRestoreAccount(c.Context, a, from, account, onlyStream, o)
+			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
+				return term.Usagef("--room restores no users: leave out --merge and --revoked")
+			case c.IsSet("room") && c.IsSet("revive-tokens"):
+				return term.Usagef("--room restores no users: leave out --revive-tokens")
+			case c.IsSet("room") && from.statePath != "":
+				return term.Usagef("--room restores no users: leave out --state-backup")
+			case c.IsSet("room"):
+				return runRestoreRoom(c.Context, a, from, room, o, busSeed)
+			}
+			return runRestore(c.Context, a, from, o, busSeed)
+		},
+	}
+}
+
+func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup.Options, seed string) error {
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return err
+	}
+	r, err := openBackupToRestore(a, from, o)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if err := r.CheckUsersExist(o.Revoked); err != nil {
+		return err
+	}
+	if !r.HasRoomData() {
+		seed = ""
+	} else if seed, err = cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, skipRoomDataHint); err != nil {
+		if o.Contents.Any() {
+			return err
+		}
+		a.Infof("WARNING: archived rooms get no stream without the key %s, and later backups need one: --bus-seed FILE",
+			cmdutil.MembershipBusSeedFile)
+	}
+	if !o.DryRun {
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Keys that were revoked or replaced since work again unless --revoked names them",
+			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, seed,
+		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+			v, err := restoreInto(ctx, a, live, rooms, r, o)
+			if err != nil {
+				return err
+			}
+			defer explainWithheldTokens(a, v.Tokens)
+			if o.Merge {
+				defer adviseRestart(a, v)
+			}
+			return cmp.Or(printRestore(a, v), v.StreamsError())
+		})
+}
+
+// restoreInto writes a whole backup into the cluster of live.
+func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *backup.Rooms, r *backup.Restorable, o backup.Options) (backup.Report, error) {
+	if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
+		return backup.Report{}, err
+	}
+	o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
+	report, err := r.Restore(ctx, live, rooms, o, a.Infof)
+	if err != nil {
+		return report, explainInterrupt(ctx, o, err)
+	}
+	return report, nil
+}
+
+func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return err
+	}
+	seed, err := cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, "unibusctl backup extract")
+	if err != nil {
+		return err
+	}
+	r, err := openBackupToRestore(a, from, o)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if !o.DryRun {
+		if err := a.Confirm(fmt.Sprintf("bring back what room %s held at %s? Its last members can read it again", room,
+			r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, seed,
+		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+			v, err := r.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return cmp.Or(a.Print(v, nil), v.SkippedRoomError())
+			}
+			printContents(a, v)
+			if v.DryRun {
+				return cmp.Or(a.Printf("dry run: nothing was written"), v.SkippedRoomError())
+			}
+			return v.SkippedRoomError()
+		})
+}
+
+func backupExtractCommand(a *cmdutil.App) *cli.Command {
+	var from backupSource
+	var room bus.RoomID
+	var out string
+	return &cli.Command{
+		Name: "extract", ArgsUsage: "FILE", Usage: "extract one room's messages and files to a directory",
+		Description: "DIR gets messages.jsonl, with the lines of room history --json, and files/. It also has what somebody\n" +
+			"has deleted since. The cluster is not needed. Only members can read an encrypted room.\n\n" +
+			"   unibusctl backup extract unibus.backup --signer U... --age-identity backup.key --room ops --out ops",
+		Flags: append(backupReadFlags(&from),
+			&cli.StringFlag{Name: "room", Required: true, Usage: "`ROOM` to extract", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
+			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR`", Destination: &out}),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Action: func(*cli.Context) error {
+			if out == "-" {
+				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
+			}
+			r, err := openRestorableBackup(a, from)
+			if err != nil {
+				return err
+			}
+			defer r.Close()
+			x, err := r.Extract(room, out)
+			if err != nil {
+				return err
+			}
+			return a.Print(x, func(t table.Writer) {
+				t.AppendRows([]table.Row{{"directory", x.Dir}, {"messages", x.Messages}, {"files", x.Files}})
+			})
+		},
+	}
+}
+
+func backupDrillCommand(a *cmdutil.App) *cli.Command {
+	var from backupSource
+	var o backup.Options
+	var server string
+	return &cli.Command{
+		Name: "drill", ArgsUsage: "FILE", Usage: "test a backup by restoring it into a temporary cluster",
+		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
+			"removes them. The live cluster is not touched, and not needed.\n\n" +
+			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
+			Name: "nats-server", TakesFile: true,
+			Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
+		}}),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Action: func(c *cli.Context) error {
+			r, err := openRestorableBackup(a, from)
+			if err != nil {
+				return err
+			}
+			defer r.Close()
+			program, err := lint.FindServer(server)
+			if err != nil {
+				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("--nats-server PROGRAM")
+			}
+			ctx, cancel := a.WithTimeout(c.Context, restoreTimeout)
+			defer cancel()
+			v, err := r.Drill(ctx, program, o, a.Verbose, a.Infof)
+			if err != nil {
+				return err
+			}
+			if err := v.StreamsError(); err != nil {
+				return cmp.Or(printRestore(a, v), error(bus.E(bus.Internal, "the drill has failed: %s", err.Error())))
+			}
+			a.Infof("the restore worked; the three temporary servers are removed")
+			return printRestore(a, v)
+		},
+	}
+}
+
+// contentFlags returns the flags that exclude messages, files or accounts, for backup create, restore and drill.
+func contentFlags(want *backup.Contents, accounts *backup.AccountOptions) []cli.Flag {
+	unless := func(to *bool) func(*cli.Context, bool) error {
+		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
+	}
+	return []cli.Flag{
+		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms, and accounts' streams", Action: unless(&want.Messages)},
+		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
+		skipAccountFlag(accounts),
+	}
+}
+
+func skipAccountFlag(accounts *backup.AccountOptions) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name: "skip-account", Usage: "leave out the streams of the application account `NAME` (repeat)",
+		Action: cmdutil.ParseIntoList(&accounts.Skip, bus.ParseAppAccount),
+	}
+}
+
+func replaceEmptyFlag(accounts *backup.AccountOptions) cli.Flag {
+	return &cli.BoolFlag{
+		Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
+		Destination: &accounts.ReplaceEmpty,
+	}
+}
+
+func mergeFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: to}
+}
+
+func revokedFlag(to *[]string) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name:   "revoked",
+		Usage:  "`USER` (handle or key) who was revoked or got a new key after the backup (repeat)",
+		Action: cmdutil.ParseIntoList(to, cmdutil.ParseString),
+	}
+}
+
+// skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
+const skipRoomDataHint = "to leave them out: --without-messages --without-files"
+
+func printRestore(a *cmdutil.App, report backup.Report) error {
+	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
+	defer warnOfKnownMachines(a, report.Machines)
+	if a.JSON {
+		return a.Print(report, nil)
+	}
+	err := term.PrintRows(&a.Console, nil, report.Parts,
+		table.Row{"part", "in the backup", "there already", "written", "skipped", "unreadable"},
+		func(p rescue.PartReport) table.Row {
+			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
+		})
+	printContents(a, report)
+	printStreams(a, report)
+	for _, s := range report.Skipped {
+		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
+	}
+	for _, u := range report.Revoked {
+		a.Printf("revoked %s: the backup says so", u.NKey())
+	}
+	for _, r := range report.Archived {
+		a.Printf("archived room %s: the backup says so", r)
+	}
+	for _, h := range report.Hooks {
+		if h.KnownTo != "" {
+			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", h.Name, h.Room,
+				h.KnownTo, bus.Command("unibusctl hook create %s --name %s", h.Room, h.Name))
+		} else {
+			a.Printf("hook %s of room %s works again; if it was revoked since the backup: %s", h.Name, h.Room,
+				bus.Command("unibusctl hook revoke %s %s", h.Room, h.Name))
+		}
+	}
+	printRestoredTokens(a, report.Tokens)
+	printRestoredWorkloads(a, report.Workloads)
+	for _, p := range report.Unknown {
+		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
+	}
+	switch {
+	case report.DryRun:
+		a.Printf("dry run: nothing was written")
+	default:
+		a.Reportf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
+			report.CreatedAt.UTC().Format(time.RFC3339), report.Written(), report.Verified, report.ElapsedMS)
+		until := report.CreatedAt
+		if s := report.StateBackup; s != nil {
+			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
+			a.Infof("messages and files after %s are lost", until.UTC().Format(time.RFC3339))
+			until = s.CreatedAt
+		}
+		a.Infof("changes after %s are lost; check the users: unibusctl user list", until.UTC().Format(time.RFC3339))
+	}
+	return err
+}
+
+func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
+	for _, m := range machines {
+		a.WarnAlways("%s has created the key of the machine %s (%s), which the restore leaves valid. Replace it: %s",
+			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
+	}
+}
+
+// warnOfWiderAccess warns about the grants that `restore --merge` has kept although the backup revokes them. It prints even
+// with --quiet, so that a job which keeps a standby cluster current reports them.
+func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
+	if len(wider) == 0 {
+		return
+	}
+	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %s. "+
+		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", term.Pluralize(len(wider), "place"))
+	for _, w := range wider {
+		a.WarnAlways("%s: %s", w.What, w.Next)
+	}
+}
+
+func printContents(a *cmdutil.App, report backup.Report) {
+	for _, r := range report.Contents {
+		word := map[string]string{
+			backup.ActionWrite: "written, read back", backup.ActionSame: "there already",
+			backup.ActionSkip: "skipped: " + r.Reason,
+		}[r.Action]
+		if report.DryRun && r.Action == backup.ActionWrite {
+			word = "would be written"
+		}
+		a.Printf("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)
+	}
+}
+
+// explainInterrupt says what an interrupted restore has left. Other errors stay as they are.
+func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
+	if o.DryRun || !errors.Is(ctx.Err(), context.Canceled) {
+		return err
+	}
+	return &term.OutcomeError{Err: errors.New("interrupted: unfinished streams take and deliver nothing until you repeat the command")}
+}

@@ -1,0 +1,75 @@
+package opscmd
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name: "revive-tokens", Usage: "login tokens that shall work again: an `ID` (repeat), all or none",
+		Action: func(_ *cli.Context, words []string) error {
+			if slices.Equal(words, []string{"all"}) || slices.Equal(words, []string{"none"}) {
+				choice.All = words[0] == "all"
+				return nil
+			}
+			for _, word := range words {
+				id, err := bus.ParseLoginTokenID(word)
+				if err != nil {
+					return term.Usagef("--revive-tokens takes all, none, or IDs of 16 hex digits")
+				}
+				choice.IDs = append(choice.IDs, id)
+			}
+			return nil
+		},
+	}
+}
+
+func describeRestoredToken(t rescue.RestoredToken) string {
+	name, target := "", "the rooms"
+	if t.Name != "" {
+		name = " (" + t.Name + ")"
+	}
+	if t.Account != "" {
+		target = "account " + string(t.Account)
+	}
+	return fmt.Sprintf("login token %s%s of %s for %s", t.ID, name, t.Handle, target)
+}
+
+func printRestoredTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
+	for _, t := range tokens {
+		switch {
+		case t.Revived:
+			a.Printf("%s is revived", describeRestoredToken(t))
+		case t.KnownTo != "":
+			a.Printf("%s is not revived, because %s has seen it", describeRestoredToken(t), t.KnownTo)
+		default:
+			a.Printf("%s is not revived", describeRestoredToken(t))
+		}
+	}
+}
+
+func hasWithheldTokens(tokens []rescue.RestoredToken) bool {
+	return slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return !t.Revived && t.KnownTo == "" })
+}
+
+// explainWithheldTokens says how to get back the tokens that a restore has withheld.
+func explainWithheldTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
+	if hasWithheldTokens(tokens) {
+		a.Infof("a token may have been revoked since the backup. For those that were not, repeat the restore with --merge and " +
+			"--revive-tokens ID, or all")
+	}
+}
+
+func printRestoredWorkloads(a *cmdutil.App, logins []bus.WorkloadInfo) {
+	for _, w := range logins {
+		a.Printf("%s is restored as ended; unless it was revoked since the backup, apply your access file, or: %s", w, cmdutil.CreateWorkloadCommand(w))
+	}
+}

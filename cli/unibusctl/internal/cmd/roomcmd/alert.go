@@ -1,0 +1,267 @@
+package roomcmd
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const alertOperandHelp = "ALERT is an ID from alert list, the name of alerts, or the sequence number of their message.\n" +
+	"It can be left out if only one alert is in question, and ROOM if only one room has the alert.\n\n"
+
+func AlertCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "alert", Usage: "list, acknowledge, snooze and resolve alerts",
+		Description: "Alerts are what the hooks of a durable room report, and its messages under the topic alert.\n" +
+			"The room's writers respond to them, and room pager pages people until somebody does.",
+		Subcommands: []*cli.Command{
+			alertListCommand(a),
+			alertActionCommand(a, alerts.Ack, "acknowledge alerts, which stops the paging for a while",
+				"An alert that still fires after that time pages again.\n"+alertOperandHelp+
+					"   unibusctl alert ack alerts DiskFull\n   unibusctl alert ack alerts --all --for 12h"),
+			alertActionCommand(a, alerts.Unack, "take back an acknowledgement or snooze, so that alerts page again",
+				alertOperandHelp+"   unibusctl alert unack alerts DiskFull"),
+			alertActionCommand(a, alerts.Snooze, "postpone alerts without taking responsibility for them",
+				alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
+			alertActionCommand(a, alerts.Resolve, "end alerts by hand",
+				"An alert that its source reports again fires again.\n"+alertOperandHelp+"   unibusctl alert resolve alerts DiskFull"),
+			alertTestCommand(a),
+		},
+	}
+}
+
+func alertListCommand(a *cmdutil.App) *cli.Command {
+	var rooms []bus.RoomID
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ROOM...]", Usage: "list the open alerts, the most urgent first",
+		Description: "Without ROOM, it reads all of your durable rooms. At a terminal, many alerts with one name share a row,\n" +
+			"whose ID stands for all of them; --verbose lists each with its description and link.\n\n   unibusctl alert list alerts",
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return WithMessagingSession(a, func(session *messaging.Session) error { return runAlertList(c.Context, a, session, rooms) })
+		},
+	}
+}
+
+func runAlertList(ctx context.Context, a *cmdutil.App, session *messaging.Session, rooms []bus.RoomID) error {
+	namesRooms := len(rooms) > 0
+	if !namesRooms {
+		me, err := loadSelf(ctx, a, session)
+		if err != nil {
+			return err
+		}
+		rooms = durableRooms(me)
+	}
+	open, err := session.ListAlerts(ctx, rooms, func() time.Time { return cmdutil.ClusterNow(a) })
+	if err != nil {
+		return err
+	}
+	alerts := describeAlerts(open, cmdutil.ClusterNow(a))
+	err = printAlerts(a, alerts)
+	if len(alerts) == 0 && !namesRooms && a.IsPretty() {
+		a.Infof("This lists only alerts that were sent to rooms. For the cluster and its streams: unibusctl status")
+	}
+	return err
+}
+
+func durableRooms(u bus.UserDetail) (rooms []bus.RoomID) {
+	for _, g := range u.Rooms {
+		if g.Durable {
+			rooms = append(rooms, g.Room)
+		}
+	}
+	return rooms
+}
+
+func loadSelf(ctx context.Context, a *cmdutil.App, session *messaging.Session) (bus.UserDetail, error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	return session.API.Me(ctx)
+}
+
+// alertActionOptions holds the arguments and flags of the commands that respond to alerts.
+type alertActionOptions struct {
+	alerts.Action
+	room  bus.RoomID
+	words []string
+	all   bool
+}
+
+func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description string) *cli.Command {
+	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
+	var first string // a room, or an alert
+	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all alerts of the room that are in question", Destination: &o.all}}
+	if verb == alerts.Ack || verb == alerts.Snooze {
+		flags = append(flags, &cli.StringFlag{
+			Name: "for", Value: bus.BriefDuration(o.Duration()), Usage: "`TIME` for which it lasts, at most 7d",
+			Action: cmdutil.ParseInto(&o.For, parseActionTime),
+		})
+	}
+	return &cli.Command{
+		Name: string(verb), ArgsUsage: "ROOM [ALERT...]", Usage: usage, Description: description, Flags: flags,
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&first), cmdutil.AppendArg(&o.words, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if o.all && len(o.words) > 0 {
+				return term.Usagef("name the alerts or set --all, not both")
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, session)
+				if err != nil {
+					return err
+				}
+				if err := o.findRoom(c.Context, a, session, me, first); err != nil {
+					return err
+				}
+				change, err := session.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return cmdutil.ClusterNow(a) }, o.choose)
+				if err != nil {
+					return err
+				}
+				o.By = string(me.Handle)
+				return printAlertChange(a, o.room, o.Action, change)
+			})
+		},
+	}
+}
+
+// findRoom sets the room to first. If first is not one of the user's rooms but names an open alert, it is
+// taken as the first ALERT argument instead.
+func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, session *messaging.Session, me bus.UserDetail, first string) error {
+	room, notARoom := bus.ParseRoomID(first)
+	o.room = room
+	if o.all || slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == room }) {
+		return notARoom
+	}
+	open, err := session.ListAlerts(ctx, durableRooms(me), func() time.Time { return cmdutil.ClusterNow(a) })
+	if err != nil {
+		return err
+	}
+	var found []string
+	for _, id := range slices.Sorted(maps.Keys(open)) {
+		if _, err := alerts.Find(open[id], first); bus.CodeOf(err) != bus.NotFound {
+			found = append(found, string(id))
+		}
+	}
+	switch {
+	case len(found) > 1:
+		return bus.E(bus.Invalid, "%s is open in the rooms %s: name one", term.Quote(first), strings.Join(found, ", ")).
+			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
+	case len(found) == 1:
+		o.room = bus.RoomID(found[0])
+		o.words = slices.Insert(o.words, 0, first)
+	case notARoom != nil:
+		return bus.E(bus.NotFound, "%s is neither a room nor an open alert", term.Quote(first)).WithHint("unibusctl alert list")
+	}
+	return nil
+}
+
+func parseActionTime(s string) (time.Duration, error) {
+	d, err := bus.ParseSeconds(s)
+	if err == nil && d > alerts.MaxActionTime {
+		return 0, term.Usagef("--for must be at most 7d; silence the alert at its source for longer")
+	}
+	return d, err
+}
+
+// choose returns the open alerts that the command's arguments and flags select. It returns an error if they select none.
+func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, err error) {
+	list := bus.Command("unibusctl alert list %s", o.room)
+	inQuestion := func(all []alerts.Alert) []alerts.Alert {
+		return slices.DeleteFunc(slices.Clone(all), func(one alerts.Alert) bool { return !o.Verb.AppliesTo(one) })
+	}
+	if len(o.words) == 0 {
+		chosen = inQuestion(open)
+	}
+	isChosen := map[string]bool{}
+	for _, word := range o.words {
+		found, err := alerts.Find(open, word)
+		if err != nil {
+			return nil, &bus.Error{Code: bus.CodeOf(err), Msg: "room " + string(o.room) + ": " + err.Error(), Hint: list}
+		}
+		// Alerts that others have are taken over only if the word names nothing else.
+		if some := inQuestion(found); len(some) > 0 || o.Verb == alerts.Unack {
+			found = some
+		}
+		for _, one := range found {
+			if !isChosen[one.ID()] && !one.AutoGranted {
+				isChosen[one.ID()] = true
+				chosen = append(chosen, one)
+			}
+		}
+	}
+	switch {
+	case len(chosen) == 0:
+		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: list}
+	case len(chosen) > 1 && len(o.words) == 0 && !o.all:
+		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " are in question: name some, or use --all", Next: list}
+	}
+	return chosen, nil
+}
+
+func alertTestCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	severity := alerts.SeverityCritical
+	return &cli.Command{
+		Name: "test", ArgsUsage: "ROOM", Usage: "raise a test alert, which pages whoever is on call",
+		Description: "It is a real alert, and escalates until somebody acknowledges or resolves it.\n\n   unibusctl alert test alerts",
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "severity", Value: severity.String(), Usage: "`info|warning|critical`: the severity of the alert",
+			Action: cmdutil.ParseInto(&severity, alerts.ParseSeverity),
+		}},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return WithMessagingSession(a, func(session *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, session)
+				if err != nil {
+					return err
+				}
+				raised, err := session.PublishAlert(c.Context, room, alerts.TestMessage(string(me.Handle), severity))
+				if err != nil {
+					return err
+				}
+				return printTestAlert(a, room, raised)
+			})
+		},
+	}
+}
+
+// roomAckCommand returns `room ack`, the older form of `alert ack` from storage level 7. When its output is piped, it prints
+// the sequence number of the acknowledgement.
+func roomAckCommand(a *cmdutil.App) *cli.Command {
+	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
+	return &cli.Command{
+		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts of a message; see also alert ack",
+		Description: "NUMBER is the sequence number of their message. Without it, all unacknowledged alerts are acknowledged.\n\n" +
+			"   unibusctl room ack alerts 4711",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.words, func(s string) (string, error) {
+			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
+				return "", &term.UsageError{Problem: "NUMBER must be the sequence number of the alert's message", Next: "unibusctl alert ack --help"}
+			}
+			return "#" + s, nil
+		})),
+		Action: func(c *cli.Context) error {
+			return WithMessagingSession(a, func(session *messaging.Session) error {
+				change, err := session.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return cmdutil.ClusterNow(a) }, o.choose)
+				switch {
+				case err != nil:
+					return err
+				case a.JSON:
+					return a.PrintJSONLine(map[string]any{"room": o.room, "seq": change.Seq})
+				case a.IsPretty():
+					return printAlertChange(a, o.room, o.Action, change)
+				}
+				return a.Printf("%d", change.Seq)
+			})
+		},
+	}
+}

@@ -1,0 +1,41 @@
+package roomcmd
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// execTimeoutVariable sets the limit of --exec for a service whose command line is fixed.
+const execTimeoutVariable = "UNIBUS_EXEC_TIMEOUT"
+
+// execTimeoutUsage is the help of --exec-timeout.
+func execTimeoutUsage(byDefault time.Duration) string {
+	return "stop a run of --exec after `DURATION`; default: the flag --timeout, or " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
+}
+
+// execTimeoutFlag returns --exec-timeout. Call resolveExecTimeout afterwards.
+func execTimeoutFlag(to *time.Duration, byDefault time.Duration) cli.Flag {
+	return &cli.StringFlag{Name: "exec-timeout", Usage: execTimeoutUsage(byDefault), Action: cmdutil.ParseInto(to, bus.ParseDuration)}
+}
+
+// resolveExecTimeout sets the limit of --exec, unless --exec-timeout has set it. The flag --timeout sets the limit too, as it did
+// before --exec-timeout existed. The environment variables for --timeout do not, because they are meant for network calls, often
+// those of another program.
+func resolveExecTimeout(a *cmdutil.App, limit *time.Duration, byDefault time.Duration) (err error) {
+	if a.SettingSource("timeout") == "flag --timeout" {
+		*limit = cmp.Or(*limit, a.Timeout)
+	}
+	if text := a.Getenv(execTimeoutVariable); *limit == 0 && text != "" {
+		if *limit, err = bus.ParseDuration(text); err != nil {
+			return term.Usagef("env %s: %v", execTimeoutVariable, err)
+		}
+	}
+	*limit = cmp.Or(*limit, byDefault)
+	return nil
+}

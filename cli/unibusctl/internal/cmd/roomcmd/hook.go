@@ -1,0 +1,321 @@
+package roomcmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/hook"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func HookCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "hook", Usage: "manage webhooks: publish to a room or read it by HTTP",
+		Description: "A hook is a webhook of a durable room. Its secret gives the right to send messages to its room or, with --read, to read them,\nand no other right. It is shown once. Owners of the room make hooks, and admins those that send.",
+		Subcommands: []*cli.Command{hookCreateCommand(a), hookListCommand(a), hookRenewCommand(a), hookRevokeCommand(a)},
+	}
+}
+
+// hookOptions holds the arguments and flags of the hook commands.
+type hookOptions struct {
+	room    bus.RoomID
+	name    bus.HookName
+	out     string
+	expires *cmdutil.Deadline
+}
+
+// lifetime returns how long the webhook's secret should be valid. It returns nil if --expires was not given, and a pointer to
+// 0 for a secret that never expires.
+func (o hookOptions) lifetime(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (*time.Duration, error) {
+	if o.expires == nil {
+		return nil, nil
+	}
+	left, err := o.expires.Remaining(ctx, a, b)
+	return &left, err
+}
+
+func hookExpiresFlag(a *cmdutil.App, o *hookOptions) cli.Flag {
+	return &cli.StringFlag{
+		Name: "expires", Usage: "`TIME` or duration after which the secret expires, or never",
+		Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
+	}
+}
+
+func hookOutFlag(o *hookOptions) cli.Flag {
+	return &cli.StringFlag{
+		Name: "out", TakesFile: true,
+		Usage:       "also write `FILE`.token, the secret alone, and FILE.auth, the header for curl -H @FILE.auth; -: print only the secret",
+		Destination: &o.out,
+	}
+}
+
+func hookCreateCommand(a *cmdutil.App) *cli.Command {
+	var o hookOptions
+	var h bus.NewHook
+	return &cli.Command{
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a hook, and print its URL and a curl command",
+		Description: "The URL holds the secret. For Alertmanager use --out and credentials_file.\n\n" +
+			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets\n" +
+			"   unibusctl hook create alerts backup --expect 26h --out backup",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "name", Required: true, Usage: "`NAME` of the sender, in this room",
+				Action: cmdutil.ParseInto(&o.name, bus.ParseHookName),
+			},
+			hookExpiresFlag(a, &o), hookOutFlag(&o),
+			&cli.BoolFlag{
+				Name:        "signed",
+				Usage:       "for GitHub, Gitea and others that sign: the URL has no secret, and their form gets one",
+				Destination: &h.Signed,
+			},
+			&cli.BoolFlag{Name: "read", Usage: "create a read token: it reads the room, and cannot publish", Destination: &h.Reads},
+			&cli.StringFlag{
+				Name: "expect", Usage: "raise an alert if the hook sends nothing for this `TIME`",
+				Action: cmdutil.ParseInto(&h.Expect, bus.ParseSeconds),
+			},
+			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` of its messages; default: the name", Destination: &h.Topic},
+			&cli.StringFlag{
+				Name: "template", TakesFile: true,
+				Usage:  "`FILE` with a template (Go's text/template) that turns a JSON document into text",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&h.Template, readTemplate)),
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			h.Name = o.name
+			if strings.HasPrefix(h.Template, "```") {
+				a.Infof("WARNING: the template begins with a Markdown code fence, which will be part of every message")
+			}
+			return runHookCreate(c.Context, a, o, h)
+		},
+	}
+}
+
+func readTemplate(file string) (string, error) {
+	text, err := bus.ReadText(file)
+	if err == nil && !utf8.Valid(text) {
+		err = errors.New("it is not in UTF-8: save it again with that encoding")
+	}
+	if err != nil {
+		return "", bus.E(bus.Invalid, "the template: %w", err)
+	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("leave --template out for the usual text")
+	}
+	if _, err := hook.Parse(string(text)); err != nil {
+		return "", bus.E(bus.Invalid, "%s: %w", file, term.ExplainSyntax(string(text), err))
+	}
+	return string(text), nil
+}
+
+func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.NewHook) error {
+	if err := h.Validate(); err != nil {
+		return err
+	}
+	for _, file := range secretFiles(o.out) {
+		if term.Exists(file) {
+			return bus.E(bus.Conflict, "%s exists already, and may hold the secret of another hook", file).
+				WithHint("choose another --out, or move it away")
+		}
+	}
+	return issueHookSecret(ctx, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
+		ttl, err := o.lifetime(ctx, a, b)
+		if ttl != nil {
+			h.TTL = *ttl
+		}
+		if err = cmp.Or(err, h.Validate()); err != nil {
+			return bus.HookCreated{}, err
+		}
+		made, err := b.CreateHook(ctx, o.room, h)
+		end := made.Hook.ExpiresAt
+		isCutShort := end != nil && (h.TTL == 0 || cmdutil.ClusterNow(a).Add(h.TTL-time.Minute).After(*end))
+		if err == nil && isCutShort {
+			a.Infof("the hook expires with your own access, at %s. An owner without an expiry can renew it", term.FormatTime(end))
+		}
+		if err == nil && h.Expect > 0 {
+			a.Infof("an alert fires in room %s whenever the hook sends nothing for %s, from now on", o.room, bus.BriefDuration(h.Expect))
+		}
+		return made, err
+	})
+}
+
+func hookRenewCommand(a *cmdutil.App) *cli.Command {
+	var o hookOptions
+	return &cli.Command{
+		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "rotate a hook's secret; the old one works for an hour",
+		Description: "Without --expires the new secret has the lifetime of the old one.\n\n   unibusctl hook renew alerts alertmanager --out hook",
+		Flags:       []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
+		Action: func(c *cli.Context) error {
+			return issueHookSecret(c.Context, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
+				ttl, err := o.lifetime(ctx, a, b)
+				if err != nil {
+					return bus.HookCreated{}, err
+				}
+				return b.RenewHook(ctx, o.room, o.name, ttl)
+			})
+		},
+	}
+}
+
+func hookRevokeCommand(a *cmdutil.App) *cli.Command {
+	var o hookOptions
+	return &cli.Command{
+		Name: "revoke", ArgsUsage: "ROOM NAME", Usage: "revoke a hook permanently; its name can be reused",
+		Description: "Returns when no node accepts messages of the hook any more.\n\n   unibusctl hook revoke alerts alertmanager --yes",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
+		Action: func(c *cli.Context) error {
+			return a.PromptAndMakeChange(c.Context,
+				fmt.Sprintf("revoke hook %s of room %s permanently?", o.name, o.room),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+					return b.RevokeHook(ctx, o.room, o.name)
+				})
+		},
+	}
+}
+
+func hookListCommand(a *cmdutil.App) *cli.Command {
+	var q bus.HookQuery
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ROOM]", Usage: "list hooks, their expiry and who has seen their secrets",
+		Description: "   unibusctl hook list alerts",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			hooks, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.HookInfo, error) {
+				return b.Hooks(ctx, q)
+			})
+			if err != nil {
+				return err
+			}
+			if len(hooks) == 0 {
+				a.Infof("no hooks; unibusctl hook create makes one")
+			}
+			if a.IsBrief() {
+				return showHooks(a, hooks)
+			}
+			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
+				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+					seen := []string{}
+					expires := term.FormatTime(h.ExpiresAt)
+					topic := h.Topic
+					if h.Reads {
+						topic = "(reads the room)"
+					}
+					for _, s := range h.Secrets {
+						seen = append(seen, cmp.Or(string(s.Handle), s.SeenBy))
+					}
+					renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+					if len(h.Secrets) == 0 {
+						expires = "expired: " + renew
+					} else if h.Stopped {
+						expires = "stopped, because who has seen the secret has lost the room: " + renew
+					}
+					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seen, ", ")}
+				})
+		},
+	}
+}
+
+// secretFiles returns the paths of the files that --out writes.
+func secretFiles(out string) []string {
+	if out == "" || out == "-" {
+		return nil
+	}
+	return []string{out + ".token", out + ".auth"}
+}
+
+// issueHookSecret creates or renews a hook, and prints the secret, which cannot be shown again.
+func issueHookSecret(
+	ctx context.Context, a *cmdutil.App, o hookOptions, do func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error),
+) (err error) {
+	var alone io.Writer // with --out -, receives only the secret
+	if o.out == "-" {
+		if alone, err = a.Stdout(); err != nil {
+			return err
+		}
+	}
+	lost := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and an old one ends within an hour", o.room, o.name)
+	return a.RunWithInterruptGrace(ctx, lost, func(ctx context.Context, b cmdutil.Backend) error {
+		made, err := do(ctx, b)
+		if err != nil {
+			return err
+		}
+		header := cmdutil.BearerHeaderPrefix + made.Secret
+		if files := secretFiles(o.out); files != nil {
+			for i, text := range []string{made.Secret, header} {
+				if err := term.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
+					return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).
+						WithHint("unibusctl hook renew %s %s", made.Hook.Room, made.Hook.Name)
+				}
+			}
+			header = "@" + files[1]
+		}
+		if alone != nil {
+			_, err = fmt.Fprintln(alone, made.Secret)
+			a.Infof("hook %s of room %s, %s", made.Hook.Name, made.Hook.Room, describeHookExpiry(made.Hook.ExpiresAt))
+		} else {
+			err = printSecret(a, made, header)
+		}
+		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout contains only the URL
+			a.Infof("%s", line)
+		}
+		if err == nil && !made.Change.Verified {
+			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
+				"%s: committed, not proven: a node may refuse it for a moment", made.Change.What).WithHint("unibusctl hook list %s", made.Hook.Room)}
+		}
+		return err
+	})
+}
+
+func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error) {
+	h := made.Hook
+	url, curl := cmdutil.HookURLAndCurl(a, made, header)
+	switch {
+	case a.JSON:
+		out := map[string]any{"hook": h, "change": made.Change, "secret": made.Secret, "url": url, "curl": curl}
+		if h.Signed {
+			out["signed_url"] = signedURL(url, made)
+			out["signing_secret"] = bus.HookSigningKey(made.Secret)
+		}
+		return a.Print(out, nil)
+	case h.Reads:
+		a.Infof("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		err = a.Printf("%s", curl)
+		a.Infof("The last line of each response has the next cursor. For a job that misses nothing: unibusctl help webhooks")
+	case h.Signed:
+		a.Infof("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name,
+			h.Room, describeHookExpiry(h.ExpiresAt))
+		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
+		a.RevealSecretf("Programs that do not sign: %s", curl)
+	default:
+		a.Infof("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		err = a.Printf("%s", url)
+		a.RevealSecretf("%s", curl)
+		a.Infof("The URL is for programs that send no header: proxies write it into their logs, and so does Alertmanager before 0.26 when it fails.")
+	}
+	return err
+}
+
+// signedURL returns the webhook's URL for senders that sign their requests. Unlike url, it does not contain the secret.
+func signedURL(url string, made bus.HookCreated) string {
+	return strings.TrimSuffix(url, made.Secret) + string(made.Hook.Handle)
+}
+
+func describeHookExpiry(t *time.Time) string {
+	if t == nil {
+		return "which never expires"
+	}
+	return "until " + term.FormatTime(t)
+}

@@ -1,0 +1,279 @@
+package roomcmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxListed is the longest page that the API returns.
+const maxListed = 1000
+
+func queueJobsCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var name string
+	limit := 100
+	return &cli.Command{
+		Name: "jobs", ArgsUsage: "ROOM NAME", Usage: "list the unfinished jobs of a queue, oldest first",
+		Description: "A job is waiting for a worker, running, or delayed until its next attempt.\n\n   unibusctl queue jobs builds resize --watch",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "limit", Value: "100", Usage: "at most `N` jobs", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 1, maxListed))},
+			a.WatchFlag(),
+		},
+		Before: queueArgs(&room, &name),
+		Action: func(c *cli.Context) error {
+			return cmdutil.WatchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
+				list, err := api.Jobs(ctx, room, name, limit)
+				if err != nil {
+					return err
+				}
+				return printJobs(a, list, limit)
+			})
+		},
+	}
+}
+
+func queueDeadCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var name string
+	limit := 100
+	return &cli.Command{
+		Name: "dead", ArgsUsage: "ROOM NAME", Usage: "list the jobs that have failed permanently, and why",
+		Description: "These are the queue's dead letters, oldest first. They count until an owner retries or discards them.\n" +
+			"The output of a failed command is in the log of its worker. The history has the payloads.\n\n" +
+			"   unibusctl queue dead builds resize\n   unibusctl history builds --topic 'unibus.dead.resize.*'",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "limit", Value: "100", Usage: "at most `N` dead letters; 0: all", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 0, 1_000_000)),
+			},
+			a.WatchFlag(),
+		},
+		Before: queueArgs(&room, &name),
+		Action: func(c *cli.Context) error {
+			return cmdutil.WatchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
+				list, err := readDeadLetters(ctx, api, room, name, limit)
+				if err != nil {
+					return err
+				}
+				return printDeadLetters(a, list)
+			})
+		},
+	}
+}
+
+// readDeadLetters reads pages until it has limit dead letters, or with 0 all.
+func readDeadLetters(ctx context.Context, api *client.Client, room bus.RoomID, name string, limit int) (bus.DeadLetterList, error) {
+	var list bus.DeadLetterList
+	for {
+		size := maxListed
+		if limit > 0 {
+			size = min(size, limit-len(list.DeadLetters))
+		}
+		page, err := api.DeadLetters(ctx, room, name, list.Next, size)
+		if len(list.DeadLetters) > 0 {
+			page.DeadLetters = append(list.DeadLetters, page.DeadLetters...)
+		}
+		if list = page; err != nil || list.Next == 0 || len(list.DeadLetters) == limit {
+			return list, err
+		}
+	}
+}
+
+// deadLetterOptions are the arguments of retry and discard.
+type deadLetterOptions struct {
+	room  bus.RoomID
+	name  string
+	which bus.DeadLetterSelection
+}
+
+func (o *deadLetterOptions) command(c *cli.Command, run func(context.Context) error) *cli.Command {
+	c.ArgsUsage = "ROOM NAME [JOB...]"
+	c.Flags = []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all dead letters of the queue", Destination: &o.which.All}}
+	c.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseQueueName), cmdutil.AppendArg(&o.which.Jobs, parseJobNumber))
+	c.Action = func(c *cli.Context) error {
+		if o.which.All == (len(o.which.Jobs) > 0) {
+			return &term.UsageError{Problem: "name the jobs by their numbers, or set --all", Next: o.listCommand()}
+		}
+		return run(c.Context)
+	}
+	return c
+}
+
+func (o *deadLetterOptions) listCommand() string {
+	return bus.Command("unibusctl queue dead %s %s", o.room, o.name)
+}
+
+func parseJobNumber(s string) (uint64, error) {
+	n, err := strconv.ParseUint(strings.TrimPrefix(s, "#"), 10, 53)
+	if err != nil || n == 0 {
+		return 0, term.Usagef("%s is not the number of a job", term.Quote(s))
+	}
+	return n, nil
+}
+
+func queueRetryCommand(a *cmdutil.App) *cli.Command {
+	var o deadLetterOptions
+	return o.command(&cli.Command{
+		Name: "retry", Usage: "run dead letters again, or a delayed job now",
+		Description: "JOB is a number from queue dead or queue jobs; --all takes only dead letters.\n" +
+			"Only this queue gets the job, with its original topic, sender and UNIBUS_SEQ.\n" +
+			"Repeating the command is safe. The job of a revoked sender needs a confirmation, or --yes. Owners only.\n\n" +
+			"   unibusctl queue retry builds resize 17\n   unibusctl queue retry builds resize --all",
+	}, func(ctx context.Context) error {
+		return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runQueueRetry(ctx, a, api, o) })
+	})
+}
+
+func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o deadLetterOptions) error {
+	result, err := api.RetryDeadLetters(ctx, o.room, o.name, o.which)
+	if err == nil && len(result.Unconfirmed) > 0 {
+		for _, job := range result.Unconfirmed[:min(len(result.Unconfirmed), maxNamedJobs)] {
+			a.WarnAlways("job %d: %s", job.Job, job.Why)
+		}
+		if a.Confirm(fmt.Sprintf("retry %s anyway?", term.Pluralize(len(result.Unconfirmed), "such job"))) == nil {
+			var more bus.DeadLetterResult
+			confirmed := bus.DeadLetterSelection{Jobs: jobNumbers(result.Unconfirmed), Confirm: true, Through: result.Through}
+			more, err = api.RetryDeadLetters(ctx, o.room, o.name, confirmed)
+			result.Done = append(result.Done, more.Done...)
+			result.Unconfirmed = more.Unconfirmed
+		}
+	}
+	if err := printClosedLetters(a, o, "Retried", result, err); err != nil {
+		return err
+	}
+	switch {
+	case len(result.Unconfirmed) > 0:
+		return bus.E(bus.Conflict, "%s not retried without a confirmation", term.CountWere(len(result.Unconfirmed), "job")).
+			WithHint("the same command with --yes, or queue discard")
+	case len(result.Refused) > 0:
+		return bus.E(bus.Conflict, "%s refused, and cannot be retried", term.CountWere(len(result.Refused), "job")).
+			WithHint("unibusctl queue discard %s %s %d", o.room, o.name, result.Refused[0].Job)
+	}
+	return nil
+}
+
+func jobNumbers(jobs []bus.SkippedJob) (numbers []uint64) {
+	for _, job := range jobs {
+		numbers = append(numbers, job.Job)
+	}
+	return numbers
+}
+
+// absentJobs returns the named jobs that had no dead letter.
+func absentJobs(named []uint64, result bus.DeadLetterResult) []uint64 {
+	found := slices.Concat(result.Done, result.Undelayed, jobNumbers(result.Unconfirmed), jobNumbers(result.Refused))
+	return slices.DeleteFunc(slices.Clone(named), func(job uint64) bool { return slices.Contains(found, job) })
+}
+
+func queueDiscardCommand(a *cmdutil.App) *cli.Command {
+	var o deadLetterOptions
+	return o.command(&cli.Command{
+		Name: "discard", Usage: "give dead letters up, without running them",
+		Description: "JOB is a number from queue dead. A job room deletes the dead letter; in other rooms it stays in the history.\n" +
+			"Repeating the command is safe. Owners only.\n\n   unibusctl queue discard builds resize 17 --yes",
+	}, func(ctx context.Context) error {
+		return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runQueueDiscard(ctx, a, api, o) })
+	})
+}
+
+func runQueueDiscard(ctx context.Context, a *cmdutil.App, api *client.Client, o deadLetterOptions) error {
+	status, err := fetchQueueStatus(ctx, a, api, o.room, o.name)
+	if err != nil {
+		return err
+	}
+	count := len(o.which.Jobs)
+	if o.which.All {
+		count = status.DeadLetters
+	}
+	if count > 0 {
+		if err := a.Confirm(fmt.Sprintf("discard %s of queue %s permanently?", term.Pluralize(count, "dead letter"), o.name)); err != nil {
+			return err
+		}
+	}
+	result, err := api.DiscardDeadLetters(ctx, o.room, o.name, o.which)
+	return printClosedLetters(a, o, "Discarded", result, err)
+}
+
+func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (bus.QueueStatus, error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	return api.QueueStatus(ctx, room, name)
+}
+
+func queuePauseCommand(a *cmdutil.App) *cli.Command {
+	return pauseCommand(a, true, &cli.Command{
+		Name: "pause", Usage: "give out no more jobs, until resume",
+		Description: "Running jobs go on, new ones are stored, and the workers wait. Owners only.\n\n   unibusctl queue pause builds resize",
+	})
+}
+
+func queueResumeCommand(a *cmdutil.App) *cli.Command {
+	return pauseCommand(a, false, &cli.Command{
+		Name: "resume", Usage: "give out the jobs of a paused queue again",
+		Description: "Its workers go on by themselves. Owners only.\n\n   unibusctl queue resume builds resize",
+	})
+}
+
+func pauseCommand(a *cmdutil.App, pause bool, c *cli.Command) *cli.Command {
+	var room bus.RoomID
+	var name string
+	c.ArgsUsage = "ROOM NAME"
+	c.Before = queueArgs(&room, &name)
+	c.Action = func(c *cli.Context) error {
+		return cmdutil.WithQueueAPI(a, func(api *client.Client) error {
+			ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
+			defer cancel()
+			set := api.ResumeQueue
+			if pause {
+				set = api.PauseQueue
+			}
+			already, err := set(ctx, room, name)
+			if err != nil {
+				return err
+			}
+			return printPaused(a, room, name, pause, already)
+		})
+	}
+	return c
+}
+
+func queuePurgeCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var name string
+	return &cli.Command{
+		Name: "purge", ArgsUsage: "ROOM NAME", Usage: "drop all unfinished jobs of a queue",
+		Description: "Other queues still get them, and dead letters stay. A running job goes on, but is not retried. Owners only.\n\n" +
+			"   unibusctl queue purge builds resize --yes",
+		Before: queueArgs(&room, &name),
+		Action: func(c *cli.Context) error {
+			return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runQueuePurge(c.Context, a, api, room, name) })
+		},
+	}
+}
+
+func runQueuePurge(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) error {
+	status, err := fetchQueueStatus(ctx, a, api, room, name)
+	if err != nil {
+		return err
+	}
+	if err := a.Confirm(fmt.Sprintf("drop %s of queue %s permanently?", countOf(unfinishedJobs(status), "unfinished job"), name)); err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	purged, err := api.PurgeQueue(ctx, room, name)
+	if err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]any{"room": room, "name": name, "purged": purged},
+		"Purged %s from queue %s of room %s", countOf(purged, "job"), name, room)
+}

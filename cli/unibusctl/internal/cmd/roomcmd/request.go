@@ -1,0 +1,183 @@
+package roomcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// defaultIdle is how long a request for all responses waits for another one before it ends. It is needed because the requester
+// cannot know how many responders there are.
+const defaultIdle = time.Second
+
+func RequestCommand(a *cmdutil.App) *cli.Command {
+	var o messaging.RequestOptions
+	o.Header = nats.Header{}
+	var words []string
+	var all bool
+	var batch messaging.BatchOptions
+	return &cli.Command{
+		Name: "request", ArgsUsage: "ROOM TOPIC [TEXT|-]", Usage: "send a request in a room, and print the responses",
+		Description: "The request reaches the writers who respond to its topic now, and is never stored. Only you get the\n" +
+			"responses. With -, stdin is the request. It waits 10 seconds, or as --timeout says, up to a minute.\n" +
+			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n" +
+			"A responder does not begin a request that has timed out.\n\n" +
+			"With --all, {handle} in TOPIC gives each machine a request of its own, which --batch needs.\n\n" +
+			"   unibusctl request ops status.web-1\n   unibusctl request ops upper 'some text' --timeout 30s\n" +
+			"   unibusctl request ops uptime --count 0\n   unibusctl request fleet cmd.all.uptime --all\n" +
+			"   unibusctl request fleet 'cmd.{handle}.restart' --all --batch 2 --stop-on-failure",
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0: all, until --idle", Destination: &o.Max},
+			&cli.BoolFlag{
+				Name: "all", Usage: "wait for all machines that may read the topic, and name those that do not respond",
+				Destination: &all,
+			},
+			&cli.StringFlag{
+				Name: "batch", Usage: "with --all, let only `N` machines have the request at a time; --timeout counts for each",
+				Action: cmdutil.ParseInto(&batch.Size, cmdutil.NumberParser("--batch", 1, 500)),
+			},
+			&cli.BoolFlag{
+				Name: "stop-on-failure", Usage: "with --batch, skip the remaining machines once one fails or does not respond",
+				Destination: &batch.StopOnFailure,
+			},
+			&cli.DurationFlag{
+				Name: "idle", Usage: "end if no further response arrives for this `DURATION`; with --count 0, the default is 1s",
+				Destination: &o.Idle,
+			},
+			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+				Name: "header", Aliases: []string{"H"}, Usage: "add a header, as `NAME:VALUE` (repeat)", Value: headerValue(o.Header),
+			}},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic), cmdutil.AppendArg(&words, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if all && c.IsSet("count") {
+				return term.Usagef("--all waits for all machines, so it takes no --count")
+			}
+			if err := checkBatch(o, all, batch); err != nil {
+				return err
+			}
+			return runRequest(c.Context, a, o, cmp.Or(words...), all, batch)
+		},
+	}
+}
+
+// parseRequestTopic accepts a topic in which bus.HandlePlaceholder may stand for a handle.
+func parseRequestTopic(s string) (string, error) {
+	if _, err := bus.ParseTopic(strings.ReplaceAll(s, bus.HandlePlaceholder, "x")); err == nil {
+		return s, nil
+	}
+	return bus.ParseTopic(s)
+}
+
+func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptions) error {
+	switch {
+	case batch.StopOnFailure && batch.Size == 0:
+		return term.Usagef("--stop-on-failure needs --batch N, because otherwise all machines get the request at once")
+	case batch.Size > 0 && !all:
+		return term.Usagef("--batch needs --all")
+	case batch.Size > 0 && !strings.Contains(o.Topic, bus.HandlePlaceholder):
+		return term.Usagef("%s reaches all machines at once; --batch needs a topic for each, such as 'cmd.{handle}.restart'", o.Topic)
+	case !all:
+		_, err := bus.ParseTopic(o.Topic)
+		return err
+	}
+	return nil
+}
+
+// headerValue collects the values of --header.
+type headerValue nats.Header
+
+func (headerValue) String() string { return "" }
+
+func (h headerValue) Set(line string) error {
+	name, value, ok := strings.Cut(line, ":")
+	if !ok || name == "" {
+		return errors.New("a header must be NAME:VALUE")
+	}
+	nats.Header(h).Add(name, strings.TrimSpace(value))
+	return nil
+}
+
+func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions, text string, all bool, batch messaging.BatchOptions) (err error) {
+	switch {
+	case o.Max < 0 || o.Idle < 0:
+		return term.Usagef("--count and --idle must be 0 or more")
+	case a.Timeout > messaging.MaxRequestTimeout:
+		return term.Usagef("--timeout of a request must be at most 1m")
+	case o.Max == 0:
+		o.Idle = cmp.Or(o.Idle, defaultIdle)
+	}
+	o.Data = []byte(text)
+	if text == "-" {
+		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
+			return bus.E(bus.Invalid, "stdin: %w", err)
+		}
+		if len(o.Data) > messaging.MaxMessageSize {
+			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a request")
+		}
+	}
+	return WithMessagingSession(a, func(session *messaging.Session) error {
+		if all && strings.Contains(o.Topic, bus.HandlePlaceholder) {
+			return session.RequestEach(ctx, o, batch)
+		}
+		if all {
+			debug.SetGCPercent(400) // the command is too short for collections to be worth their time
+			return session.RequestAll(ctx, o)
+		}
+		return session.Request(ctx, o)
+	})
+}
+
+func ReplyCommand(a *cmdutil.App) *cli.Command {
+	var o messaging.ReplyOptions
+	var words []string
+	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
+	return &cli.Command{
+		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "respond to requests with a text, or with the output of a command",
+		Description: "In TOPIC, * and > are wildcards. --exec runs a command for each request, with the request on stdin,\n" +
+			"and UNIBUS_ROOM, _TOPIC, _SENDER and _SENDER_KEY in the environment. Its stdout is the response, which\n" +
+			"reports a failure unless the command exits with 0. Every writer of the room can send requests.\n" +
+			"A command is stopped after a minute. With a longer --exec-timeout it goes on, but its response is lost.\n\n" +
+			"   unibusctl reply ops ping pong\n   unibusctl reply ops uptime --exec uptime\n" +
+			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &f.Command},
+			execTimeoutFlag(&f.Timeout, messaging.MaxRequestTimeout),
+			&cli.StringFlag{Name: "queue", Usage: "share the requests with the other responders of this `GROUP`", Destination: &o.Queue},
+			&cli.IntFlag{Name: "concurrency", Value: 1, Usage: "run up to `N` commands at a time", Destination: &o.Concurrency},
+			&cli.IntFlag{Name: "count", Usage: "end after `N` requests", Destination: &o.Count},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, cmdutil.ParseString), cmdutil.AppendArg(&words, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case (f.Command == "") == (len(words) == 0):
+				return term.Usagef("give either the TEXT of the response or --exec COMMAND")
+			case o.Topic == "":
+				return term.Usagef("TOPIC is empty; '>' selects all")
+			case o.Count < 0 || o.Concurrency < 1:
+				return term.Usagef("--count must be 0 or more, and --concurrency 1 or more")
+			case f.Command != "":
+				o.Command = &f
+				if err := resolveExecTimeout(a, &f.Timeout, messaging.MaxRequestTimeout); err != nil {
+					return err
+				}
+			default:
+				o.Text = words[0]
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Reply(c.Context, o) })
+		},
+	}
+}

@@ -1,0 +1,582 @@
+package roomcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func RoomCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "room", Usage: "manage rooms, their members, messages and files",
+		Description: "A room is a channel with its own members. Every user may create one. Owners and admins change it,\nmembers see it, and to everybody else it does not exist.",
+		Subcommands: []*cli.Command{
+			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a),
+			roomArchiveCommand(a), roomDeleteMessageCommand(a), roomDeleteValueCommand(a),
+			roomAddCommand(a), roomRemoveCommand(a), roomAcceptCommand(a), roomDeclineCommand(a), roomLeaveCommand(a),
+			roomMembersCommand(a),
+			roomRequestCommand(a), roomRequestsCommand(a), roomApproveCommand(a), roomDenyCommand(a),
+			roomPubCommand(a), roomSubCommand(a), roomPipeCommand(a), roomHistoryCommand(a), roomLastCommand(a),
+			roomForwardCommand(a),
+			roomForwardersCommand(a), roomPagerCommand(a), roomAckCommand(a),
+			roomRekeyCommand(a), roomCheckCommand(a), roomVerifyCommand(a), roomGrantCommand(a), roomAppointCommand(a),
+			roomInheritCommand(a),
+			roomPutCommand(a), roomGetCommand(a), roomFilesCommand(a), roomRemoveFileCommand(a),
+		},
+	}
+}
+
+func roomCreateCommand(a *cmdutil.App) *cli.Command {
+	var r bus.NewRoom
+	return &cli.Command{
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable, state, for jobs or encrypted",
+		Description: "A plain room delivers messages to those who are connected, and stores nothing. A durable room stores\n" +
+			"them; the retention flags limit how much. A state room stores only the newest message of each sender's\n" +
+			"topic. A job room stores a job until its queues have finished it.\n" +
+			"You own the room, unless --owner is set. Its name is never reused.\n\n" +
+			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: cmdutil.ParseInto(&r.Owner, parseOwner)},
+			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
+			&cli.BoolFlag{
+				Name: "state", Usage: "store only the newest message of each sender's topic; cannot be changed later",
+				Destination: &r.Retention.State,
+			},
+			jobsFlag(),
+			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
+			&cli.StringFlag{
+				Name: "description", Usage: "one line `TEXT`, up to 200 characters",
+				Action: cmdutil.ParseInto(&r.Description, bus.ParseDescription),
+			},
+			&cli.StringFlag{
+				Name: "max-age", Aliases: []string{"retention"},
+				Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; default: no limit",
+			},
+			minAgeFlag(),
+			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node; default: 32MiB"},
+			&cli.Int64Flag{
+				Name: "max-messages", Aliases: []string{"max-msgs"},
+				Usage: "retention: keep at most this `NUMBER` of messages; default: no limit",
+			},
+			purgeAfterFlag(),
+			restrictQueuesFlag(&r.RestrictQueues),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&r.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if err := readRetention(c, &r.Retention); err != nil {
+				return err
+			}
+			r.Durable = r.Durable || r.Retention.IsSparse()
+			if r.Owner == "" && !a.HasIdentity() {
+				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				change, err := b.CreateRoom(ctx, r)
+				if a.IsPretty() && change.Verified {
+					change.What = cmdutil.DescribeNewRoom(r)
+				}
+				if err == nil && r.Encrypted && r.Owner == "" {
+					rekeyIfNeeded(ctx, a, b, r.Room)
+				}
+				return change, err
+			})
+		},
+	}
+}
+
+func parseOwner(s string) (string, error) {
+	if s == "" {
+		return "", term.Usagef("--owner needs the name of a user")
+	}
+	return cmdutil.ParseUserName(s)
+}
+
+func restrictQueuesFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{
+		Name:  "restrict-queues",
+		Usage: "keep readers out of the NATS queue groups of others; recommended", Destination: to,
+	}
+}
+
+func jobsFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "jobs", Usage: "never drop an unfinished job, and refuse new ones when full; cannot be undone"}
+}
+
+// minAgeFlag returns --min-age, the age below which a full room does not delete messages.
+func minAgeFlag() cli.Flag {
+	return &cli.StringFlag{
+		Name:  "min-age",
+		Usage: "a full room refuses new messages instead of deleting one younger than this `TIME`; default: 10m",
+	}
+}
+
+// purgeAfterFlag returns --purge-after, the delay after which an archived room's messages and files are deleted.
+func purgeAfterFlag() cli.Flag {
+	return &cli.StringFlag{
+		Name:  "purge-after",
+		Usage: "of a durable room: delete its messages and files this `TIME` after it was archived, such as 90d; 0, the default: never",
+	}
+}
+
+// readRetention copies the retention flags that are set into keep, and validates the result.
+func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
+	for flag, seconds := range map[string]*int64{
+		"max-age": &keep.MaxAgeSeconds, "min-age": &keep.MinAgeSeconds,
+		"purge-after": &keep.ArchivedSeconds,
+	} {
+		if c.IsSet(flag) {
+			if *seconds, err = parseAge(c.String(flag)); err != nil {
+				return term.Usagef("--%s: %v", flag, err)
+			}
+		}
+	}
+	if c.IsSet("jobs") {
+		if keep.Jobs && !c.Bool("jobs") {
+			return bus.E(bus.Conflict, "a job room cannot be changed back: its readers would take the removed jobs for lost messages")
+		}
+		keep.Jobs = c.Bool("jobs")
+	}
+	if c.IsSet("max-messages") {
+		keep.MaxMessages = c.Int64("max-messages")
+	}
+	if c.IsSet("max-bytes") {
+		if keep.MaxBytes, err = parseByteSize(c.String("max-bytes")); err != nil {
+			return err
+		}
+	}
+	return keep.Validate()
+}
+
+// parseAge parses a duration and returns it in seconds. It accepts zero, which means no limit.
+func parseAge(s string) (int64, error) {
+	if d, err := time.ParseDuration(s); (err == nil && d == 0) || s == "0d" {
+		return 0, nil
+	}
+	d, err := bus.ParseSeconds(s)
+	return int64(d / time.Second), err
+}
+
+// parseByteSize parses a number of bytes, KiB, MiB or GiB.
+func parseByteSize(s string) (int64, error) {
+	digits, shift := s, 0
+	for i, unit := range []string{"KiB", "MiB", "GiB"} {
+		if d, ok := strings.CutSuffix(s, unit); ok {
+			digits = strings.TrimSpace(d)
+			shift = 10 * (i + 1)
+		}
+	}
+	n, err := strconv.ParseInt(digits, 10, 53-shift)
+	if err != nil || n < 0 {
+		return 0, &term.UsageError{
+			Problem: fmt.Sprintf("%s is not a valid size", term.Quote(s)),
+			Next:    "a number of bytes, or of KiB, MiB or GiB: 64MiB",
+		}
+	}
+	return n << shift, nil
+}
+
+func roomListCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "list", Usage: "list your rooms, or all rooms for an admin",
+		Description: "   unibusctl room list --json",
+		Action:      func(c *cli.Context) error { return runRoomList(c.Context, a) },
+	}
+}
+
+func runRoomList(ctx context.Context, a *cmdutil.App) error {
+	var invited []bus.RoomInvitation
+	rooms, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (rooms []bus.RoomInfo, err error) {
+		rooms, invited, err = VisibleRooms(ctx, a, b)
+		return rooms, err
+	})
+	if err != nil {
+		return err
+	}
+	doc := map[string]any{"rooms": rooms, "invitations": invited}
+	if len(rooms)+len(invited) == 0 && !a.JSON {
+		a.Infof("no rooms yet; unibusctl room create ROOM makes one")
+	}
+	for _, i := range invited {
+		rooms = append(rooms, bus.RoomInfo{
+			Room: i.Room, Status: "invited", Durable: i.Durable, Encrypted: i.Encrypted, CreatedAt: i.At,
+			Description: fmt.Sprintf("as %s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
+		})
+	}
+	over := 0
+	held := int64(0)
+	for _, r := range rooms {
+		if r.Status == bus.RoomArchived && r.Reserved > 0 && r.PurgeAt == nil {
+			over = over + 1
+			held = held + r.Reserved
+		}
+	}
+	if over > 0 && !a.JSON {
+		defer a.Infof("%s still keeping %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; "+
+			"or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d",
+			term.CountAre(over, "archived room"), (held+1<<20-1)>>20)
+	}
+	if a.IsBrief() {
+		return showRooms(a, rooms)
+	}
+	return term.PrintRows(&a.Console, doc, rooms,
+		table.Row{"room", "status", "durable", "encrypted", "members", "created", "description"}, func(r bus.RoomInfo) table.Row {
+			return table.Row{r.Room, r.Status, r.Durable, r.Encrypted, r.Members, r.CreatedAt.Format(time.DateOnly), r.Description}
+		})
+}
+
+// VisibleRooms returns the rooms that the caller may list: all rooms for an admin or with --direct, and otherwise the caller's
+// own. invited holds the caller's pending room invitations.
+func VisibleRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
+	all := a.Settings.Direct
+	invited = []bus.RoomInvitation{}
+	if !all {
+		me, err := b.Me(ctx) // check the role first: a non-admin request for all rooms is audited as a denial
+		if err != nil {
+			return nil, nil, err
+		}
+		all = me.Role.MayInspect()
+		invited = me.Invitations
+	}
+	rooms, err = b.AllRooms(ctx, bus.RoomQuery{All: all})
+	return rooms, invited, err
+}
+
+func roomShowCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ROOM", Usage: "show a room, its retention and its members",
+		Description: "   unibusctl room show ops",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			r, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) (bus.RoomDetail, error) { return b.Room(ctx, id) })
+			if err != nil {
+				return err
+			}
+			sortByHandle(r.Members)
+			if a.IsBrief() {
+				return showRoom(a, r)
+			}
+			return a.Print(map[string]any{"room": r}, func(t table.Writer) {
+				t.AppendRows([]table.Row{
+					{"room", r.Room},
+					{"status", r.Status},
+					{"durable", r.Durable},
+					{"encrypted", r.Encrypted},
+					{"description", r.Description},
+					{"creator", memberName(r.Members, r.Creator.NKey())},
+					{"created", term.FormatTime(&r.CreatedAt)},
+					{"archived", term.FormatTime(r.ArchivedAt)},
+					{"revision", r.Revision},
+				})
+				if r.GrantTo != "" {
+					t.AppendRow(table.Row{"lets in", "members of " + string(r.GrantTo) + " who ask for access"})
+				}
+				if r.RestrictQueues {
+					t.AppendRow(table.Row{"queue groups", "restricted: readers can join only their own"})
+				}
+				if k := r.Retention; k != nil {
+					t.AppendRow(table.Row{"keeps", formatRetention(*k, r.RoomInfo)})
+				}
+				for _, m := range r.Members {
+					t.AppendRow(table.Row{"member " + m.DisplayName(), m.Role})
+				}
+			})
+		},
+	}
+}
+
+// formatRetention describes the retention of a room.
+func formatRetention(k bus.Retention, r bus.RoomInfo) string {
+	switch {
+	case r.Purged:
+		return "nothing: deleted"
+	case r.PurgeAt != nil:
+		return "its messages and files until " + term.FormatTime(r.PurgeAt)
+	case r.Status == bus.RoomArchived:
+		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
+	}
+	s := fmt.Sprintf("%d MiB on each node", k.MaxBytes>>20)
+	if k.State {
+		s += ", the newest message of each sender's topic"
+	}
+	if k.Jobs {
+		s += ", every unfinished job"
+	}
+	if k.MaxMessages > 0 {
+		s += fmt.Sprintf(", %d messages", k.MaxMessages)
+	}
+	if k.MaxAgeSeconds > 0 {
+		s += fmt.Sprintf(", %s", time.Duration(k.MaxAgeSeconds)*time.Second)
+	}
+	return s
+}
+
+type roomMembersOptions struct {
+	all, machines, presence bool
+}
+
+func roomMembersCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var o roomMembersOptions
+	return &cli.Command{
+		Name: "members", ArgsUsage: "ROOM", Usage: "list the members of a room",
+		Description: "On a terminal, owners also see who is connected, and when the others were last seen.\n\n" +
+			"   unibusctl room members ops --json\n   unibusctl room members fleet --machines --presence --json",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &o.all},
+			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
+			&cli.BoolFlag{Name: "presence", Usage: "for owners: print who is connected, also into a pipe or as JSON", Destination: &o.presence},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error { return runRoomMembers(c.Context, a, id, o) },
+	}
+}
+
+func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMembersOptions) error {
+	var members []bus.MemberInfo
+	var presence memberPresence
+	err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
+		if members, err = b.Members(ctx, id, true); err == nil {
+			presence, err = loadPresence(ctx, a, b, id, members, o.presence)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool {
+		isFormer := m.Status != bus.Present && m.Status != bus.Invited
+		return (isFormer && !o.all) || (o.machines && !m.Kind().IsMachine())
+	})
+	sortByHandle(members)
+	if o.machines && len(members) == 0 {
+		a.Infof("room %s has no machines; unibusctl user set USER --machine marks one", id)
+	}
+	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
+	defer explainReplacedKeys(a, given)
+	if a.IsBrief() {
+		return showMembers(a, id, members, presence)
+	}
+	if o.presence {
+		return printPresence(a, members, presence)
+	}
+	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
+		head := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}
+		if len(given) > 0 {
+			head = append(head, "key")
+		}
+		hasTopics := slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Topics != nil })
+		if hasTopics {
+			head = append(head, "topics")
+		}
+		t.AppendHeader(head)
+		for _, m := range members {
+			then := "-"
+			if m.ExpiresAt != nil {
+				then = cmp.Or(string(m.Afterwards), "out")
+			}
+			row := table.Row{
+				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
+				term.FormatTime(m.ExpiresAt), then,
+			}
+			if k := m.KeyGiven; k != nil {
+				row = append(row, fmt.Sprintf("given by %s, %s", k.RotatedByName(), k.At.Format(time.DateOnly)))
+			}
+			if hasTopics {
+				row = append(append(row, "-")[:len(head)-1], m.Topics.String())
+			}
+			t.AppendRow(row)
+		}
+	})
+}
+
+// sortByHandle sorts members by handle.
+func sortByHandle(members []bus.MemberInfo) {
+	slices.SortFunc(members, func(x, y bus.MemberInfo) int {
+		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
+	})
+}
+
+// memberName returns the handle of the member with that key. It returns the key if no
+// member has it.
+func memberName(members []bus.MemberInfo, nkey string) string {
+	for _, m := range members {
+		if m.SignPub.NKey() == nkey {
+			return m.DisplayName()
+		}
+	}
+	return nkey
+}
+
+func roomSetCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var description string
+	var trusted bus.RoomID
+	var durable, restrictQueues bool
+	return &cli.Command{
+		Name: "set", ArgsUsage: "ROOM", Usage: "change a room's description, retention or other settings",
+		Description: "A shorter retention deletes the oldest messages at once. With --grant-to oncall, members of the\n" +
+			"room oncall who request access are approved at once, as writers at most, until they leave oncall.\n\n" +
+			"--durable makes a plain room store its messages from now on, without downtime. It cannot be undone.\n\n" +
+			"--jobs makes a durable room a job room. From then on it removes only jobs that its queues have finished.\n\n" +
+			"--restrict-queues lets readers join only queue groups named after their own key, and makes them\n" +
+			"reconnect. --restrict-queues=false undoes it.\n\n" +
+			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none",
+				Action: cmdutil.ParseInto(&description, bus.ParseDescription),
+			},
+			&cli.StringFlag{
+				Name:   "grant-to",
+				Usage:  "auto-approve access requests from the members of this other `ROOM`; empty: nobody",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&trusted, bus.ParseRoomID)),
+			},
+			&cli.BoolFlag{Name: "durable", Usage: "store the messages of a plain room from now on", Destination: &durable},
+			jobsFlag(),
+			&cli.StringFlag{
+				Name: "max-age", Aliases: []string{"retention"},
+				Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; 0: no limit",
+			},
+			minAgeFlag(),
+			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node"},
+			&cli.Int64Flag{
+				Name: "max-messages", Aliases: []string{"max-msgs"},
+				Usage: "retention: keep at most this `NUMBER` of messages; 0: no limit",
+			},
+			purgeAfterFlag(),
+			restrictQueuesFlag(&restrictQueues),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			retains := slices.ContainsFunc([]string{"max-age", "min-age", "max-bytes", "max-messages", "purge-after", "jobs"}, c.IsSet)
+			kinds := 0
+			for _, given := range []bool{retains || durable, c.IsSet("description"), c.IsSet("grant-to"), c.IsSet("restrict-queues")} {
+				if given {
+					kinds++
+				}
+			}
+			if kinds != 1 {
+				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --jobs, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
+			}
+			if err := readRetention(c, new(bus.Retention)); err != nil { // validate the flags before connecting
+				return err
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				r, err := b.Room(ctx, id)
+				if err != nil {
+					return bus.Change{}, err
+				}
+				switch {
+				case c.IsSet("grant-to"):
+					return b.PatchRoom(ctx, id, bus.RoomPatch{GrantTo: &trusted, Revision: r.Revision})
+				case c.IsSet("restrict-queues"):
+					return b.PatchRoom(ctx, id, bus.RoomPatch{RestrictQueues: &restrictQueues, Revision: r.Revision})
+				case c.IsSet("description"):
+					return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &description, Revision: r.Revision})
+				}
+				var keep bus.Retention
+				if r.Retention != nil {
+					keep = *r.Retention
+				}
+				if err := readRetention(c, &keep); err != nil {
+					return bus.Change{}, err
+				}
+				p := bus.RoomPatch{Durable: durable, Revision: r.Revision}
+				if retains {
+					p.Retention = &keep
+				}
+				change, err := b.PatchRoom(ctx, id, p)
+				if err == nil && durable && !r.Durable {
+					a.Infof("subscriptions that run now go on as in a plain room, and only senders of this release wait for confirmations. Restart all programs, and nothing is lost any more")
+				}
+				return change, err
+			})
+		},
+	}
+}
+
+func roomArchiveCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var messages string
+	var dryRun bool
+	return &cli.Command{
+		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room permanently",
+		Description: "Nobody can send messages to it any more, and its id is never used again. The stored messages of a\ndurable room stay readable for its last members, unless --messages purge deletes them.\n\n   unibusctl room archive ops --yes",
+		Flags: []cli.Flag{
+			term.DryRunFlag(&dryRun),
+			&cli.StringFlag{
+				Name: "messages", Value: "keep",
+				Usage:  "`keep|purge`: what happens to the stored messages and files",
+				Action: cmdutil.ParseInto(&messages, cmdutil.OneOf("--messages", "keep", "purge")),
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			question := fmt.Sprintf("archive room %s permanently?", id)
+			if messages == "purge" {
+				question = fmt.Sprintf("archive room %s permanently, and delete its messages and files?", id)
+			}
+			if dryRun {
+				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planArchive(ctx, a, b, id) })
+			}
+			return a.PromptAndMakeChange(c.Context, question, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				return b.ArchiveRoom(ctx, id, messages == "purge")
+			})
+		},
+	}
+}
+
+func planArchive(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID) error {
+	r, err := b.Room(ctx, id)
+	if err != nil {
+		return err
+	}
+	if r.Status == bus.RoomArchived {
+		return a.PrintPlan(fmt.Sprintf("prove again that room %s is archived", id))
+	}
+	lost := []string{}
+	for _, m := range r.Members {
+		lost = append(lost, fmt.Sprintf("%s, %s", m.Handle, m.Role))
+	}
+	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, cmdutil.PermanentlyLabel(a), len(lost)), lost...)
+}
+
+func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var seq uint64
+	return &cli.Command{
+		Name: "delete-message", ArgsUsage: "ROOM SEQ", Usage: "delete one stored message, such as a pasted password",
+		Description: "For the sender, an owner or an admin. The message is no longer delivered, and the servers overwrite\n" +
+			"its data. Members who have received it, and older backups, still have it: change the password. room\n" +
+			"pub and room history show SEQ, the sequence number.\n\n   unibusctl room delete-message ops 4711 --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
+			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
+				return &term.UsageError{
+					Problem: fmt.Sprintf("%s is no sequence of a message", term.Quote(s)),
+					Next:    bus.Command("unibusctl room history %s --json", id),
+				}
+			}
+			return nil
+		}),
+		Action: func(c *cli.Context) error {
+			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id),
+				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+					change, err := b.HideMessage(ctx, id, seq)
+					warnUnerased(a, change.UnerasedOn)
+					return change, err
+				})
+		},
+	}
+}

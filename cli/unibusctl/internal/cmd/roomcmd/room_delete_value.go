@@ -1,0 +1,68 @@
+package roomcmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// deleteValueTimeout allows for a topic on which each host of a fleet has a value. Each value is
+// deleted by a separate change.
+const deleteValueTimeout = 10 * time.Minute
+
+func roomDeleteValueCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var topic string
+	return &cli.Command{
+		Name: "delete-value", ArgsUsage: "ROOM TOPIC", Usage: "delete the value of a topic in a state room",
+		Description: "It deletes what each sender has on that topic, so that no older value comes back. Only owners and\n" +
+			"admins delete the values of others. After an interruption, repeat the command.\n\n" +
+			"   unibusctl room delete-value config feature.x --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&topic, bus.ParseTopic)),
+		Action: func(c *cli.Context) error { return runRoomDeleteValue(c.Context, a, id, topic) },
+	}
+}
+
+func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topic string) error {
+	if err := a.Confirm(fmt.Sprintf("delete the value of topic %s in room %s permanently?", topic, id)); err != nil {
+		return err
+	}
+	return cmdutil.WithMemberClient(a, "only members read the values of a room", func(m cmdutil.MemberClient) error {
+		ctx, cancel := a.WithTimeout(ctx, deleteValueTimeout)
+		defer cancel()
+		deleted, err := m.API.DeleteValue(ctx, id, topic)
+		var unerased []string
+		for _, change := range deleted {
+			unerased = append(unerased, change.UnerasedOn...)
+		}
+		slices.Sort(unerased)
+		warnUnerased(a, slices.Compact(unerased))
+		if err != nil {
+			return err
+		}
+		result := map[string]any{"room": id, "topic": topic, "deleted": len(deleted)}
+		if len(deleted) == 0 {
+			return a.PrintResult(result, "Topic %s in room %s has no value.", topic, id)
+		}
+		err = a.PrintResult(result, "Deleted the value of topic %s in room %s (%s).", topic, id, term.Pluralize(len(deleted), "message"))
+		if err != nil {
+			return err
+		}
+		return cmdutil.CheckConfirmed(deleted[len(deleted)-1], "unibusctl status") // it confirms the earlier changes of the room too
+	})
+}
+
+// warnUnerased names the nodes that may still have deleted messages.
+func warnUnerased(a *cmdutil.App, nodes []string) {
+	for _, node := range nodes {
+		a.Infof("%s was down, and may keep the data on its disk; when it is back: %s", node,
+			bus.Command("unibusctl cluster refill %s --anyway", node))
+	}
+}

@@ -1,0 +1,286 @@
+package roomcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// withFiles calls do with a client for accessing a room's files as the --identity user. It fails with --direct, because an
+// operator who is not a member must not read the files.
+func withFiles(a *cmdutil.App, do func(m cmdutil.MemberClient) error) error {
+	return cmdutil.WithMemberClient(a, "files go over the API, as one of the room's members", do)
+}
+
+// publishEncryptionKey publishes the member's public encryption key, if the room is encrypted.
+func publishEncryptionKey(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	room, err := m.API.RoomInfo(ctx, id)
+	if err == nil && room.Encrypted {
+		_, err = m.Keys.PublishEncryptionKey(ctx)
+	}
+	return err
+}
+
+type roomPutOptions struct {
+	room    bus.RoomID
+	paths   []string
+	name    string
+	replace bool
+}
+
+func roomPutCommand(a *cmdutil.App) *cli.Command {
+	var o roomPutOptions
+	return &cli.Command{
+		Name: "put", ArgsUsage: "ROOM FILE...", Usage: "upload files to a room",
+		Description: "Each file is stored under its own name, or under --name. It is signed, checked at both ends, and\n" +
+			"stored completely or not at all. - is stdin.\n\n" +
+			"   unibusctl room put ops runbook.pdf\n   unibusctl room put ops *.log\n   journalctl -b | unibusctl room put ops - --name boot.log",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "name", Usage: "store the one FILE as `NAME`", Destination: &o.name},
+			&cli.BoolFlag{Name: "replace", Usage: "replace an existing file of that name", Destination: &o.replace},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.paths, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			if o.name != "" && len(o.paths) > 1 {
+				return term.Usagef("--name names one file, and there are %d", len(o.paths))
+			}
+			return withFiles(a, func(m cmdutil.MemberClient) error { return putFiles(c.Context, a, m, o) })
+		},
+	}
+}
+
+// upload is an open local file and the name under which it will be stored.
+type upload struct {
+	*os.File
+	name bus.BlobName
+}
+
+func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomPutOptions) error {
+	files := make([]upload, 0, len(o.paths))
+	defer func() {
+		for _, f := range files {
+			_ = f.Close() // nothing was written
+		}
+	}()
+	from := map[bus.BlobName]string{}
+	for _, path := range o.paths {
+		f, err := openUpload(a, path, o.name)
+		if err != nil {
+			return err
+		}
+		files = append(files, f)
+		if other, twice := from[f.name]; twice {
+			return bus.E(bus.Invalid, "%s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
+				WithHint("%s %s FILE --name NAME", bus.ShellLiteral(a.Command), o.room)
+		}
+		from[f.name] = path
+	}
+	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
+		return err
+	}
+	for n, f := range files {
+		p := a.Progress(string(f.name))
+		done, err := m.API.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: p.Update, Keys: m.Keys})
+		p.Clear()
+		if err == nil {
+			err = printFileChange(a, done, "stored", "already there")
+		}
+		if err != nil {
+			if len(files) > 1 {
+				a.Infof("%d of %d files were stored before %s", n, len(files), f.name)
+			}
+			return &term.OutcomeError{Err: err}
+		}
+	}
+	return nil
+}
+
+// openUpload opens a file and chooses the name under which it is stored.
+func openUpload(a *cmdutil.App, path, name string) (upload, error) {
+	if name == "" {
+		if path == "-" {
+			return upload{}, term.Usagef("stdin has no name: give it one with --name")
+		}
+		name = filepath.Base(path)
+	}
+	parsed, err := bus.ParseBlobName(name)
+	if err != nil {
+		if e := new(bus.Error); errors.As(err, &e) {
+			return upload{}, e.WithHint("%s ROOM %s --name NAME gives it another name", bus.ShellLiteral(a.Command), path)
+		}
+		return upload{}, err
+	}
+	if path == "-" {
+		f, err := a.SpoolStdin()
+		return upload{f, parsed}, err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return upload{}, bus.E(bus.Invalid, "cannot read the file: %w", err)
+	}
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		_ = f.Close() // nothing was written
+		return upload{}, bus.E(bus.Invalid, "%s is not a regular file", term.Quote(path)).
+			WithHint("%s ROOM - --name NAME stores what is piped", bus.ShellLiteral(a.Command))
+	}
+	return upload{f, parsed}, nil
+}
+
+func printFileChange(a *cmdutil.App, done bus.BlobChange, what, already string) error {
+	if done.Already {
+		what = already
+	}
+	s := fmt.Sprintf("%s in room %s: %s", done.Blob.Name, done.Room, what)
+	if a.IsBrief() {
+		return a.PrintWrapped("File %s.", s)
+	}
+	if done.Blob.SHA256 != "" {
+		s += fmt.Sprintf(", %s, sha256 %s", term.FormatSize(done.Blob.Size), done.Blob.SHA256)
+	}
+	return a.PrintResult(done, "%s", s)
+}
+
+type roomGetOptions struct {
+	room  bus.RoomID
+	name  bus.BlobName
+	path  string
+	force bool
+}
+
+func roomGetCommand(a *cmdutil.App) *cli.Command {
+	var o roomGetOptions
+	return &cli.Command{
+		Name: "get", ArgsUsage: "ROOM NAME [FILE]", Usage: "download a file from a room",
+		Description: "FILE is NAME in the working directory unless given; - is stdout. The file appears only when it\nis complete and its digest is correct.\n\n   unibusctl room get ops runbook.pdf",
+		Flags:       []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE", Destination: &o.force}},
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseBlobName), cmdutil.StringArg(&o.path)),
+		Action: func(c *cli.Context) error {
+			if c.NArg() == 2 {
+				o.path = string(o.name) // a blob name contains no path separators
+			}
+			return withFiles(a, func(m cmdutil.MemberClient) error { return getFile(c.Context, a, m, o) })
+		},
+	}
+}
+
+func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roomGetOptions) error {
+	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
+		return err
+	}
+	read := func(to io.Writer) (bus.BlobInfo, error) {
+		p := a.Progress(string(o.name))
+		defer p.Clear()
+		return m.API.GetBlob(ctx, o.room, o.name, to, client.BlobOptions{Progress: p.Update, Keys: m.Keys})
+	}
+	if o.path == "-" {
+		out, err := a.Out.RawWriter()
+		if err != nil {
+			return err
+		}
+		if a.JSON {
+			return term.Usagef("stdout cannot be both the file and JSON; leave --json out")
+		}
+		_, err = read(out)
+		return err
+	}
+	if term.Exists(o.path) && !o.force {
+		return term.ExistsError(o.path)
+	}
+	f, err := term.NewPendingFile(o.path, 0o600)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", o.path, err)
+	}
+	defer f.Cleanup()
+	info, err := read(f)
+	if err != nil {
+		return err
+	}
+	if err := term.CommitFile(f, o.path, o.force); err != nil {
+		return err
+	}
+	if a.IsBrief() {
+		return a.PrintWrapped("Downloaded %s (%s).", o.path, term.FormatSize(info.Size))
+	}
+	return a.PrintResult(map[string]any{"room": o.room, "name": info.Name, "size": info.Size, "sha256": info.SHA256, "file": o.path},
+		"%s: %s, sha256 %s", o.path, term.FormatSize(info.Size), info.SHA256)
+}
+
+func roomFilesCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	return &cli.Command{
+		Name: "files", ArgsUsage: "ROOM", Usage: "list the files of a room",
+		Description: "   unibusctl room files ops --json",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return withFiles(a, func(m cmdutil.MemberClient) error { return listFiles(c.Context, a, m, id) })
+		},
+	}
+}
+
+func listFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, id bus.RoomID) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	list, err := m.API.Blobs(ctx, id)
+	if err != nil {
+		return err
+	}
+	var members []bus.MemberInfo
+	if !a.JSON && len(list.Blobs) > 0 {
+		members, _ = m.API.Members(ctx, id, true) // without members the table shows keys
+	}
+	defer a.Infof("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.FormatSize(list.Bytes), term.FormatSize(list.MaxBytes))
+	if a.IsBrief() {
+		return showFiles(a, list.Blobs, members)
+	}
+	return term.PrintRows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"},
+		func(f bus.BlobInfo) table.Row {
+			return table.Row{f.Name, term.FormatSize(f.Size), term.FormatTime(&f.CreatedAt), memberName(members, f.CreatedBy), f.SHA256}
+		})
+}
+
+func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var name bus.BlobName
+	both := cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseBlobName))
+	return &cli.Command{
+		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file from a room",
+		Description: "   unibusctl room rm ops runbook.pdf --yes",
+		Before: func(c *cli.Context) error {
+			if c.NArg() == 1 {
+				return &term.UsageError{
+					Problem: "NAME is missing: rm deletes a file of the room, and archive closes the room",
+					Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(),
+						c.Args().First()),
+				}
+			}
+			return both(c)
+		},
+		Action: func(c *cli.Context) error {
+			return withFiles(a, func(m cmdutil.MemberClient) error {
+				if err := a.Confirm(fmt.Sprintf("delete %s of room %s for all its members?", name, id)); err != nil {
+					return err
+				}
+				ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
+				defer cancel()
+				done, err := m.API.DeleteBlob(ctx, id, name)
+				if err != nil {
+					return err
+				}
+				return printFileChange(a, done, "deleted", "not there")
+			})
+		},
+	}
+}

@@ -1,0 +1,154 @@
+package roomcmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// forwarderFlags returns the flags that room forward and room pager share.
+func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, name string) []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: "name", Value: name, Usage: "`NAME` of the cursor, if you run several for one room",
+			Action: cmdutil.ParseInto(&opts.Name, bus.ParseHookName),
+		},
+		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
+	}
+}
+
+// initWorker gives opts a unique worker ID, and sets the timeout of its forwarder's command.
+func initWorker(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
+	var random [4]byte
+	if _, err := io.ReadFull(a.Rand, random[:]); err != nil {
+		return bus.E(bus.Internal, "cannot read random bytes: %w", err)
+	}
+	const maxMachineBytes = 80 // the API accepts 100 bytes of a worker ID
+	machine, _ := os.Hostname()
+	opts.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), maxMachineBytes) + "/" + hex.EncodeToString(random[:])
+	return resolveExecTimeout(a, &opts.Forwarder.Timeout, defaultTimeout)
+}
+
+func roomForwardCommand(a *cmdutil.App) *cli.Command {
+	opts := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}}
+	return &cli.Command{
+		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
+		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
+			"stops. The cursor is stored in the cluster. The command gets each message at least once, as with\n" +
+			"room sub --exec.\n\n" +
+			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
+		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(&opts.Topic),
+			&cli.StringFlag{
+				Name: "exec", Required: true,
+				Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &opts.Forwarder.Command,
+			},
+			execTimeoutFlag(&opts.Forwarder.Timeout, execTimeout),
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage:       "`FILE` of room sub --state: a new forwarder continues from its cursor",
+				Destination: &opts.Forwarder.CursorFile,
+			}),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&opts.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if err := initWorker(a, &opts, execTimeout); err != nil {
+				return err
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error { return session.RunForwarder(c.Context, opts) })
+		},
+	}
+}
+
+func roomForwardersCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var remove bus.HookName
+	return &cli.Command{
+		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders, with their status and cursor",
+		Description: "Exit code 1 if one is stalled, 2 if one has no active worker.\n\n   unibusctl room forwarders alerts\n   unibusctl room forwarders alerts --remove forward",
+		Flags: []cli.Flag{
+			&cli.StringFlag{
+				Name:   "remove",
+				Usage:  "delete your forwarder `NAME` in ROOM, and its cursor; stop its workers first",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&remove, bus.ParseHookName)),
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if remove != "" && room == "" {
+				return term.Usagef("--remove needs the ROOM")
+			}
+			return cmdutil.WithMemberClient(a, "forwarders belong to users", func(m cmdutil.MemberClient) error {
+				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
+				defer cancel()
+				if remove != "" {
+					return removeForwarder(ctx, m, room, remove)
+				}
+				all, err := m.API.Forwarders(ctx, room)
+				if err != nil {
+					return err
+				}
+				return printForwarders(a, all)
+			})
+		},
+	}
+}
+
+func removeForwarder(ctx context.Context, m cmdutil.MemberClient, room bus.RoomID, name bus.HookName) error {
+	f, _, err := m.API.Forwarder(ctx, room, name)
+	switch {
+	case err != nil:
+		return err
+	case f.Revision == 0 || f.Ended:
+		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
+	case f.Is != bus.ForwarderNoWorker:
+		return bus.E(bus.Conflict, "%s is running forwarder %s, and would recreate it: stop it there first", f.Holder, name)
+	}
+	f.Ended = true
+	f.Holder = ""
+	_, _, err = m.API.UpdateForwarder(ctx, room, name, f.Forward, f.Revision)
+	return err
+}
+
+func printForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
+	if a.IsPretty() {
+		return showForwarders(a, all)
+	}
+	var stalled, withoutWorker int
+	for _, f := range all {
+		switch f.Is {
+		case bus.ForwarderStalled:
+			stalled++
+		case bus.ForwarderNoWorker:
+			withoutWorker++
+		}
+	}
+	doc := map[string]any{"forwards": all}
+	if !a.JSON && len(all) > 0 {
+		if err := term.PrintRows(&a.Console, doc, all,
+			table.Row{"room", "name", "user", "is", "since", "next", "machine", "why"}, func(f bus.ForwardInfo) table.Row {
+				since := map[string]*time.Time{bus.ForwarderActive: &f.Since, bus.ForwarderStalled: f.Stuck, bus.ForwarderNoWorker: &f.Seen}[f.Is]
+				return table.Row{f.Room, f.Name, f.Handle, f.Is, term.FormatTime(since), f.Next, f.Holder, f.Why}
+			}); err != nil {
+			return err
+		}
+	}
+	switch {
+	case withoutWorker > 0:
+		return a.ReportCheck(doc, int(term.Critical), fmt.Sprintf("FORWARDS CRITICAL - no machine works on %d of %d", withoutWorker, len(all)))
+	case stalled > 0:
+		return a.ReportCheck(doc, int(term.Warning), fmt.Sprintf("FORWARDS WARNING - the target of %d of %d refuses", stalled, len(all)))
+	}
+	return a.ReportCheck(doc, int(term.OK), fmt.Sprintf("FORWARDS OK - %d", len(all)))
+}

@@ -1,0 +1,45 @@
+package roomcmd
+
+import (
+	"context"
+	"errors"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+func roomInheritCommand(a *cmdutil.App) *cli.Command {
+	var file string
+	return &cli.Command{
+		Name: "inherit", ArgsUsage: "FILE", Usage: "regain your encrypted rooms with your previous key",
+		Description: "FILE holds the seed of your old key. Afterwards it is not needed any more. After user rotate with the\n" +
+			"old key, the next command does this by itself.\n\n   unibusctl room inherit old-identity.nk",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
+		Action: func(c *cli.Context) error {
+			former, err := cmdutil.ReadSigner(file)
+			if err != nil {
+				return err
+			}
+			return cmdutil.WithKeys(c.Context, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
+				got, err := k.Inherit(ctx, former)
+				if err != nil {
+					return err
+				}
+				if a.JSON {
+					return errors.Join(a.Print(map[string]any{"rooms": got}, nil), cmdutil.FirstRetryableError(got))
+				}
+				if len(got) == 0 {
+					a.Printf("already_so: %s has no key of an encrypted room that you do not have", former.Key().NKey())
+				}
+				for _, r := range got {
+					if err := a.Printf("%s", cmdutil.DescribeInheritResult(r)); err != nil {
+						return err
+					}
+				}
+				return cmdutil.FirstRetryableError(got)
+			})
+		},
+	}
+}

@@ -1,0 +1,448 @@
+package roomcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+type roomAddOptions struct {
+	room      bus.RoomID
+	users     []string
+	role      bus.RoomRole
+	roleIsSet bool              // whether --role was given; otherwise a member keeps their role
+	expires   *cmdutil.Deadline // set for a temporary membership
+	topics    cmdutil.TopicFlags
+	allTopics bool
+}
+
+func roomAddCommand(a *cmdutil.App) *cli.Command {
+	var o roomAddOptions
+	return &cli.Command{
+		Name: "add", ArgsUsage: "ROOM USER...", Usage: "add a user to a room, or change their role in it",
+		Description: "A user whom an admin adds is a member at once. A user whom an owner adds is invited, and becomes a\n" +
+			"member with room accept; of an encrypted room they then get the key from the first owner who is\n" +
+			"online. An owner adds the same user three times within ten minutes at most.\n\n" +
+			"--expires makes a temporary membership. When it expires, the user has their permanent role again, or leaves the room. It\n" +
+			"never lowers a permanent role. Without --role, a temporary member keeps their role, and anybody else becomes a\n" +
+			"writer. A --role without --expires is permanent.\n\n" +
+			"--subscribe and --publish limit a member to some topics, and replace their earlier limits. A direction without a\n" +
+			"pattern allows no topic. Without these flags a present or former member keeps their limits.\n\n" +
+			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h\n" +
+			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
+		Flags: slices.Concat([]cli.Flag{
+			&cli.StringFlag{
+				Name: "role", Value: string(bus.Writer),
+				Usage:  "`reader|writer|owner`; a member keeps the role they have unless it is given",
+				Action: cmdutil.ParseInto(&o.role, bus.ParseRoomRole),
+			},
+			&cli.StringFlag{
+				Name:   "expires",
+				Usage:  "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadline),
+			},
+		}, o.topics.Flags(), []cli.Flag{
+			&cli.BoolFlag{Name: "all-topics", Usage: "lift the limits that --subscribe and --publish have set", Destination: &o.allTopics},
+		}),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.users, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			o.roleIsSet = c.IsSet("role")
+			if o.allTopics && o.topics.Permissions() != nil {
+				return term.Usagef("--all-topics excludes --subscribe and --publish")
+			}
+			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
+				grant, before, err := buildMemberGrant(ctx, a, b, user, o)
+				if err != nil {
+					return bus.Change{}, err
+				}
+				grant.Topics = o.topics.Permissions()
+				grant.AllTopics = o.allTopics
+				if err := grant.Topics.Validate(grant.Role); err != nil {
+					return bus.Change{}, err
+				}
+				change, err := addMember(ctx, a, b, o.room, user, grant)
+				if err == nil && o.expires != nil && change.Already {
+					warnIfPermanent(ctx, a, b, o.room, user)
+				}
+				if end := lostEnd(before, grant); err == nil && end != "" {
+					a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, end)
+				}
+				return change, err
+			})
+		},
+	}
+}
+
+// warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
+// shortens a permanent role.
+func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) {
+	members, _ := cmdutil.OwnersAndUser(ctx, b, id, user, false) // the change has succeeded
+	if has := cmdutil.FindMember(members, user); has.Role != "" && has.ExpiresAt == nil {
+		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
+			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
+	}
+}
+
+// lostEnd returns how the membership m would have ended, if grant makes it permanent. Otherwise it returns "". It serves a
+// warning, because somebody who lowers a role does not expect the membership to last longer.
+func lostEnd(m bus.MemberInfo, grant bus.MemberGrant) string {
+	namesTopics := grant.Topics != nil || grant.AllTopics
+	permanentRole := m.Role
+	if m.ExpiresAt != nil {
+		permanentRole = m.Afterwards
+	}
+	switch {
+	case m.Status != bus.Present, grant.ExpiresAt != nil:
+		return ""
+	case m.ByGroup && namesTopics && grant.Role == permanentRole:
+		return ""
+	case m.ByGroup:
+		return "with their single sign-on group"
+	case permanentRole != "":
+		return ""
+	case m.Through != "":
+		return fmt.Sprintf("when they leave room %s", m.Through)
+	}
+	return "at " + m.ExpiresAt.UTC().Format(time.RFC3339)
+}
+
+// buildMemberGrant returns the grant that `room add` requests for a user, without its topics, and the user's present membership
+// or invitation, which may be zero.
+func buildMemberGrant(
+	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions,
+) (grant bus.MemberGrant, current bus.MemberInfo, err error) {
+	grant.Role = o.role
+	if o.expires != nil {
+		if grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil || o.roleIsSet {
+			return grant, current, err
+		}
+	}
+	members, err := cmdutil.OwnersAndUser(ctx, b, o.room, user, true)
+	if err != nil {
+		isRefused := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
+		if o.roleIsSet || isRefused {
+			return grant, current, nil // the change itself returns a better error
+		}
+		return grant, current, err // the default role could make a permanent writer of a reader
+	}
+	current = cmdutil.FindMember(members, user)
+	switch {
+	case o.expires != nil:
+		if current.ExpiresAt != nil { // a temporary member keeps their role; anybody else gets the default role until the expiry
+			grant.Role = current.Role
+		}
+	case current.Role != "" && !o.roleIsSet:
+		grant = bus.MemberGrant{Role: current.Role, ExpiresAt: current.ExpiresAt}
+	case o.role != bus.Owner:
+		err = confirmIfLastOwner(a, members, o.room, user)
+	}
+	return grant, current, err
+}
+
+// addMember adds a user to a room. In an encrypted room it also shares the room key, or prints who must do so.
+func addMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
+	k, err := keysIfEncrypted(ctx, a, b, id)
+	if err != nil {
+		return bus.Change{}, err
+	}
+	if k == nil {
+		return b.AdmitMember(ctx, id, user, grant)
+	}
+	done, err := k.Admit(ctx, id, user, grant)
+	switch {
+	case err != nil:
+	case !done.Change.Invited:
+		warnRekeyFailed(a, id, done.Keyless)
+	case done.Keyless == nil:
+		a.Infof("they get the room's key when they have accepted, from the first owner who is online")
+	default:
+		if bus.CodeOf(done.Keyless) != bus.Forbidden { // Forbidden is already explained, by a key alert or by the next line
+			a.Warn(done.Keyless)
+		}
+		a.Infof("when they have accepted, an owner runs: %s", cmdutil.RekeyAdmitCommand(id, user))
+	}
+	return done.Change, err
+}
+
+func roomRemoveCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var users []string
+	return &cli.Command{
+		Name: "remove", ArgsUsage: "ROOM USER...", Usage: "remove a user from a room",
+		Description: "   unibusctl room remove ops alice",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.AppendArg(&users, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
+				change, err := removeMember(ctx, a, b, id, user)
+				if err == nil {
+					rekeyIfNeeded(ctx, a, b, id)
+				}
+				return change, err
+			})
+		},
+	}
+}
+
+// removeMember removes a user from a room. It asks for confirmation if the user is the last owner.
+func removeMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) (bus.Change, error) {
+	if members, err := cmdutil.OwnersAndUser(ctx, b, id, user, false); err == nil { // else the change itself returns a better error
+		if err := confirmIfLastOwner(a, members, id, user); err != nil {
+			return bus.Change{}, err
+		}
+	}
+	return b.RemoveMember(ctx, id, user)
+}
+
+// changeMembers calls do for each user, to change their membership in room id. It changes nothing if any user is unknown. It
+// continues after a change that was saved but not confirmed by all nodes.
+func changeMembers(
+	parent context.Context, a *cmdutil.App, id bus.RoomID, users []string,
+	do func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error),
+) error {
+	if len(users) > 1 {
+		if err := a.ReadBackend(parent,
+			func(ctx context.Context, b cmdutil.Backend) error { return checkUsersExist(ctx, a, b, id, users) }); err != nil {
+			return err
+		}
+	}
+	var failed error
+	for _, user := range users {
+		err := a.MakeChange(parent, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+			change, err := do(ctx, b, user)
+			if bus.CodeOf(err) == bus.NotFound && len(users) == 1 {
+				err = addSwappedArgsHint(ctx, a, b, id, user, err)
+			}
+			return change, err
+		})
+		if err == nil {
+			continue
+		}
+		if failed != nil {
+			a.Warn(failed) // only the last error can be returned
+		}
+		failed = err
+		if !errors.As(err, new(*cmdutil.UnconfirmedError)) || parent.Err() != nil {
+			break
+		}
+	}
+	return failed
+}
+
+// memberStatus returns the user status to display for a room member. An active user whose access has expired is shown as
+// "expired".
+func memberStatus(m bus.MemberInfo) string {
+	if m.UserStatus == bus.Active && m.Expired {
+		return cmdutil.StatusExpired
+	}
+	return string(m.UserStatus)
+}
+
+// confirmIfLastOwner asks for confirmation before a room loses its last owner. After that only
+// an admin can admit members, and in an encrypted room nobody can make a key.
+func confirmIfLastOwner(a *cmdutil.App, members []bus.MemberInfo, id bus.RoomID, user string) error {
+	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.IsPermanentOwner() })
+	if len(members) != 1 || !cmdutil.MemberMatches(members[0], user) {
+		return nil
+	}
+	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is the last one who stays", id, user))
+}
+
+// checkUsersExist checks that every name is a valid target of room add or room remove, before the first of several
+// changes.
+func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, users []string) error {
+	members, err := b.Members(ctx, id, true)
+	if err != nil {
+		return err
+	}
+	adds := strings.HasSuffix(a.Command, " add")
+	for _, user := range users {
+		if slices.ContainsFunc(members,
+			func(m bus.MemberInfo) bool {
+				return cmdutil.MemberMatches(m, user) && (!adds || m.UserStatus == bus.Active)
+			}) {
+			continue
+		}
+		u, err := b.User(ctx, user)
+		_, notRole := bus.ParseRoomRole(user)
+		switch {
+		case bus.CodeOf(err) == bus.NotFound && adds && notRole == nil:
+			return &term.UsageError{
+				Problem: fmt.Sprintf("there is no user %s, and nothing was changed: did you mean --role %s?", user, user),
+				Next: bus.Command("%s %s %s --role %s", bus.ShellLiteral(a.Command), id,
+					slices.DeleteFunc(slices.Clone(users), func(s string) bool { return s == user }), user),
+			}
+		case bus.CodeOf(err) == bus.NotFound:
+			return bus.E(bus.NotFound, "there is no user %s, and nothing was changed", user).WithHint("unibusctl room members %s", id)
+		case err != nil:
+			return err
+		case !adds:
+			return bus.E(bus.NotFound, "%s is not a member of room %s, and nothing was changed", user, id).
+				WithHint("unibusctl room members %s", id)
+		case u.Status != bus.Active:
+			return bus.E(bus.Conflict, "%s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
+		case u.DefaultAccount != "":
+			return bus.E(bus.Conflict, "%s has a default account and so cannot be in a room, and nothing was changed", user).
+				WithHint("unibusctl user set %s --no-default-account", user)
+		}
+	}
+	return nil
+}
+
+// addSwappedArgsHint adds a hint to err, an error about a missing room, if the ROOM and USER arguments appear to be swapped.
+func addSwappedArgsHint(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string, err error) error {
+	room, not := bus.ParseRoomID(user)
+	e := new(bus.Error)
+	if not != nil || !errors.As(err, &e) {
+		return err
+	}
+	if _, not = b.Members(ctx, room, false); not != nil {
+		return err
+	}
+	return e.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
+}
+
+func roomAcceptCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var from string
+	return &cli.Command{
+		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
+		Description: "whoami and room list show your invitations. --auto-from names users and rooms whose invitations are\n" +
+			"accepted automatically. It replaces the earlier list; '' clears it.\n\n   unibusctl room accept ops\n   unibusctl room accept --auto-from alice,ops",
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name:  "auto-from",
+			Usage: "`NAMES` of users and rooms, with commas; user:NAME or room:NAME where both are there", Destination: &from,
+		}},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			consents := c.IsSet("auto-from")
+			switch {
+			case consents && id != "":
+				return term.Usagef("unexpected argument %q", id)
+			case !consents && id == "":
+				return term.Usagef("ROOM is missing")
+			}
+			if err := cmdutil.RequireAPI(a); err != nil {
+				return err
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				if consents {
+					return setAutoAccept(ctx, a, b.(*client.Client), from)
+				}
+				return acceptRoom(ctx, a, b.(*client.Client), id)
+			})
+		},
+	}
+}
+
+func acceptRoom(ctx context.Context, a *cmdutil.App, b *client.Client, id bus.RoomID) (bus.Change, error) {
+	me, err := b.Me(ctx)
+	if err != nil {
+		return bus.Change{}, err
+	}
+	if !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == id && i.Encrypted }) {
+		return b.AcceptRoom(ctx, id)
+	}
+	m, err := cmdutil.NewMemberClient(a, b)
+	if err != nil {
+		return bus.Change{}, err
+	}
+	change, err := m.Keys.Accept(ctx, id)
+	if err == nil {
+		a.Infof("you wait for the room's key, which the first owner who is online makes: unibusctl room check %s", id)
+	}
+	return change, err
+}
+
+// setAutoAccept sets the users and rooms whose invitations the caller accepts automatically. names is a comma-separated list.
+// A name without a "user:" or "room:" prefix refers to the user with that handle if there is one, and otherwise to a room.
+func setAutoAccept(ctx context.Context, a *cmdutil.App, b *client.Client, names string) (bus.Change, error) {
+	var users, notes []string
+	var rooms []bus.RoomID
+	for name := range strings.SplitSeq(names, ",") {
+		name = strings.TrimSpace(name)
+		if name == "" {
+			continue
+		}
+		room, isRoom := strings.CutPrefix(name, "room:")
+		user, isUser := strings.CutPrefix(name, "user:")
+		room = strings.TrimSpace(room)
+		user = strings.TrimSpace(user)
+		if !isRoom {
+			_, err := b.User(ctx, user)
+			isNoUser := bus.CodeOf(err) == bus.NotFound || bus.CodeOf(err) == bus.Invalid
+			mayBeRoom := isNoUser && !isUser
+			if err != nil && !mayBeRoom {
+				return bus.Change{}, err
+			}
+			isUser = err == nil
+		}
+		if isUser {
+			users = append(users, user)
+			notes = append(notes, fmt.Sprintf("rooms of the user %s: you are in them without being asked", user))
+			continue
+		}
+		id, err := bus.ParseRoomID(room)
+		if err != nil {
+			return bus.Change{}, err
+		}
+		rooms = append(rooms, id)
+		notes = append(notes, fmt.Sprintf("the room %s: you are in it without being asked, whoever adds you", id))
+	}
+	change, err := b.SetConsent(ctx, users, rooms)
+	for i := 0; err == nil && i < len(notes); i++ {
+		a.Infof("%s", notes[i])
+	}
+	return change, err
+}
+
+func roomDeclineCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	return &cli.Command{
+		Name: "decline", ArgsUsage: "ROOM", Usage: "decline an invitation to a room",
+		Description: "   unibusctl room decline ops",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if err := cmdutil.RequireAPI(a); err != nil {
+				return err
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				me, err := b.Me(ctx)
+				if err != nil {
+					return bus.Change{}, err
+				}
+				if slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
+					return bus.Change{}, bus.E(bus.Conflict, "you are in room %s", id).WithHint("unibusctl room leave %s", id)
+				}
+				return b.RemoveMember(ctx, id, me.NKey)
+			})
+		},
+	}
+}
+
+func roomLeaveCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	return &cli.Command{
+		Name: "leave", ArgsUsage: "ROOM", Usage: "leave a room yourself",
+		Description: "Only an owner or an admin can bring you back.\n\n   unibusctl room leave ops",
+		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			key, err := cmdutil.OwnKey(a)
+			if err != nil {
+				return err
+			}
+			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+				return removeMember(ctx, a, b, id, key.NKey())
+			})
+		},
+	}
+}

@@ -1,0 +1,226 @@
+package roomcmd
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: where to start, such as 42, 2027-01-31T12:00Z, or 10m for ten minutes ago"
+
+func topicFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "topic", Usage: "only messages with this `TOPIC`; * and > are wildcards, as in NATS", Destination: to}
+}
+
+type roomPubOptions struct {
+	room     bus.RoomID
+	words    []string // the message text, or - for stdin
+	lines    string
+	hasTopic bool // --topic is set
+	client.OutgoingMessage
+}
+
+func roomPubCommand(a *cmdutil.App) *cli.Command {
+	var o roomPubOptions
+	return &cli.Command{
+		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "publish messages to a room",
+		Description: "Without TEXT, or with -, each line of stdin is a message; blank lines are left out. Returns when a\n" +
+			"server has received everything, or in a durable room when a quorum has stored it; it then prints the\n" +
+			"sequence numbers. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
+			"data (base64) or text, and topic. It also reads what history --json prints, and turns a dead letter into its job.\n\n" +
+			"   unibusctl room pub ops 'deploy begins' --topic deploy\n   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
+			"   df -h | unibusctl room pub ops - --lines all\n   unibusctl room history ops --limit 0 --json | unibusctl room pub archive --lines json",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "topic", Value: "text", Usage: "`TOPIC` of the messages", Action: cmdutil.ParseInto(&o.Topic, bus.ParseTopic)},
+			&cli.StringFlag{
+				Name:  "id",
+				Usage: "`ID` of the one message: repeated within two minutes, it is stored once", Destination: &o.ID,
+			},
+			ifLastFlag(&o.IfLast),
+			&cli.StringFlag{
+				Name: "lines", Value: "text", Usage: "`text|json|all`: what stdin holds",
+				Action: cmdutil.ParseInto(&o.lines, cmdutil.OneOf("--lines", "text", "json", "all")),
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.words, cmdutil.ParseString)),
+		Action: func(c *cli.Context) error {
+			o.hasTopic = c.IsSet("topic")
+			return runRoomPub(c.Context, a, o)
+		},
+	}
+}
+
+func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err error) {
+	piped := len(o.words) == 0 || o.words[0] == "-"
+	switch {
+	case piped && o.lines != "all":
+		if o.IfLast != nil {
+			return term.Usagef("--if-last applies to a single message: give its TEXT, or --lines all")
+		}
+		if o.ID != "" {
+			return term.Usagef("--id names one message: give its TEXT, or --lines all")
+		}
+		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
+		return WithMessagingSession(a, func(session *messaging.Session) error { return session.PublishLines(ctx, o.room, lines) })
+	case piped:
+		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
+			return bus.E(bus.Invalid, "stdin: %w", err)
+		}
+		if len(o.Data) > messaging.MaxMessageSize {
+			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a message: store it as a file").
+				WithHint("unibusctl room put %s - --name NAME", o.room)
+		}
+	default:
+		o.Data = []byte(o.words[0])
+	}
+	if len(o.Data) == 0 {
+		return &term.UsageError{
+			Problem: "the message is empty, and is not sent",
+			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room),
+		}
+	}
+	return WithMessagingSession(a, func(session *messaging.Session) error { return session.Publish(ctx, o.room, o.OutgoingMessage) })
+}
+
+// execTimeout limits one run of the --exec command.
+const execTimeout = 5 * time.Minute
+
+func roomSubCommand(a *cmdutil.App) *cli.Command {
+	var h messaging.SubscribeOptions
+	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
+	return &cli.Command{
+		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
+		Description: "A durable room reports any message that is missed. With --from and without --follow it prints the stored\n" +
+			"messages and ends. With --json it prints one object per line. Exit code 1 if you are no longer a\n" +
+			"member, 3 if messages were dropped because the output was read too slowly.\n\n" +
+			"--exec runs a command for each message, with its text on stdin, and UNIBUS_ROOM, _TOPIC, _SENDER,\n" +
+			"_SENDER_KEY, _SEQ and _TIME in the environment. The next one waits until the command has succeeded.\n" +
+			"With --state a durable room is forwarded without a gap over restarts, each message at least once.\n\n" +
+			"   unibusctl room sub ops\n   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
+			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
+		Flags: []cli.Flag{
+			topicFlag(&h.Topic),
+			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&h.From, a.ParseFrom)},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "continue with new messages", Destination: &h.Follow},
+			&cli.IntFlag{Name: "count", Usage: "end after `N` messages", Destination: &h.Count},
+			&cli.StringFlag{
+				Name:  "exec",
+				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command,
+			},
+			execTimeoutFlag(&f.Timeout, execTimeout),
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.CursorFile,
+			},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&h.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case h.Count < 0:
+				return term.Usagef("--count must be 0 or more")
+			case f.Command != "":
+				h.Forwarder = &f
+				if err := resolveExecTimeout(a, &f.Timeout, execTimeout); err != nil {
+					return err
+				}
+			case f.CursorFile != "":
+				return term.Usagef("--state needs --exec COMMAND")
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Subscribe(c.Context, h) })
+		},
+	}
+}
+
+func roomPipeCommand(a *cmdutil.App) *cli.Command {
+	var rooms []messaging.PipeRoom
+	var responder client.ResponderOptions
+	return &cli.Command{
+		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
+		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
+			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
+			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n" +
+			"It can also send requests and respond to them: see unibusctl help requests.\n\n" +
+			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "requests", Usage: "also receive the requests with this `TOPIC`; '>' for all", Destination: &responder.Topic},
+			&cli.StringFlag{Name: "queue", Usage: "share them with the other responders of this `GROUP`", Destination: &responder.Queue},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
+			name, from, _ := strings.Cut(s, "@")
+			if r.Room, err = bus.ParseRoomID(name); err == nil {
+				r.From, err = a.ParseFrom(cmp.Or(from, "now"))
+			}
+			return r, err
+		})),
+		Action: func(c *cli.Context) error {
+			if !a.JSON {
+				return &term.UsageError{
+					Problem: "room pipe is for programs, and needs --json",
+					Next:    "unibusctl room pipe --json; unibusctl room sub ROOM is for people",
+				}
+			}
+			if responder.Queue != "" && responder.Topic == "" {
+				return term.Usagef("--queue needs --requests TOPIC")
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error { return session.Pipe(c.Context, rooms, responder) })
+		},
+	}
+}
+
+func roomHistoryCommand(a *cmdutil.App) *cli.Command {
+	var id bus.RoomID
+	var want messaging.Filter
+	var from *messaging.From
+	var limit int
+	return &cli.Command{
+		Name: "history", ArgsUsage: "ROOM", Usage: "print the stored messages of a durable room",
+		Description: "The newest --limit messages, or those from --from on.\n\n   unibusctl room history ops --limit 20\n   unibusctl room history ops --from 1h --json\n" +
+			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
+		Flags: []cli.Flag{
+			topicFlag(&want.Topic),
+			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case; also in the details of alerts", Destination: &want.Words},
+			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.Sender},
+			&cli.StringFlag{
+				Name: "since", Usage: "only messages since this `TIME`, or this long ago",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Since, a.ParsePastTime)),
+			},
+			&cli.StringFlag{
+				Name: "until", Usage: "only messages before this `TIME`, or this long ago",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Until, a.ParsePastTime)),
+			},
+			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&from, a.ParseFrom))},
+			&cli.IntFlag{Name: "limit", Value: 100, Usage: "at most `N` messages; 0: all", Destination: &limit},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if limit < 0 {
+				return term.Usagef("--limit must be 0 or more")
+			}
+			return WithMessagingSession(a, func(session *messaging.Session) error {
+				printed, err := session.History(c.Context, id, from, want, limit)
+				if printed == limit && !c.IsSet("limit") {
+					a.Infof("the limit of %d was reached, and there may be more: --limit 0 prints all", limit)
+				}
+				return err
+			})
+		},
+	}
+}
+
+// WithMessagingSession runs do with a messaging session of the --identity user.
+func WithMessagingSession(a *cmdutil.App, do func(session *messaging.Session) error) error {
+	return cmdutil.WithMemberClient(a, "messages need the rights of a member", func(m cmdutil.MemberClient) error {
+		return do(cmdutil.NewMessagingSession(a, m, term.Program))
+	})
+}

@@ -1,0 +1,247 @@
+package roomcmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func roomMoveCommand(a *cmdutil.App) *cli.Command {
+	var from, to bus.RoomID
+	return &cli.Command{
+		Name: "move", ArgsUsage: "ROOM NEW", Usage: "copy a room's members and settings to another room",
+		Description: "For what a room cannot become, such as an encrypted one. Make NEW first. Its members get the roles that\n" +
+			"they have in ROOM, as with room add. Hooks and open invitations stay behind, and so does whoever is there\n" +
+			"through a single sign-on group or --grant-to; the command names them. ROOM gets a description that says where\n" +
+			"to go, and a message if you may write there. It stays open until you archive it. Repeat an interrupted\n" +
+			"command.\n\n" +
+			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&from, bus.ParseRoomID), cmdutil.ParseInto(&to, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error { return runRoomMove(c.Context, a, from, to) },
+	}
+}
+
+// grantAfterMove returns the grant that member m should get in the destination of `room move`, or the reason why m is skipped.
+// Roles that depend on a group or another room are not copied, because the copy would outlive its source.
+func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string) {
+	switch {
+	case !m.Kind().MayJoinRooms():
+		return grant, "a hook belongs to its room"
+	case m.Status == bus.Invited:
+		return grant, "they are invited, and have not accepted"
+	case m.ByGroup:
+		return grant, "they are here through a group of their company account"
+	case m.Afterwards != "":
+		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
+	case m.Through != "":
+		return grant, fmt.Sprintf("they are here only as a member of room %s", m.Through)
+	}
+	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt, Topics: m.Topics}, ""
+}
+
+// roomMove holds the source and destination rooms of `room move`, as they were before the move. Their Members include invited
+// and former members.
+type roomMove struct {
+	from, to bus.RoomDetail
+	caller   bus.UserInfo // the user who moves the room; zero with --direct
+}
+
+// runRoomMove copies the members of room from to room to, and then announces the move in the old room. The announcement comes
+// last, so that everyone who reads it is already in the new room.
+func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error {
+	if from == to {
+		return term.Usagef("ROOM and NEW are the same room")
+	}
+	var move roomMove
+	if err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
+		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
+			return err
+		}
+		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.Settings.Direct {
+			return err
+		}
+		me, err := b.Me(ctx)
+		move.caller = me.UserInfo
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := move.check(a.Settings.Direct); err != nil {
+		return err
+	}
+	for _, m := range move.from.Members {
+		grant, warning := move.memberGrant(m, a.Settings.Direct)
+		if warning != "" {
+			a.Infof("WARNING: %s", warning)
+		}
+		if grant.Role == "" {
+			continue
+		}
+		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
+			return addMember(ctx, a, b, to, user, grant)
+		}); err != nil {
+			return err
+		}
+	}
+	for _, setting := range move.uncopiedSettings() {
+		a.Infof("room %s keeps its own settings: %s", to, setting)
+	}
+	a.Infof("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
+	return move.announce(ctx, a)
+}
+
+// check refuses a move whose last step, the old room's description, would be refused after its members have been told to leave.
+func (r roomMove) check(direct bool) error {
+	own := cmdutil.FindMember(r.from.Members, r.caller.NKey)
+	isOwner := own.Status == bus.Present && own.Role == bus.Owner
+	if direct || r.caller.Role == bus.Admin || isOwner {
+		return nil
+	}
+	return bus.E(bus.Forbidden, "only an owner of room %s or an admin may move it, and nothing was changed", r.from.Room).
+		WithHint("unibusctl room members %s", r.from.Room)
+}
+
+func roomWithAllMembers(ctx context.Context, b cmdutil.Backend, id bus.RoomID) (bus.RoomDetail, error) {
+	r, err := b.Room(ctx, id)
+	if err == nil {
+		r.Members, err = b.Members(ctx, id, true)
+	}
+	return r, err
+}
+
+// memberGrant returns the grant that one member of the old room needs in the new room, or zero if
+// none is needed. warning describes any access that is not carried over.
+func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
+	if m.UserStatus == bus.Revoked || (m.Status != bus.Present && m.Status != bus.Invited) {
+		return grant, ""
+	}
+	var there bus.MemberInfo
+	if i := slices.IndexFunc(r.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
+		there = r.to.Members[i]
+	}
+	grant, skipReason := grantAfterMove(m)
+	status := memberStatus(m)
+	mayAddInactive := !r.to.Encrypted && (direct || r.caller.Role == bus.Admin) // nobody can give an inactive user the key of an encrypted room
+	switch {
+	case skipReason != "":
+	case coversGrant(there, grant):
+		return bus.MemberGrant{}, ""
+	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
+		skipReason = fmt.Sprintf("they have left room %s, or were removed", r.to.Room)
+	case m.Topics != nil && r.to.Encrypted:
+		skipReason = "they are limited to some topics, which an encrypted room does not allow"
+	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
+		skipReason = fmt.Sprintf("they have other topics in room %s", r.to.Room)
+	case status != string(bus.Active) && !mayAddInactive:
+		skipReason = "they are " + status
+	}
+	switch {
+	case skipReason == "" && m.Afterwards != "":
+		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.DisplayName(), grant.Role, m.Role)
+	case skipReason == "":
+		return grant, ""
+	}
+	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.DisplayName(), skipReason)
+}
+
+// coversGrant reports whether m's membership or invitation already gives at least grant's role for at least as long.
+func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
+	switch {
+	case m.Status != bus.Present && m.Status != bus.Invited:
+		return false
+	case m.ExpiresAt == nil || (grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt)):
+		return m.Role.Rank() >= grant.Role.Rank()
+	}
+	return m.Afterwards.Rank() >= grant.Role.Rank()
+}
+
+// uncopiedSettings describes the old room's settings that the new room does not share, since a move does not copy them.
+func (r roomMove) uncopiedSettings() (out []string) {
+	from := r.from.Settings()
+	to := r.to.Settings()
+	for _, d := range to.Compare(from) {
+		switch d.Setting {
+		case bus.SettingDescription: // announce copies it
+		case bus.SettingDurable:
+			if from.Durable {
+				out = append(out, "it is not durable")
+			}
+		case bus.SettingEncrypted:
+			if from.Encrypted {
+				out = append(out, "it is not encrypted")
+			}
+		case bus.SettingRetention:
+			if from.Durable && to.Durable {
+				changes, _ := access.RetentionChanges(from.Retention, to.Retention)
+				out = append(out, changes...)
+			}
+		case bus.SettingRestrictQueues:
+			if from.RestrictQueues {
+				out = append(out, "its readers can join any queue group (--restrict-queues)")
+			}
+		case bus.SettingGrantTo:
+			if from.GrantTo != "" {
+				out = append(out, fmt.Sprintf("it does not let the members of room %s in (--grant-to)", from.GrantTo))
+			}
+			if to.GrantTo != "" {
+				out = append(out, fmt.Sprintf("it lets the members of room %s in (--grant-to)", to.GrantTo))
+			}
+		default:
+			out = append(out, fmt.Sprintf("its %s differs", d.Setting))
+		}
+	}
+	return out
+}
+
+// announce copies the description to the new room, and posts a notice in the old one. The old room's description
+// marks the move as finished, so it is updated last.
+func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
+	from := r.from.Room
+	to := r.to.Room
+	description := r.from.Description
+	sign := fmt.Sprintf("moved to room %s", to)
+	if description == sign || strings.HasPrefix(description, sign+": ") {
+		return nil
+	}
+	describe := func(id bus.RoomID, text string) error {
+		text = string([]rune(text)[:min(bus.MaxDescription, len([]rune(text)))])
+		return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+			return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &text})
+		})
+	}
+	if description != "" && r.to.Description == "" {
+		if err := describe(to, description); err != nil {
+			return err
+		}
+	}
+	if r.from.Status != bus.RoomActive { // it takes neither a message nor a description
+		return nil
+	}
+	text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
+	var err error
+	writes := slices.ContainsFunc(r.from.Members, func(m bus.MemberInfo) bool {
+		return m.SignPub == r.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
+	})
+	if writes {
+		err = WithMessagingSession(a, func(session *messaging.Session) error {
+			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
+		})
+	} else {
+		a.Infof("WARNING: room %s is not told of the move, because you cannot write there. A member runs: %s",
+			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
+	}
+	if err != nil {
+		return err
+	}
+	return describe(from, strings.TrimSuffix(sign+": "+description, ": "))
+}

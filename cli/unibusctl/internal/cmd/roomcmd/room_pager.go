@@ -1,0 +1,271 @@
+package roomcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"rsc.io/qr"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/forward"
+	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+	"unibus.internal/cli/unibusctl/internal/rooms/pager"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// pageTimeout limits one run of the pager's command, for which the next page waits.
+const pageTimeout = 20 * time.Second
+
+// pagerCommand holds the settings of room pager.
+type pagerCommand struct {
+	pager.Options
+	server  *url.URL
+	link    bus.Handle
+	envFile string
+}
+
+// pagerSetting is a flag that the file of --env-file can set too.
+type pagerSetting struct {
+	flag, variable, defaultValue, usage string
+	parse                               cmdutil.ValueParser
+}
+
+func (p *pagerCommand) settings() []pagerSetting {
+	return []pagerSetting{
+		{"ntfy", "NTFY", "", "page through the ntfy server at this `URL`", cmdutil.ParseInto(&p.server, ntfy.ParseURL)},
+		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", cmdutil.StringArg(&p.Forwarder.Command)},
+		{"exec-timeout", "EXEC_TIMEOUT", "", execTimeoutUsage(pageTimeout), cmdutil.ParseInto(&p.Forwarder.Timeout, bus.ParseDuration)},
+		{
+			"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on",
+			cmdutil.ParseInto(&p.ExecFrom, minimumParser("--exec-from", 1)),
+		},
+		{
+			"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)",
+			cmdutil.ParseInto(&p.First, parseRooms),
+		},
+		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", cmdutil.ParseInto(&p.Wait, parseWait)},
+		{
+			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: less severe alerts arrive silently",
+			cmdutil.ParseInto(&p.MinSeverity, alerts.ParseSeverity),
+		},
+		{
+			"quota", "QUOTA", "250", "`NUMBER` of messages that ntfy accepts in a day; 0: no limit",
+			cmdutil.ParseInto(&p.Quota, minimumParser("--quota", 0)),
+		},
+		{
+			"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works",
+			cmdutil.ParseInto(&p.Ping, pager.ParsePingURL),
+		},
+		{
+			"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity",
+			cmdutil.StringArg(&p.MemoryFile),
+		},
+	}
+}
+
+func roomPagerCommand(a *cmdutil.App) *cli.Command {
+	p := &pagerCommand{}
+	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true} // a page must not wait
+	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
+		&cli.StringFlag{
+			Name: "link", Usage: "only print the link that subscribes the phone of `USER`, and ask that phone to confirm",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&p.link, bus.ParseHandle)),
+		},
+		&cli.StringFlag{
+			Name: "env-file", TakesFile: true, Destination: &p.envFile,
+			Usage: "`FILE` with NAME=VALUE lines for the other flags, ROOM and secrets; - is stdin",
+		})
+	for _, s := range p.settings() {
+		flags = append(flags, &cli.StringFlag{
+			Name: s.flag, Value: s.defaultValue, Usage: s.usage, TakesFile: strings.HasPrefix(s.usage, "`FILE`"),
+		})
+	}
+	return &cli.Command{
+		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
+		Description: "It pages for the alerts of ROOM: first the members of the rooms of --first, then who is on call in ROOM\n" +
+			"(room add --expires), then all its writers. For failover, run the same line with the same identity on two\n" +
+			"machines: one works. --exec has the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n" +
+			"The login to ntfy belongs in --env-file, as NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD.\n\n" +
+			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n" +
+			"   unibusctl room pager alerts --ntfy https://ntfy.example.org",
+		Flags:  flags,
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&p.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if err := p.configure(a, c); err != nil {
+				return err
+			}
+			return p.run(c.Context, a)
+		},
+	}
+}
+
+// configure reads each pager setting from its flag, or else from the --env-file. If --env-file is given, the environment is a
+// last fallback, because a systemd unit keeps its defaults there.
+func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
+	file, err := readPagerFile(a, p.envFile)
+	if err != nil {
+		return err
+	}
+	lookup := func(name string) string {
+		if line, ok := file[name]; ok || p.envFile == "" {
+			return line.Value
+		}
+		return strings.TrimRight(a.Getenv(name), "\r\n") // a Kubernetes Secret keeps the line feed of its file
+	}
+	for _, s := range p.settings() {
+		value := c.String(s.flag)
+		source := ""
+		hasFlag := c.IsSet(s.flag) && value != ""
+		if !hasFlag && lookup(s.variable) != "" {
+			value = lookup(s.variable)
+			source = s.variable
+		}
+		err := cmdutil.SkipIfEmpty(s.parse)(c, cmp.Or(value, s.defaultValue))
+		if err != nil && source != "" {
+			return file.invalidValueError(source, err)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if p.Room == "" && lookup("ROOM") != "" {
+		if p.Room, err = bus.ParseRoomID(lookup("ROOM")); err != nil {
+			return file.invalidValueError("ROOM", err)
+		}
+	}
+	p.warnAboutNames(a, file) // first, because a misspelt name may cause one of the errors below
+	user := lookup("NTFY_USER")
+	password := lookup("NTFY_PASSWORD")
+	token := lookup("NTFY_TOKEN")
+	switch {
+	case p.Room == "":
+		return term.Usagef("ROOM is missing")
+	case p.server == nil && p.Forwarder.Command == "":
+		return term.Usagef("the pager needs --ntfy URL, --exec COMMAND or both")
+	case p.server == nil && p.link != "":
+		return term.Usagef("--link needs --ntfy URL")
+	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
+		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
+	case (user == "") != (password == ""), token != "" && user != "":
+		return term.Usagef("the login to ntfy must be either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
+	case p.server == nil:
+	case token+user != "":
+		p.server.User = url.UserPassword(user, cmp.Or(token, password))
+	case p.server.User != nil && c.String("ntfy") != "":
+		a.Infof("WARNING: all users of this machine can read the password in --ntfy: move it to the file of --env-file")
+	}
+	for _, name := range slices.Sorted(maps.Keys(file)) { // the command may need secrets of its own
+		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
+	}
+	return nil
+}
+
+func parseWait(s string) (time.Duration, error) {
+	wait, err := time.ParseDuration(s)
+	if err != nil || wait < 10*time.Second {
+		return 0, term.Usagef("--wait must be 10s or more, such as 5m")
+	}
+	return wait, nil
+}
+
+// minimumParser returns a parser that accepts integers greater than or equal to least.
+func minimumParser(flag string, least int) func(string) (int, error) {
+	return func(s string) (int, error) {
+		n, err := strconv.Atoi(s)
+		if err != nil || n < least {
+			return 0, term.Usagef("%s must be a whole number, %d or more", flag, least)
+		}
+		return n, nil
+	}
+}
+
+func parseRooms(s string) (rooms []bus.RoomID, err error) {
+	for _, name := range strings.Split(s, ",") {
+		room, err := bus.ParseRoomID(strings.TrimSpace(name))
+		if err != nil {
+			return nil, err
+		}
+		rooms = append(rooms, room)
+	}
+	return rooms, nil
+}
+
+func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
+	if err := initWorker(a, &p.ForwarderOptions, pageTimeout); err != nil {
+		return err
+	}
+	return cmdutil.WithMemberClient(a, "the pager runs as a member", func(m cmdutil.MemberClient) error {
+		if p.server != nil {
+			secret, err := m.Id.Sign([]byte("unibus/v1/ntfy\x00")) // Ed25519 is deterministic, so every worker derives the same secret
+			if err != nil {
+				return err
+			}
+			p.Ntfy = &ntfy.Server{URL: p.server, Secret: secret}
+		}
+		if p.link != "" {
+			return printNtfyLink(ctx, a, m, p.Options, p.link)
+		}
+		if p.MemoryFile == "" && a.UsesCredentialKey() {
+			return term.Usagef("the pager remembers the confirmed phones in a file, and a credential has no place for it: set --state FILE")
+		}
+		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.Settings.Identity, p.Room, p.Name))
+		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, term.Program), p.Options)
+	})
+}
+
+func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, c pager.Options, who bus.Handle) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	members, err := m.API.Members(ctx, c.Room, false)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Role.MayPublish() }) {
+		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).
+			WithHint("unibusctl room add %s %s --role writer", c.Room, who)
+	}
+	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Kind().IsMachine() }) {
+		return bus.E(bus.Conflict, "%s is a machine, and is not paged", who).WithHint("unibusctl user set %s --machine=false", who)
+	}
+	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {
+		a.WarnAlways("the phone cannot be asked to confirm: %v", err)
+	}
+	link, page := c.Ntfy.SubscribeLinks(who)
+	if a.JSON {
+		return a.Print(map[string]any{"user": who, "link": link, "page": page}, nil)
+	}
+	picture, err := qr.Encode(link, qr.L)
+	if err != nil {
+		return bus.E(bus.Internal, "cannot draw the QR code of the link: %w", err)
+	}
+	a.Infof("Only %s may see this. On Android, scan it or open the link. On an iPhone, subscribe to the last part of the address, "+
+		"on this server. Then press Confirm in the app.", who)
+	return errors.Join(a.Printf("%s", link), a.Printf("%s", page), a.PrintText(renderQRCode(picture)))
+}
+
+// renderQRCode renders a QR code with block characters for a dark terminal, two rows per line.
+func renderQRCode(picture *qr.Code) string {
+	const margin = 2
+	var out strings.Builder
+	for y := -margin; y < picture.Size+margin; y += 2 {
+		for x := -margin; x < picture.Size+margin; x++ {
+			out.WriteString(map[[2]bool]string{
+				{true, true}: " ", {true, false}: "▄", {false, true}: "▀",
+				{false, false}: "█",
+			}[[2]bool{picture.Black(x, y), picture.Black(x, y+1)}])
+		}
+		out.WriteByte('\n')
+	}
+	return out.String()
+}

@@ -1,0 +1,110 @@
+package roomcmd
+
+import (
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/setting"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/pager"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file reads the pager's --env-file. A doubtful line gets only a warning, because a pager that does not start is worse.
+
+// maxEnvFileBytes limits the file of --env-file, which may be a pipe.
+const maxEnvFileBytes = 1 << 20
+
+// pagerFile has the last assignment of each name in the file of --env-file.
+type pagerFile map[string]pager.Assignment
+
+// wordSettings are the pager's settings in which # is never valid after a space, so that it can only begin a comment.
+var wordSettings = []string{
+	"ROOM", "NTFY", "NTFY_TOKEN", "EXEC_TIMEOUT", "EXEC_FROM", "FIRST", "WAIT", "MIN_SEVERITY", "QUOTA", "PING",
+}
+
+// readPagerFile returns the assignments in a file, or none if path is empty.
+func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
+	if path == "" {
+		return nil, nil
+	}
+	data, err := readEnvFile(a, path)
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := pager.ParseEnvFile(data)
+	if err != nil {
+		return nil, term.Usagef("--env-file: %v", err)
+	}
+	for _, line := range parsed.Ignored { // systemd ignores them too
+		a.WarnAlways("line %d of --env-file is ignored, because it is not NAME=VALUE", line)
+	}
+	file := pagerFile{}
+	for _, line := range parsed.Assignments {
+		switch {
+		case line.BeforeComment == nil:
+		case slices.Contains(wordSettings, line.Name):
+			line.Value = *line.BeforeComment
+		case line.Name == "COMMAND" && strings.HasPrefix(line.Value, *line.BeforeComment+" "): // the shell that runs COMMAND skips the comment
+		default:
+			a.WarnAlways("line %d of --env-file: # and what follows it are part of %s. Give a comment a line of its own, "+
+				"or put the whole value into quotes", line.Line, line.Name)
+		}
+		if before, isSet := file[line.Name]; isSet {
+			a.WarnAlways("line %d of --env-file sets %s again, so line %d has no effect", line.Line, line.Name, before.Line)
+		}
+		file[line.Name] = line
+	}
+	return file, nil
+}
+
+func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
+	var in io.Reader
+	if path == "-" {
+		in = a.Stdin()
+	} else {
+		f, err := os.Open(path)
+		if err != nil {
+			return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+		}
+		defer f.Close() //nolint:errcheck // it is read only
+		in = f
+	}
+	data, err := io.ReadAll(io.LimitReader(in, maxEnvFileBytes+1))
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+	}
+	if len(data) > maxEnvFileBytes {
+		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
+	}
+	return data, nil
+}
+
+// invalidValueError returns the error for the setting name, which comes from the file or else from the environment.
+func (f pagerFile) invalidValueError(name string, err error) error {
+	if line, ok := f[name]; ok {
+		return term.Usagef("%s of --env-file, line %d: %v", name, line.Line, err)
+	}
+	return term.Usagef("the variable %s: %v", name, err)
+}
+
+// warnAboutNames names the variables of the file that have no visible use. A misspelt FIRST would page the wrong people.
+func (p *pagerCommand) warnAboutNames(a *cmdutil.App, file pagerFile) {
+	known := []string{"ROOM", "NTFY_USER", "NTFY_PASSWORD", "NTFY_TOKEN"}
+	for _, s := range p.settings() {
+		known = append(known, s.variable)
+	}
+	known = append(known, setting.Names(term.Program)...) // under systemd the file is also the environment
+	for _, name := range slices.Sorted(maps.Keys(file)) {
+		isForNetwork := strings.HasPrefix(name, "SSL_CERT_") || strings.HasSuffix(strings.ToUpper(name), "_PROXY")
+		if isForNetwork || slices.Contains(known, name) || strings.Contains(p.Forwarder.Command, name) {
+			continue
+		}
+		a.WarnAlways("%s in --env-file is not a setting of the pager, and COMMAND does not mention it (line %d)%s",
+			name, file[name].Line, term.DidYouMean(strings.ToUpper(name), known))
+	}
+}

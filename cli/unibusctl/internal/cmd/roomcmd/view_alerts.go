@@ -1,0 +1,234 @@
+package roomcmd
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxUnfoldedAlerts is the largest group of similar alerts that a terminal shows as individual rows.
+const maxUnfoldedAlerts = 3
+
+// alertInfo is the JSON of an alert.
+type alertInfo struct {
+	Room        bus.RoomID        `json:"room"`
+	ID          string            `json:"id"`
+	GroupID     string            `json:"group_id"`
+	Seq         uint64            `json:"seq"`
+	Status      alerts.Status     `json:"status"`
+	By          string            `json:"by,omitempty"`
+	Until       time.Time         `json:"until,omitzero"`
+	Severity    string            `json:"severity"`
+	Name        string            `json:"name"`
+	Summary     string            `json:"summary,omitempty"`
+	Description string            `json:"description,omitempty"`
+	Where       string            `json:"where,omitempty"`
+	Labels      map[string]string `json:"labels,omitempty"`
+	Links       []string          `json:"links,omitempty"`
+	StartsAt    time.Time         `json:"starts_at"`
+	LastSeen    time.Time         `json:"last_seen"`
+
+	level alerts.Severity
+}
+
+// describeAlerts converts the open alerts of several rooms for output. It sorts those that need a response first, and then by
+// severity and age.
+func describeAlerts(open map[bus.RoomID][]alerts.Alert, now time.Time) []alertInfo {
+	all := []alertInfo{}
+	for room, these := range open {
+		for _, a := range these {
+			if a.AutoGranted { // a notice
+				continue
+			}
+			all = append(all, alertInfo{
+				Room: room, ID: a.ID(), GroupID: a.GroupID(), Seq: a.Seq, Status: a.Status(now), By: cmp.Or(a.AckedBy, a.SnoozedBy),
+				Until: cmp.Or(a.AckedUntil, a.SnoozedUntil).UTC(), Severity: a.Level().String(), level: a.Level(),
+				Name: a.Name, Summary: a.Summary, Description: a.Description, Where: a.Where(), Labels: a.Labels, Links: a.Links,
+				StartsAt: cmp.Or(a.Since, a.At).UTC(), LastSeen: cmp.Or(a.LastSeen, a.At).UTC(),
+			})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b alertInfo) int {
+		return cmp.Or(cmp.Compare(min(len(a.By), 1), min(len(b.By), 1)), cmp.Compare(b.level, a.level),
+			cmp.Compare(a.Room, b.Room), cmp.Compare(a.Seq, b.Seq))
+	})
+	return all
+}
+
+// headline returns a one-line description of the alert: its name, the affected host or pod, and its summary.
+func (i alertInfo) headline() string {
+	text := i.Name
+	if i.Where != "" {
+		text += " (" + i.Where + ")"
+	}
+	if i.Summary != "" {
+		text += ": " + i.Summary
+	}
+	return text
+}
+
+func printAlerts(a *cmdutil.App, all []alertInfo) error {
+	if len(all) == 0 {
+		a.Infof("No alerts are open.")
+	}
+	switch {
+	case a.IsBrief():
+		return showAlerts(a, all)
+	case a.IsPretty() && !a.JSON:
+		return showAlertDetails(a, all)
+	}
+	return printAlertRows(a, map[string]any{"alerts": all}, all)
+}
+
+func printAlertRows(a *cmdutil.App, doc any, all []alertInfo) error {
+	return term.PrintRows(&a.Console, doc, all, table.Row{"room", "id", "severity", "status", "by", "since", "alert"},
+		func(i alertInfo) table.Row {
+			return table.Row{i.Room, i.ID, i.Severity, i.Status, cmp.Or(i.By, "-"), term.FormatTime(&i.StartsAt), i.headline()}
+		})
+}
+
+// foldAlerts replaces each large group of alerts with a single entry that has the group's ID. It groups only alerts with the
+// same room, group ID, status and responding user.
+func foldAlerts(all []alertInfo) (out []alertInfo) {
+	key := func(i alertInfo) string { return fmt.Sprint(i.Room, " ", i.GroupID, " ", i.Status, " ", i.By) }
+	groups := map[string][]alertInfo{}
+	for _, i := range all {
+		groups[key(i)] = append(groups[key(i)], i)
+	}
+	for _, i := range all {
+		switch group := groups[key(i)]; {
+		case len(group) <= maxUnfoldedAlerts:
+			out = append(out, i)
+		case group[0].ID == i.ID:
+			i.ID = i.GroupID
+			i.Name = fmt.Sprintf("%d × %s", len(group), i.Name)
+			if slices.ContainsFunc(group, func(other alertInfo) bool { return other.Where != i.Where }) {
+				i.Where = strings.TrimPrefix(i.Where+", …", ", ")
+			}
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+func showAlerts(a *cmdutil.App, all []alertInfo) error {
+	hasRooms := slices.ContainsFunc(all, func(i alertInfo) bool { return i.Room != all[0].Room })
+	err := cmdutil.ShowList(a, foldAlerts(all), table.Row{"room", "id", "severity", "status", "age", "alert"}, func(i alertInfo) table.Row {
+		room := bus.RoomID("")
+		status := string(i.Status)
+		if hasRooms {
+			room = i.Room
+		}
+		text := i.headline()
+		if i.Status == alerts.Acknowledged {
+			status = "acked"
+		}
+		if i.By != "" {
+			text += " [" + i.By + describeTimeLeft(a, i.Until) + "]"
+		}
+		return table.Row{room, i.ID, i.Severity, status, cmdutil.AgeOf(a, i.StartsAt), text}
+	})
+	if len(all) > 0 && all[0].Status == alerts.Firing {
+		a.Infof("Next: %s", bus.Command("unibusctl alert ack %s %s", all[0].Room, foldAlerts(all)[0].ID))
+	}
+	return err
+}
+
+// describeTimeLeft returns a suffix such as ", 5m left" for an acknowledgement or snooze that ends at until. It returns ""
+// once that time has passed; an acknowledgement then lasts only because the alert is no longer being reported.
+func describeTimeLeft(a *cmdutil.App, until time.Time) string {
+	if left := until.Sub(cmdutil.ClusterNow(a)); left > 0 {
+		return ", " + term.FormatDuration(max(left.Round(time.Minute), time.Minute)) + " left"
+	}
+	return ""
+}
+
+func showAlertDetails(a *cmdutil.App, all []alertInfo) error {
+	for n, i := range all {
+		var f cmdutil.FieldList
+		f.Add("Alert", i.Name)
+		f.Add("ID", fmt.Sprintf("%s, message #%d of room %s", i.ID, i.Seq, i.Room))
+		f.Add("Severity", i.Severity)
+		if i.By == "" {
+			f.Add("Status", i.Status)
+		} else {
+			f.Add("Status", fmt.Sprintf("%s by %s%s", i.Status, i.By, describeTimeLeft(a, i.Until)))
+		}
+		f.Add("Since", fmt.Sprintf("%s, last reported %s ago", term.FormatTime(&i.StartsAt), cmdutil.AgeOf(a, i.LastSeen)))
+		f.Add("Summary", i.Summary)
+		f.Add("Description", i.Description)
+		var labels []string
+		for name, value := range i.Labels {
+			labels = append(labels, name+"="+value)
+		}
+		slices.Sort(labels)
+		f.Add("Labels", cmp.Or(strings.Join(labels, " "), i.Where)) // a single event has at most its topic
+		for _, link := range i.Links {
+			f.Add("Link", link)
+		}
+		if n > 0 {
+			if err := a.PrintText("\n"); err != nil {
+				return err
+			}
+		}
+		if err := a.PrintFields(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// printAlertChange prints the alerts that act has affected, in their state after the action.
+func printAlertChange(a *cmdutil.App, room bus.RoomID, act alerts.Action, change messaging.AlertChange) error {
+	now := cmdutil.ClusterNow(a)
+	after := make([]alerts.Alert, len(change.Alerts))
+	for n, one := range change.Alerts {
+		after[n] = one.After(act, now)
+	}
+	all := describeAlerts(map[bus.RoomID][]alerts.Alert{room: after}, now)
+	if act.Verb == alerts.Resolve {
+		for n := range all {
+			all[n].Status = "resolved"
+			all[n].By = act.By
+			all[n].Until = time.Time{}
+		}
+	}
+	if a.JSON || !a.IsPretty() {
+		return printAlertRows(a, map[string]any{"room": room, "seq": change.Seq, "alerts": all}, all)
+	}
+	done := fmt.Sprintf("%s %s in room %s", act.Verb.Past(), term.Pluralize(len(all), "alert"), room)
+	if act.Verb == alerts.Ack || act.Verb == alerts.Snooze {
+		done += " for " + bus.BriefDuration(act.Duration())
+	}
+	err := a.Printf("%s%s:", strings.ToUpper(done[:1]), done[1:])
+	if a.IsBrief() {
+		all = foldAlerts(all)
+	}
+	for _, i := range all {
+		err = cmp.Or(err, a.Printf("%s  %s", i.ID, i.headline()))
+	}
+	return err
+}
+
+func printTestAlert(a *cmdutil.App, room bus.RoomID, raised alerts.Alert) error {
+	switch {
+	case a.JSON:
+		return a.Print(map[string]any{"room": room, "seq": raised.Seq, "id": raised.ID()}, nil)
+	case !a.IsPretty():
+		return a.Printf("%s", raised.ID())
+	}
+	err := a.Printf("Raised test alert %s in room %s.", raised.ID(), room)
+	a.Infof("If nobody is paged: %s", bus.Command("unibusctl room forwarders %s", room))
+	a.Infof("To end it: %s", bus.Command("unibusctl alert resolve %s %s", room, raised.ID()))
+	return err
+}

@@ -1,0 +1,117 @@
+package roomcmd
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxNamedJobs limits the jobs that a message names one by one.
+const maxNamedJobs = 10
+
+func senderOf(job bus.JobInfo) string { return cmp.Or(string(job.Handle), job.NKey) }
+
+func unfinishedJobs(q bus.QueueStatus) uint64 {
+	return q.Waiting + uint64(q.Running+q.Delayed)
+}
+
+func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
+	if a.JSON {
+		return a.Print(list, nil)
+	}
+	defer notePause(a, list.Paused, list.Room, list.Name)
+	defer noteMaxPending(a, list.AtMaxPending, list.Room, list.Name)
+	if list.DeadLetters > 0 {
+		defer a.Infof("To see the %s: %s", term.Pluralize(list.DeadLetters, "failed job"), bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
+	}
+	if unfinishedJobs(list.QueueStatus) == 0 {
+		a.Infof("Queue %s has no unfinished jobs.", list.Name)
+		return nil
+	}
+	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
+		defer a.Infof("Not listed: jobs that a worker has taken, and not reported on yet.")
+	}
+	defer a.Infof("%d waiting, %d running, %d delayed.", list.Waiting, list.Running, list.Delayed)
+	return cmdutil.ShowList(a, list.Jobs, table.Row{"job", "state", "age", "topic", "sender", "size"}, func(j bus.UnfinishedJob) table.Row {
+		return table.Row{j.Job, j.State, cmdutil.AgeOf(a, j.Time), j.Topic, senderOf(j.JobInfo), term.FormatSize(int64(j.Size))}
+	})
+}
+
+func notePause(a *cmdutil.App, isPaused bool, room bus.RoomID, name string) {
+	if isPaused {
+		a.Infof("Queue %s is paused. To go on: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
+	}
+}
+
+func noteMaxPending(a *cmdutil.App, isReached bool, room bus.RoomID, name string) {
+	if isReached {
+		a.Infof("New jobs wait, because as many are running or delayed as the queue allows. To raise that: %s",
+			bus.Command("unibusctl queue set %s %s --max-pending N", room, name))
+	}
+}
+
+func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
+	switch {
+	case a.JSON:
+		return a.Print(list, nil)
+	case len(list.DeadLetters) == 0:
+		a.Infof("Queue %s has no dead letters.", list.Queue)
+		return nil
+	}
+	header := table.Row{"job", "age", "attempts", "topic", "sender", "reason"}
+	err := cmdutil.ShowList(a, list.DeadLetters, header, func(l bus.DeadLetter) table.Row {
+		return table.Row{l.Job, cmdutil.AgeOf(a, l.Time), l.Deliveries, l.Topic, senderOf(l.JobInfo), strings.TrimPrefix(l.Reason, "terminated: ")}
+	})
+	if list.Next != 0 {
+		a.Infof("These are the oldest %d of %d; --limit 0 lists all.", len(list.DeadLetters), list.Total)
+	}
+	if a.IsPretty() {
+		a.Infof("To run one again: %s", bus.Command("unibusctl queue retry %s %s %d", list.Room, list.Queue, list.DeadLetters[0].Job))
+	}
+	return err
+}
+
+// printClosedLetters prints what a retry or a discard has done, and returns its failure.
+func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
+	if failure != nil {
+		if len(result.Done) > 0 {
+			a.Infof("%s %s; the same command goes on.", verb, term.Pluralize(len(result.Done), "dead letter"))
+		}
+		return failure
+	}
+	for _, job := range result.Refused[:min(len(result.Refused), maxNamedJobs)] {
+		a.WarnAlways("job %d: %s", job.Job, job.Why)
+	}
+	absent := absentJobs(o.which.Jobs, result)
+	for _, job := range absent[:min(len(absent), maxNamedJobs)] {
+		a.WarnAlways("job %d has no dead letter, or was retried or discarded before; see %s", job, o.listCommand())
+	}
+	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
+	var counts []string
+	if len(result.Done) > 0 || len(result.Undelayed) == 0 {
+		counts = append(counts, term.Pluralize(len(result.Done), "dead letter"))
+	}
+	if len(result.Undelayed) > 0 {
+		doc["undelayed"] = result.Undelayed
+		counts = append(counts, term.Pluralize(len(result.Undelayed), "delayed job"))
+	}
+	return a.PrintResult(doc, "%s %s of queue %s", verb, strings.Join(counts, " and "), o.name)
+}
+
+func printPaused(a *cmdutil.App, room bus.RoomID, name string, isPaused, already bool) error {
+	doc := map[string]any{"room": room, "name": name, "paused": isPaused, "already": already}
+	switch {
+	case isPaused && already:
+		return a.PrintResult(doc, "Queue %s of room %s is paused already", name, room)
+	case isPaused:
+		return a.PrintResult(doc, "Paused queue %s of room %s; running jobs go on", name, room)
+	case already:
+		return a.PrintResult(doc, "Queue %s of room %s is not paused", name, room)
+	}
+	return a.PrintResult(doc, "Resumed queue %s of room %s", name, room)
+}

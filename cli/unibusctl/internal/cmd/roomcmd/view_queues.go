@@ -1,0 +1,91 @@
+package roomcmd
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun) }
+
+func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error {
+	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
+	if err == nil && a.IsPretty() {
+		a.Infof("Its jobs have the topic %s.", strings.Join(q.Topics, " or "))
+		a.Infof("Next: %s", bus.Command("unibusctl queue work %s %s --exec COMMAND", q.Room, q.Name))
+	}
+	if err == nil && !isJobRoom {
+		a.Infof("The retention of room %s can drop unfinished jobs. To keep them: %s", q.Room, bus.Command("unibusctl room set %s --jobs", q.Room))
+	}
+	return err
+}
+
+func printQueues(a *cmdutil.App, all []client.QueueInfo) error {
+	if len(all) == 0 && !a.JSON {
+		a.Infof("No queues. An owner creates one: unibusctl queue create ROOM NAME")
+		return nil
+	}
+	err := term.PrintRows(&a.Console, map[string]any{"queues": all}, all,
+		table.Row{"room", "name", "waiting", "oldest", "active", "dead", "lost"}, func(q client.QueueInfo) table.Row {
+			return table.Row{q.Room, q.Name, q.Waiting, cmdutil.AgeOrDash(a, q.OldestAt), q.InProgress, q.DeadLetters, q.LostJobs}
+		})
+	for _, q := range all {
+		notePause(a, q.Paused, q.Room, q.Name)
+		warnOfLostJobs(a, q)
+	}
+	if i := slices.IndexFunc(all, func(q client.QueueInfo) bool { return q.DeadLetters > 0 }); i >= 0 && a.IsPretty() {
+		a.Infof("To see why jobs have failed: %s", bus.Command("unibusctl queue dead %s %s", all[i].Room, all[i].Name))
+	}
+	return err
+}
+
+func printQueue(a *cmdutil.App, q client.QueueInfo) error {
+	defer warnOfLostJobs(a, q)
+	defer notePause(a, q.Paused, q.Room, q.Name)
+	if a.JSON {
+		return a.Print(q, nil)
+	}
+	defer noteMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
+	waiting := fmt.Sprint(q.Waiting)
+	limit := "none"
+	if q.OldestAt != nil {
+		waiting += ", the oldest for " + cmdutil.AgeOf(a, *q.OldestAt)
+	}
+	if q.MaxDeliver > 0 {
+		limit = fmt.Sprint(q.MaxDeliver)
+	}
+	var f cmdutil.FieldList
+	f.Add("Queue", fmt.Sprintf("%s in room %s", q.Name, q.Room))
+	f.Add("Topics", strings.Join(q.Topics, ", "))
+	f.Add("Waiting", waiting)
+	f.Add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
+	if a.IsPretty() { // the output into a pipe must stay as released
+		f.Add("Running", q.Running)
+	}
+	f.Add("Idle workers", q.IdleWorkers)
+	f.Add("Dead letters", fmt.Sprintf("%d, under the topic %s", q.DeadLetters, bus.DeadLetterTopics(q.Name)))
+	f.Add("Lost jobs", q.LostJobs)
+	f.Add("Delivery limit", limit)
+	f.Add("Ack wait", term.FormatDuration(time.Duration(q.AckWaitSeconds*float64(time.Second))))
+	f.Add("Consumer", fmt.Sprintf("%s%s of stream %s", bus.SharedConsumerPrefix, q.Name, bus.RoomStream(q.Room)))
+	return a.PrintFields(f)
+}
+
+// lostJobsWarningPeriod is how long after a queue has lost jobs the commands keep warning about it. The count of lost jobs is
+// kept beyond that.
+const lostJobsWarningPeriod = 7 * 24 * time.Hour
+
+func warnOfLostJobs(a *cmdutil.App, q client.QueueInfo) {
+	if q.LostAt != nil && cmdutil.ClusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
+		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, last %s ago; a job room keeps them",
+			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
+	}
+}

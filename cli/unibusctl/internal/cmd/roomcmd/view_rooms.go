@@ -1,0 +1,215 @@
+package roomcmd
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// statusUnlessDefault returns status, or "" if it is the usual one. ShowList omits a column that is empty in all rows.
+func statusUnlessDefault[S ~string](status, usual S) string {
+	if status == usual {
+		return ""
+	}
+	return string(status)
+}
+
+func showRooms(a *cmdutil.App, rooms []bus.RoomInfo) error {
+	return cmdutil.ShowList(a, rooms, table.Row{"room", "kind", "status", "members", "description"}, func(r bus.RoomInfo) table.Row {
+		kind := cmdutil.RoomKind(r.Durable, r.Encrypted, r.Retention)
+		return table.Row{r.Room, kind, statusUnlessDefault(r.Status, bus.RoomActive), r.Members, r.Description}
+	})
+}
+
+func showRoom(a *cmdutil.App, r bus.RoomDetail) error {
+	var f cmdutil.FieldList
+	f.Add("Room", r.Room)
+	f.Add("Kind", cmdutil.RoomKind(r.Durable, r.Encrypted, r.Retention))
+	f.Add("Status", r.Status)
+	f.Add("Description", r.Description)
+	f.Add("Created", term.FormatTime(&r.CreatedAt)+" by "+cmdutil.ShortKey(memberName(r.Members, r.Creator.NKey())))
+	if r.ArchivedAt != nil {
+		f.Add("Archived", term.FormatTime(r.ArchivedAt))
+	}
+	f.Add("Retention", describeRetention(r.RoomInfo))
+	if r.GrantTo != "" {
+		f.Add("Auto-approves", "access requests of the members of "+r.GrantTo)
+	}
+	if r.RestrictQueues {
+		f.Add("Queue groups", "readers may join only their own")
+	}
+	listed, folded := cmdutil.FoldMachines(r.Members, isMachineMember)
+	f.Add("Members", cmdutil.JoinEach(listed, func(m bus.MemberInfo) string {
+		if m.Kind().IsHook() {
+			return m.DisplayName()
+		}
+		return fmt.Sprintf("%s (%s)", m.Handle, describeRole(m))
+	}))
+	if len(folded) > 0 {
+		f.Add("Machines", len(folded))
+	}
+	return a.PrintFields(f)
+}
+
+func describeRetention(r bus.RoomInfo) string {
+	k := r.Retention
+	switch {
+	case k == nil:
+		return "none: messages are not stored"
+	case r.Status == bus.RoomArchived:
+		return "keeps " + formatRetention(*k, r)
+	case k.State:
+		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", k.MaxBytes>>20)
+	case k.Jobs:
+		return fmt.Sprintf("every unfinished job, at most %d MiB", k.MaxBytes>>20)
+	}
+	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
+	if k.MaxAgeSeconds > 0 {
+		limits = append(limits, term.FormatDuration(time.Duration(k.MaxAgeSeconds)*time.Second))
+	}
+	if k.MaxMessages > 0 {
+		limits = append(limits, term.Pluralize(int(k.MaxMessages), "message"))
+	}
+	return "at most " + strings.Join(limits, ", ")
+}
+
+func showMembers(a *cmdutil.App, id bus.RoomID, members []bus.MemberInfo, p memberPresence) error {
+	listed, folded := cmdutil.FoldMachines(members, isMachineMember)
+	defer p.explain(a, listed)
+	defer explainTopics(a, members)
+	err := cmdutil.ShowList(a, listed, table.Row{"handle", "role", "status", "presence", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
+		expires := cmdutil.ExpiresIn(a, m.ExpiresAt)
+		key := ""
+		if m.Afterwards != "" {
+			expires += ", then " + string(m.Afterwards)
+		}
+		if m.KeyGiven != nil {
+			key = "replaced by " + m.KeyGiven.RotatedByName()
+			if m.KeyGiven.By == bus.InviteActor {
+				key = "rebuilt"
+			}
+		}
+		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+		return table.Row{cmdutil.MarkMachine(m.DisplayName(), m.Machine), describeRole(m), status, p.describe(a, m), cmdutil.AgeOf(a, m.AddedAt), expires, key}
+	})
+	if err != nil {
+		return err
+	}
+	return cmdutil.ShowFolded(a, folded, func(m bus.MemberInfo) string {
+		return cmp.Or(string(p.byNKey[m.NKey].State), statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
+	}, bus.Command("unibusctl room members %s --machines", id))
+}
+
+// explainReplacedKeys says what it means that these members have a key that they did not rotate themselves. Rebuilt hosts share
+// one line, because a fleet may have hundreds.
+func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
+	var rebuilt []bus.MemberInfo
+	for _, m := range members {
+		if m.KeyGiven.By == bus.InviteActor {
+			rebuilt = append(rebuilt, m)
+			continue
+		}
+		a.Infof("whoever makes another person's key can read and write in their place: ask %s whether they made their new key", m.DisplayName())
+	}
+	if len(rebuilt) == 1 {
+		a.Infof("%s", messaging.RebuiltHostNotice(rebuilt[0]))
+	} else if len(rebuilt) > 1 {
+		a.Infof("%d hosts were rebuilt: they joined again through their invite, with new keys", len(rebuilt))
+	}
+}
+
+func showFiles(a *cmdutil.App, files []bus.BlobInfo, members []bus.MemberInfo) error {
+	return cmdutil.ShowList(a, files, table.Row{"name", "size", "age", "uploaded by"}, func(f bus.BlobInfo) table.Row {
+		return table.Row{f.Name, term.FormatSize(f.Size), cmdutil.AgeOf(a, f.CreatedAt), cmdutil.ShortKey(memberName(members, f.CreatedBy))}
+	})
+}
+
+func showRequests(a *cmdutil.App, requests []bus.AccessRequestInfo) error {
+	err := cmdutil.ShowList(a, requests, table.Row{"room", "user", "role", "for", "age", "status", "reason"},
+		func(r bus.AccessRequestInfo) table.Row {
+			status := "pending"
+			if r.Through != "" {
+				status = "approved by " + string(r.Through)
+			}
+			return table.Row{
+				r.Room, r.Handle, r.Role, term.FormatDuration(time.Duration(r.Seconds) * time.Second),
+				cmdutil.AgeOf(a, r.At), status, r.Why,
+			}
+		})
+	if i := slices.IndexFunc(requests, func(r bus.AccessRequestInfo) bool { return r.Through == "" }); i >= 0 {
+		a.Infof("Next: %s, or room deny", bus.Command("unibusctl room approve %s %s", requests[i].Room, requests[i].Handle))
+	}
+	return err
+}
+
+func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
+	var next []string
+	err := cmdutil.ShowList(a, hooks, table.Row{"room", "name", "topic", "expects", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+		topic := h.Topic
+		expires := cmp.Or(cmdutil.ExpiresIn(a, h.ExpiresAt), "never")
+		if h.Reads {
+			topic = "(read token)"
+		}
+		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+		switch {
+		case len(h.Secrets) == 0:
+			expires = cmdutil.StatusExpired
+			next = append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
+		case h.Stopped:
+			expires = "stopped"
+			next = append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
+		}
+		seen := cmdutil.JoinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), cmdutil.ShortKey(s.SeenBy)) })
+		expects := ""
+		if h.ExpectSeconds > 0 {
+			expects = "every " + bus.BriefDuration(time.Duration(h.ExpectSeconds)*time.Second)
+		}
+		return table.Row{h.Room, h.Name, topic, expects, expires, seen}
+	})
+	for _, line := range next {
+		a.Infof("%s", line)
+	}
+	return err
+}
+
+// showForwarders prints the status of the forwarders. The returned error carries a Nagios exit code for that status.
+func showForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
+	count := map[string]int{}
+	err := cmdutil.ShowList(a, all, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
+		count[f.Is]++
+		status := "running"
+		worker := f.Holder
+		switch f.Is {
+		case bus.ForwarderStalled:
+			status = "stalled"
+			worker = strings.TrimSuffix(worker+": "+f.Why, ": ")
+		case bus.ForwarderNoWorker:
+			status = "no active worker"
+			worker = "last seen " + cmdutil.AgeOf(a, f.Seen) + " ago"
+		}
+		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
+	})
+	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(all), "forwarder") + " running."}
+	switch unheld, stuck := count[bus.ForwarderNoWorker], count[bus.ForwarderStalled]; {
+	case unheld > 0:
+		verdict.Code = int(term.Critical)
+		verdict.Line = "CRITICAL: " + term.Pluralize(unheld, "forwarder") + " without an active worker."
+	case stuck > 0:
+		verdict.Code = int(term.Warning)
+		verdict.Line = "WARNING: " + term.Pluralize(stuck, "forwarder") + " stalled: the command fails."
+	case len(all) == 0:
+		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
+	}
+	return cmp.Or(err, error(verdict))
+}
+
+func isMachineMember(m bus.MemberInfo) bool { return m.Kind().IsMachine() }

@@ -1,0 +1,80 @@
+package watchcmd
+
+import (
+	"context"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// fetchStreamHealth returns the health of the streams. If the ops seed is not set, the error
+// says so.
+func fetchStreamHealth(ctx context.Context, reach nodes.Reach) ([]nodes.StreamHealth, error) {
+	if reach.OpsSeed == "" {
+		return nil, &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+	}
+	return reach.Streams(ctx)
+}
+
+type clusterCheckOptions struct {
+	deep    bool
+	busSeed string
+}
+
+func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
+	var o clusterCheckOptions
+	return &cli.Command{
+		Name: "check", Usage: "print one line and an exit code, for monitoring",
+		Description: "0 OK; 1 WARNING, a node or a replica is missing, a link is cut or congested, or a node copies or reports a problem;\n" +
+			"2 CRITICAL, no quorum, no auth service or a broken stream; 3 UNKNOWN, nothing answered. One address is\n" +
+			"enough to judge all nodes. With --direct it also writes to every stream.\n" +
+			"With --deep it compares all that the nodes hold, message by message, and names a node that is damaged.\n" +
+			"Of work queues and interest streams in application accounts it compares only the counts, and says so.\n" +
+			"If it could not read a replica, it names the stream and exits with 3. It runs as long as it advances,\n" +
+			"or for --timeout.\n\n" +
+			"   unibusctl cluster check\n   unibusctl cluster check --deep",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "deep", Usage: "compare all replicas; needs the ops seed, as --direct does", Destination: &o.deep},
+			cmdutil.BusSeedFlag(&o.busSeed),
+		},
+		Action: func(c *cli.Context) error { return runClusterCheck(c.Context, a, o) },
+	}
+}
+
+func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions) error {
+	reach := a.Endpoints()
+	health, err := fetchHealth(ctx, a)
+	if err != nil {
+		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
+	}
+	e := nodes.Evidence{Health: health, IsDeep: o.deep}
+	if e.NeedsReport(a.Now()) { // a check runs every minute, so it signs no request while all is well
+		e.Report = cmdutil.FetchReports(ctx, a, false).Cluster
+		health = followMovedNodes(ctx, a, health)
+		e.Health = health
+	}
+	if a.Settings.Direct || o.deep {
+		if e.Streams, err = fetchStreamHealth(ctx, reach); err != nil {
+			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()}
+		}
+		e.Writes = reach.ProbeWrites(ctx)
+	}
+	verdict := nodes.Assess(e, a.Now())
+	result := verdict.Check()
+	doc := map[string]any{"nodes": health, "streams": e.Streams, "verdict": verdict}
+	if o.deep {
+		deep := checkDeep(ctx, a, reach, o.busSeed, doc)
+		isWorse := result.Code < int(term.Critical) && deep.Code > result.Code
+		isMoreExact := verdict.State == nodes.HasWarnings && deep.Code == result.Code
+		if verdict.State == nodes.Healthy || isWorse || isMoreExact {
+			result = deep
+		}
+	}
+	result.Line = cmdutil.NewHintRewriter(a)("", result.Line)
+	doc["code"] = result.Code
+	doc["line"] = result.Line
+	return a.ReportCheck(doc, result.Code, result.Line)
+}

@@ -1,0 +1,165 @@
+package watchcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "status", Usage: "show the health of the cluster, and the next step",
+		Description: "With --direct it also checks the replicas of every stream. Exit code 0 if all nodes are ready and every\n" +
+			"stream works, else 3. What needs attention inside application accounts is listed, and changes no exit code.\n\n" +
+			"   unibusctl status\n   unibusctl cluster status --verbose --direct",
+		Flags: []cli.Flag{a.WatchFlag()},
+		Action: func(c *cli.Context) error {
+			return a.Watch(c.Context, func() error { return runClusterStatus(c.Context, a) })
+		},
+	}
+}
+
+func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
+	e, attention, err := fetchStatus(ctx, a)
+	if err != nil {
+		return err
+	}
+	health := e.Health
+	streams := e.Streams
+	clusterReport := e.Report
+	if attention != nil {
+		defer noteIncomplete(a, attention.AppCoverage)
+	}
+	if a.IsPretty() {
+		nameFromInventory(a, health)
+		defer pointToProgramFaults(a, clusterReport, attention)
+		defer printClusterNotes(a, health, clusterReport)
+		return showClusterStatus(a, health, clusterReport, streams, attention)
+	}
+	verdict := nodes.Assess(e, a.Now())
+	rewrite := cmdutil.NewHintRewriter(a)
+	doc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
+	err = term.PrintRows(&a.Console, doc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
+		return table.Row{n.Node, n.Status, n.Version, n.URL, rewrite(n.Node, n.Problem(a.Now()))}
+	})
+	if err != nil {
+		return err
+	}
+	if !a.JSON && clusterReport != nil {
+		err = printCluster(a, clusterReport)
+	}
+	if !a.JSON && err == nil {
+		err = printClusterProblems(a, verdict)
+	}
+	if !a.JSON && err == nil && len(streams) > 0 {
+		err = term.PrintRows(&a.Console, nil, streams,
+			table.Row{"stream", "leader", "replicas", "followers current", "messages", "why"},
+			func(s nodes.StreamHealth) table.Row {
+				return table.Row{
+					s.Stream, s.Leader, s.CurrentReplicas(),
+					fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages, s.Error,
+				}
+			})
+	}
+	if !a.JSON {
+		printClusterNotes(a, health, clusterReport)
+		noteAttention(a, attention)
+	}
+	return cmp.Or(err, checkAllServing(a, verdict, health))
+}
+
+// printClusterNotes prints informational notes, such as an unfinished upgrade. clusterReport may be nil.
+func printClusterNotes(a *cmdutil.App, health []nodes.Health, clusterReport *bus.Cluster) {
+	count := len(health)
+	if clusterReport != nil {
+		count = len(clusterReport.Nodes) // several addresses may lead to one node
+		printSingleReplicas(a, clusterReport)
+		noteBackups(a, clusterReport)
+		if next := unfinishedUpgradeNote(clusterReport); next != "" {
+			a.Infof("%s", cmdutil.NewHintRewriter(a)("", next))
+		}
+	}
+	if note := inventory.ExtraNodesNote(max(count, len(a.Endpoints().NATS))); note != "" {
+		a.Infof("%s", note)
+	}
+}
+
+// printSingleReplicas names the streams of application accounts that depend on one node. That is their owner's choice, and so no
+// problem of the cluster.
+func printSingleReplicas(a *cmdutil.App, clusterReport *bus.Cluster) {
+	for _, n := range clusterReport.Nodes {
+		names := nodes.NameFirst(n.SingleReplicas, n.SingleReplicaCount)
+		switch {
+		case n.SingleReplicaCount == 0:
+		case n.Status == bus.NodeUnresponsive:
+			a.Infof("Unavailable until %s is back, which has their only replica: %s", n.Node, names)
+		default:
+			a.Infof("Note: %s has the only replica of %s.", n.Node, names)
+		}
+	}
+}
+
+// printCluster prints the measurements of the nodes.
+func printCluster(a *cmdutil.App, clusterReport *bus.Cluster) error {
+	header := table.Row{
+		"seen by " + clusterReport.Node, "status", "clock", "leads", "stored", "reserved", "free",
+		"certificates until", "messages/min",
+	}
+	return term.PrintRows(&a.Console, nil, clusterReport.Nodes, header, func(n bus.ClusterNode) table.Row {
+		until, last := "", ""
+		if len(n.Certificates) > 0 {
+			first := slices.MinFunc(n.Certificates, func(x, y bus.NodeCertificate) int { return x.NotAfter.Compare(y.NotAfter) })
+			until = first.NotAfter.Format(time.DateOnly)
+		}
+		if len(n.Messages) > 0 {
+			last = fmt.Sprint(n.Messages[len(n.Messages)-1])
+		}
+		return table.Row{
+			n.Node, n.Status, fmt.Sprintf("%+d ms", n.AheadMS), fmt.Sprintf("%d/%d", n.Leads, n.Replicas),
+			fmt.Sprintf("%d MiB", n.Space.Used>>20), fmt.Sprintf("%d of %d MiB", n.Space.Reserved>>20, n.Space.Limit>>20),
+			fmt.Sprintf("%d MiB", n.Space.Free>>20), until, last,
+		}
+	})
+}
+
+// printClusterProblems prints the problems that no other table has, with the commands that repair them.
+func printClusterProblems(a *cmdutil.App, v nodes.Verdict) error {
+	var rows []table.Row
+	for _, p := range v.LinkProblems() {
+		rows = append(rows, table.Row{strings.Join(p.Nodes, ","), p.What, p.Next})
+	}
+	for _, p := range v.ProblemsOf(nodes.ProblemFault, nodes.ProblemWarning, nodes.ProblemCopying, nodes.ProblemLimit) {
+		if !p.IsOwnAnswer {
+			rows = append(rows, table.Row{cmp.Or(strings.Join(p.Nodes, ","), "all"), p.What, p.Next})
+		}
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	return term.PrintRows(&a.Console, nil, rows, table.Row{"node", "what is wrong", "next"}, func(r table.Row) table.Row { return r })
+}
+
+// unfinishedUpgradeNote returns a reminder if an upgrade has not been finalized, or "".
+func unfinishedUpgradeNote(clusterReport *bus.Cluster) string {
+	switch {
+	case clusterReport.Level >= clusterReport.NewestLevel: // also 0 and 0, from an older release
+		return ""
+	case len(clusterReport.Older) > 0:
+		return "The upgrade is under way: " + strings.Join(clusterReport.Older,
+			", ") + " run an older release. Next: unibusctl cluster apply --programs"
+	}
+	return "The upgrade is not finished: new features are off, and you can still roll back.\nTo finish it: unibusctl cluster rollout finish"
+}

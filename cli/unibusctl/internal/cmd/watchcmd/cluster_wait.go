@@ -1,0 +1,82 @@
+package watchcmd
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+)
+
+func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
+	var minReady int
+	return &cli.Command{
+		Name: "wait", Usage: "wait until all nodes are ready",
+		Description: "It asks only the nodes whose addresses it has, and ignores warnings.\n" +
+			"It also waits for a node that is copying replicas, comparing them after an absence, or repairing short ones.\n" +
+			"Exit code 3 if --timeout (120s) passes first.\n\n" +
+			"   unibusctl cluster wait --timeout 60s",
+		Flags:  []cli.Flag{&cli.IntFlag{Name: "nodes", Usage: "`N` nodes are enough; default: all", Destination: &minReady}},
+		Action: func(c *cli.Context) error { return runClusterWait(c.Context, a, minReady) },
+	}
+}
+
+func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error {
+	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
+	defer cancel()
+	lastStatus := ""
+	var log rollout.WaitLog
+	rewrite := cmdutil.NewHintRewriter(a)
+	for {
+		health, err := a.Endpoints().Health(ctx)
+		if err != nil {
+			return err
+		}
+		rewrite.ApplyToHealth(health)
+		if minReady <= 0 || minReady > len(health) {
+			minReady = len(health)
+		}
+		ready := nodes.CountReady(health)
+		var incomplete []string
+		for _, h := range health {
+			if why := h.DescribeIncomplete(); h.Ready && why != "" {
+				incomplete = append(incomplete, rewrite("", why))
+			}
+		}
+		count := fmt.Sprintf("%d of %d nodes are ready", ready, len(health))
+		switch {
+		case ready-len(incomplete) >= minReady && a.IsPretty():
+			a.Printf("%s.", count)
+			return nil
+		case ready-len(incomplete) >= minReady:
+			a.Printf("%s", nodes.EvaluateHealth(health, nil, nil).Line)
+			return nil
+		case nodes.HasEnded(ctx) && lastStatus != "": // the nodes have not had the time to answer
+		case ready >= minReady:
+			lastStatus = incomplete[0]
+		case a.IsStderrBrief():
+			lastStatus = count
+		default:
+			lastStatus = nodes.DescribeWait(health, nil, nil)
+		}
+		if log.IsDue(lastStatus, a.Now()) {
+			a.Infof("waiting: %s", lastStatus)
+		}
+		if err := stream.Pause(ctx, 500*time.Millisecond); err != nil {
+			if parent.Err() != nil {
+				return err
+			}
+			hint := nextStep(a, health, true)
+			if ready >= minReady {
+				hint = nodes.StatusCommand
+			}
+			return bus.E(bus.Unavailable, "not ready in time: %s", lastStatus).WithHint("%s", bus.ShellLiteral(hint))
+		}
+	}
+}

@@ -1,0 +1,190 @@
+package watchcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ConnCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "conn", Usage: "list and close connections, and see why they fail",
+		Subcommands: []*cli.Command{connListCommand(a), connProblemsCommand(a), connKickCommand(a)},
+	}
+}
+
+func connListCommand(a *cmdutil.App) *cli.Command {
+	var q bus.ConnectionQuery
+	return &cli.Command{
+		Name: "list", Usage: "list the open connections on all nodes",
+		Description: "With --verbose, IN counts messages from the client, OUT those to it. A server that does not answer is named; its\n" +
+			"connections are missing, and the exit code is 3. A publish stream carries only messages to durable rooms.\n\n" +
+			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName))},
+			&cli.StringFlag{
+				Name: "room", Usage: "only those of the present members of `ROOM`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "only those to the application account `ACCOUNT`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
+			},
+			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &q.Server},
+			&cli.BoolFlag{Name: "busiest", Usage: "only the ten that move the most bytes in the next 5 s"},
+		},
+		Action: func(c *cli.Context) error {
+			if c.Bool("busiest") {
+				return runConnBusiest(c.Context, a, q)
+			}
+			return runConnList(c.Context, a, q)
+		},
+	}
+}
+
+func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) error {
+	var crowded []bus.AuditRecord
+	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
+		list, err := b.Connections(ctx, q)
+		if err == nil { // the audit query only adds warnings, so its error is ignored
+			crowded, _, _ = b.Audit(ctx,
+				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-bus.AuditConnectionLimitInterval)})
+		}
+		return list, err
+	})
+	if err != nil {
+		return err
+	}
+	if err := printConnections(a, list); err != nil {
+		return err
+	}
+	for _, c := range list.Connections {
+		if i := slices.IndexFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
+			a.Infof("WARNING: %s has %s. Stop some of the clients, or give them users of their own",
+				connectionUserLabel(c), crowded[i].Detail)
+			crowded = slices.DeleteFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey })
+		}
+	}
+	return checkAllServersResponded(list)
+}
+
+// checkAllServersResponded returns an error if a server is missing from the list.
+func checkAllServersResponded(list bus.ConnectionList) error {
+	if len(list.Missing) == 0 {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "%s did not answer: its connections are unknown (servers %s)",
+		strings.Join(list.Missing, ", "), list.Servers).
+		WithHint("unibusctl cluster status")
+}
+
+func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
+	if len(list.Connections) == 0 && !a.JSON {
+		a.Infof("no matching connections (servers %s)", list.Servers)
+	}
+	if a.IsBrief() {
+		return showConnections(a, list.Connections)
+	}
+	return term.PrintRows(&a.Console, list, list.Connections,
+		table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"},
+		func(c bus.ConnectionInfo) table.Row {
+			return table.Row{
+				connectionUserLabel(c), c.Server, c.CID, term.FormatTime(&c.Since), c.Address, cmdutil.DescribeClient(c),
+				formatTraffic(c.InMsgs, c.InBytes), formatTraffic(c.OutMsgs, c.OutBytes), c.Subscriptions,
+			}
+		})
+}
+
+func connectionUserLabel(c bus.ConnectionInfo) string {
+	name := cmp.Or(string(c.Handle), c.NKey)
+	switch {
+	case c.Suspended:
+		return name + " (suspended)"
+	case c.Account != "":
+		return name + " in " + string(c.Account)
+	}
+	return name
+}
+
+func formatTraffic(msgs, bytes int64) string {
+	return fmt.Sprintf("%d (%s)", msgs, term.FormatSize(bytes))
+}
+
+type connKickOptions struct {
+	user   string
+	server string
+	cid    uint64
+	dryRun bool
+}
+
+func connKickCommand(a *cmdutil.App) *cli.Command {
+	var o connKickOptions
+	return &cli.Command{
+		Name: "kick", ArgsUsage: "USER", Usage: "close a user's connections; their clients reconnect",
+		Description: "The user keeps their access. user suspend, user revoke and room remove take it away, and also close\n" +
+			"connections.\n\n" +
+			"   unibusctl conn kick alice --yes\n   unibusctl conn kick alice --server n1 --cid 77 --yes",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &o.server},
+			&cli.Uint64Flag{Name: "cid", Usage: "only connection `NUMBER` of that server", Destination: &o.cid},
+			term.DryRunFlag(&o.dryRun),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+		Action: func(c *cli.Context) error {
+			switch { // an empty variable in a script must not select all connections
+			case c.IsSet("server") && o.server == "":
+				return term.Usagef("--server needs the name of a node")
+			case c.IsSet("cid") && o.cid == 0:
+				return term.Usagef("--cid needs the number of a connection, from 1")
+			case o.cid != 0 && o.server == "":
+				return term.Usagef("--cid also needs --server NODE: each server has its own numbers")
+			}
+			return runConnKick(c.Context, a, o)
+		},
+	}
+}
+
+func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
+	if o.dryRun {
+		list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.ConnectionList, error) {
+			return b.Connections(ctx, bus.ConnectionQuery{User: o.user, Server: o.server})
+		})
+		if err != nil {
+			return err
+		}
+		details := []string{}
+		for _, x := range list.Connections {
+			if o.cid == 0 || x.CID == o.cid {
+				details = append(details, fmt.Sprintf("%s/%d from %s, %s", x.Server, x.CID, x.Address, cmdutil.DescribeClient(x)))
+			}
+		}
+		if err := a.PrintPlan(fmt.Sprintf("close %d connections of %s", len(details), o.user), details...); err != nil {
+			return err
+		}
+		return checkAllServersResponded(list)
+	}
+	if err := a.Confirm(fmt.Sprintf("close the connections of %s?", o.user)); err != nil {
+		return err
+	}
+	return a.ApplyChange(ctx,
+		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+			return b.Kick(ctx, o.user, o.server, o.cid)
+		},
+		func(context.Context, cmdutil.Backend) {})
+}
+
+func showConnections(a *cmdutil.App, list []bus.ConnectionInfo) error {
+	return cmdutil.ShowList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
+		program := strings.Replace(cmdutil.DescribeClient(c), "(line)", "(publish stream)", 1)
+		return table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, program}
+	})
+}

@@ -1,0 +1,134 @@
+package watchcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func ConsumerCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "consumer", Usage: "watch the JetStream consumers of accounts and rooms",
+		Description: "A consumer is the position of a NATS program in a stream of an application account. In a durable room it\n" +
+			"is that of a queue or of a member's program. Programs create their own: see unibusctl help clients.\n\n" +
+			"   unibusctl consumer list\n   unibusctl consumer list orders",
+		Subcommands: []*cli.Command{consumerListCommand(a), consumerDeleteCommand(a)},
+	}
+}
+
+func consumerListCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var q bus.AppFiguresQuery
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ROOM|ACCOUNT/STREAM]", Usage: "list consumers with their lag",
+		Description: "Lists those of the application accounts, the worst first, or those of a room that you own. PENDING and LAG\n" +
+			"count the messages that a consumer has not delivered yet, and UNACKED those that are not acknowledged.\n" +
+			"DELIVERED and IDLE tell of its last delivery.\n\n" +
+			"   unibusctl consumer list --account shop\n   unibusctl consumer list shop/ORDERS\n   unibusctl consumer list orders --watch",
+		Flags: figuresFlags(a, &q),
+		Before: cmdutil.ParseArgs(func(c *cli.Context, name string) (err error) {
+			if room, err = bus.ParseRoomID(name); err == nil && !c.IsSet("account") {
+				return nil
+			}
+			room = ""
+			return parseStreamName(name, &q)
+		}),
+		Action: func(c *cli.Context) error {
+			if room == "" {
+				return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error { return runAppConsumerList(ctx, a, api, q) })
+			}
+			return cmdutil.WatchAPI(c.Context, a, func(ctx context.Context, api *client.Client) error {
+				all, err := api.Consumers(ctx, room)
+				if err != nil {
+					return listConsumersOfNamesake(ctx, a, api, q, room, err)
+				}
+				return printConsumers(a, room, all)
+			})
+		},
+	}
+}
+
+func printConsumers(a *cmdutil.App, room bus.RoomID, all []bus.ConsumerInfo) error {
+	if len(all) == 0 && !a.JSON {
+		a.Infof("Room %s has no consumers.", room)
+		return nil
+	}
+	header := table.Row{"name", "kind", "user", "lag", "unacked", "idle"}
+	return term.PrintRows(&a.Console, map[string]any{"room": room, "consumers": all}, all, header, func(c bus.ConsumerInfo) table.Row {
+		user := cmp.Or(string(c.Handle), c.NKey, "-")
+		if c.Silent {
+			return table.Row{c.Name, "no response", user, "?", "?", "?"}
+		}
+		return table.Row{c.Name, c.Kind, user, c.Lag, c.Unacked, cmdutil.AgeOrDash(a, c.LastAt)}
+	})
+}
+
+func consumerDeleteCommand(a *cmdutil.App) *cli.Command {
+	var room bus.RoomID
+	var name, user string
+	return &cli.Command{
+		Name: "delete", ArgsUsage: "ROOM NAME", Usage: "delete a consumer of a room that you own",
+		Description: "Its position is lost, and the messages stay. Its member can create it again.\n\n" +
+			"   unibusctl consumer delete orders billing --user alice",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "user", Usage: "`USER` whose consumer it is, if several have one with this name", Action: cmdutil.ParseInto(&user, cmdutil.ParseUserName)},
+		},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseConsumerName)),
+		Action: func(c *cli.Context) error {
+			return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runConsumerDelete(c.Context, a, api, room, name, user) })
+		},
+	}
+}
+
+func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name, user string) (err error) {
+	if user == "" && !strings.HasPrefix(name, bus.SharedConsumerPrefix) {
+		if user, err = findConsumerUser(ctx, a, api, room, name); err != nil {
+			return err
+		}
+	}
+	which := name
+	if user != "" {
+		which += " of " + user
+	}
+	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s, with its position?", which, room)); err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	if err := api.DeleteConsumer(ctx, room, user, name); err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]any{"room": room, "name": name, "user": user, "deleted": true}, "Deleted consumer %s in room %s", which, room)
+}
+
+// findConsumerUser returns the only user who has a consumer with this name.
+func findConsumerUser(ctx context.Context, a *cmdutil.App, api *client.Client, room bus.RoomID, name string) (string, error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	all, err := api.Consumers(ctx, room)
+	if err != nil {
+		return "", err
+	}
+	var users []string
+	for _, c := range all {
+		if c.Name == name {
+			users = append(users, cmp.Or(string(c.Handle), c.NKey))
+		}
+	}
+	switch len(users) {
+	case 0:
+		return "", bus.E(bus.NotFound, "room %s has no consumer %s", room, name).WithHint("unibusctl consumer list %s", room)
+	case 1:
+		return users[0], nil
+	}
+	return "", term.Usagef("%d users have a consumer %s: name one with --user", len(users), name)
+}

@@ -1,0 +1,2 @@
+// Package watchcmd has the commands that show how a cluster, its streams and its connections are doing.
+package watchcmd

@@ -1,0 +1,243 @@
+package watchcmd
+
+import (
+	"context"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxStreamName is the limit of nats-server, in bytes.
+const maxStreamName = 255
+
+func StreamCommand(a *cmdutil.App) *cli.Command {
+	return &cli.Command{
+		Name: "stream", Usage: "watch the streams and buckets of application accounts",
+		Description: "Admins and auditors see the figures of every account, and others those in which they have full rights.\n" +
+			"To change a stream or to read its messages, use the nats CLI: unibusctl help accounts.\n\n" +
+			"   unibusctl stream list\n   unibusctl stream show shop/ORDERS",
+		Subcommands: []*cli.Command{streamListCommand(a), streamShowCommand(a)},
+	}
+}
+
+// figuresFlags returns the flags of the commands that list streams or consumers of accounts.
+func figuresFlags(a *cmdutil.App, q *bus.AppFiguresQuery) []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "account", Usage: "only those of this application `ACCOUNT`", Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)},
+		&cli.StringFlag{
+			Name: "limit", Value: "100", Usage: "only the worst `N` of an account's; 0: all",
+			Action: cmdutil.ParseInto(&q.Limit, cmdutil.NumberParser("--limit", 0, 1_000_000)),
+		},
+		a.WatchFlag(),
+	}
+}
+
+func streamListCommand(a *cmdutil.App) *cli.Command {
+	var q bus.AppFiguresQuery
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ACCOUNT]", Usage: "list streams and buckets, the worst first",
+		Description: "FULL compares a stream with its own max_bytes or max_msgs. RESERVED is what its max_bytes takes of the\n" +
+			"account's limit, for all replicas. The figures are about ten seconds old.\n\n" +
+			"   unibusctl stream list shop --watch",
+		Flags:  figuresFlags(a, &q),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
+		Action: func(c *cli.Context) error {
+			return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error {
+				list, err := fetchStreams(ctx, api, q)
+				if err != nil {
+					return err
+				}
+				return printAppStreams(a, list)
+			})
+		},
+	}
+}
+
+func streamShowCommand(a *cmdutil.App) *cli.Command {
+	var q bus.AppFiguresQuery
+	return &cli.Command{
+		Name: "show", ArgsUsage: "[ACCOUNT/]STREAM", Usage: "show a stream against its limits, and its consumers",
+		Description: "The stream of a bucket is KV_ and the bucket's name.\n\n" +
+			"   unibusctl stream show shop/ORDERS\n   unibusctl stream show KV_carts --watch",
+		Flags:  figuresFlags(a, &q),
+		Before: streamArg(&q),
+		Action: func(c *cli.Context) error {
+			return watchFigures(c.Context, a, func(ctx context.Context, api *client.Client) error { return runStreamShow(ctx, a, api, q) })
+		},
+	}
+}
+
+func streamArg(q *bus.AppFiguresQuery) cli.BeforeFunc {
+	return func(c *cli.Context) error {
+		if c.NArg() == 0 {
+			return term.Usagef("STREAM is missing: unibusctl stream list names them")
+		}
+		return parseStreamName(c.Args().First(), q)
+	}
+}
+
+// parseStreamName reads ACCOUNT/STREAM or STREAM into q.
+func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
+	account, name, hasAccount := strings.Cut(s, "/")
+	if !hasAccount {
+		name = s
+	}
+	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") {
+		return bus.E(bus.Invalid, "%s is not the name of a stream, such as shop/ORDERS", term.Quote(s))
+	}
+	q.Stream = name
+	if hasAccount {
+		q.Account, err = bus.ParseAppAccount(account)
+	}
+	return err
+}
+
+// watchFigures prints what show fetches, once or with --watch.
+func watchFigures(ctx context.Context, a *cmdutil.App, show func(context.Context, *client.Client) error) error {
+	return cmdutil.WithMemberClient(a, "the nodes keep the figures of streams and consumers", func(m cmdutil.MemberClient) error {
+		return a.Watch(ctx, func() error {
+			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+			defer cancel()
+			return explainOlderNode(show(ctx, m.API))
+		})
+	})
+}
+
+func explainOlderNode(err error) error {
+	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+		return bus.E(bus.Unavailable, "the node runs an earlier release, which has no figures of streams and consumers").
+			WithHint("unibusctl cluster apply --programs")
+	}
+	return err
+}
+
+// fetchPages returns up to q.Limit entries, or all if that is 0. The order may change between two pages, so it
+// drops repeated entries.
+func fetchPages[T any](q bus.AppFiguresQuery, nameOf func(T) string, fetch func(bus.AppFiguresQuery) ([]T, error)) ([]T, error) {
+	all := []T{}
+	isListed := map[string]bool{}
+	for wanted := q.Limit; ; q.Offset += q.Limit {
+		q.Limit = bus.MaxAppFigures
+		if wanted > 0 {
+			q.Limit = min(q.Limit, wanted-q.Offset)
+		}
+		page, err := fetch(q)
+		for _, entry := range page {
+			if name := nameOf(entry); !isListed[name] {
+				isListed[name] = true
+				all = append(all, entry)
+			}
+		}
+		if err != nil || len(page) < q.Limit || q.Offset+q.Limit == wanted {
+			return all, err
+		}
+	}
+}
+
+func fetchStreams(ctx context.Context, api *client.Client, q bus.AppFiguresQuery) (list bus.AppStreamList, err error) {
+	all, err := fetchPages(q, streamFullName, func(q bus.AppFiguresQuery) (_ []bus.AppStreamInfo, err error) {
+		list, err = api.AppStreams(ctx, q)
+		return list.Streams, err
+	})
+	list.Streams = all
+	return list, err
+}
+
+func fetchAppConsumers(ctx context.Context, api *client.Client, q bus.AppFiguresQuery) (list bus.AppConsumerList, err error) {
+	nameOf := func(c bus.AppConsumerInfo) string { return string(c.Account) + "/" + c.Stream + "/" + c.Name }
+	all, err := fetchPages(q, nameOf, func(q bus.AppFiguresQuery) (_ []bus.AppConsumerInfo, err error) {
+		list, err = api.AppConsumers(ctx, q)
+		return list.Consumers, err
+	})
+	list.Consumers = all
+	return list, err
+}
+
+// streamDetail is the result of stream show.
+type streamDetail struct {
+	Stream bus.AppStreamInfo `json:"stream"`
+	bus.AppConsumerList
+}
+
+func runStreamShow(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) error {
+	s, err := findStream(ctx, a, api, q)
+	if err != nil {
+		return err
+	}
+	q.Account = s.Account
+	consumers, err := fetchAppConsumers(ctx, api, q)
+	if err != nil {
+		return err
+	}
+	return printAppStream(a, streamDetail{s, consumers})
+}
+
+// findStream returns the only stream that q selects.
+func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) (bus.AppStreamInfo, error) {
+	list, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: q.Account, Stream: q.Stream})
+	switch {
+	case err != nil:
+		return bus.AppStreamInfo{}, err
+	case len(list.Streams) == 1:
+		return list.Streams[0], nil
+	case len(list.Streams) > 1:
+		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: name one, as in %s", list.Total, term.Quote(q.Stream),
+			bus.ShellQuote(streamFullName(list.Streams[0])))
+	}
+	if s, isBucket := findBucket(ctx, api, q); isBucket {
+		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, whose stream is %s", term.Quote(q.Stream), term.Quote(s.Name)).
+			WithHint("unibusctl stream show %s", streamFullName(s))
+	}
+	noteCoverage(a, list.AppCoverage)
+	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see, or it is less than ten seconds old", term.Quote(q.Stream)).
+		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
+}
+
+// findBucket returns the stream of a key-value bucket or an object store whose name is q.Stream.
+func findBucket(ctx context.Context, api *client.Client, q bus.AppFiguresQuery) (bus.AppStreamInfo, bool) {
+	for _, prefix := range []string{"KV_", "OBJ_"} {
+		list, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: q.Account, Stream: prefix + q.Stream})
+		if err == nil && len(list.Streams) > 0 {
+			return list.Streams[0], true
+		}
+	}
+	return bus.AppStreamInfo{}, false
+}
+
+func runAppConsumerList(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery) error {
+	list, err := fetchAppConsumers(ctx, api, q)
+	if err == nil && list.Total == 0 && q.Stream != "" {
+		_, err = findStream(ctx, a, api, q)
+	}
+	if err != nil {
+		return err
+	}
+	return printAppConsumers(a, list)
+}
+
+// listConsumersOfNamesake handles the failure to list the consumers of a room. If there is no such room, it lists those of the account
+// with that name, as stream list does. A script that expects the columns of a room gets the error, with a hint.
+func listConsumersOfNamesake(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.AppFiguresQuery, room bus.RoomID, failure error) error {
+	if bus.CodeOf(failure) != bus.NotFound {
+		return failure
+	}
+	list, _ := api.AppStreams(ctx, bus.AppFiguresQuery{Limit: bus.MaxAppFigures}) // without it there is no better hint
+	for _, s := range list.Streams {
+		switch string(room) {
+		case string(s.Account):
+			if a.IsPretty() {
+				q.Account = s.Account
+				return runAppConsumerList(ctx, a, api, q)
+			}
+			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list --account %s", s.Account)
+		case s.Name:
+			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list %s", streamFullName(s))
+		}
+	}
+	return failure
+}

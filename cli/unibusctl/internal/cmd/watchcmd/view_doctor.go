@@ -1,0 +1,148 @@
+package watchcmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// showDoctor prints a summary, and the checks that have not passed. names maps the address of a
+// node that does not answer to its name.
+func showDoctor(a *cmdutil.App, r doctor.Report, took time.Duration, names map[string]string) error {
+	failed := slices.DeleteFunc(slices.Clone(r.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
+	if len(failed) == 0 {
+		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
+		printDoctorAdvice(a, r)
+		return err
+	}
+	err := a.PrintWrapped("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
+	err = errors.Join(err, a.PrintText("\n"))
+	for i, c := range failed {
+		failed[i].Node = cmp.Or(names[c.Node], c.Node)
+	}
+	down := downNodes(failed)
+	hasSlowServer := slices.ContainsFunc(failed, func(c doctor.Check) bool { return c.Name == "nats.tls" && c.TimedOut })
+	if len(down) == r.Nodes && hasSlowServer { // this machine's link explains that too
+		down = nil
+	}
+	for _, node := range down {
+		err = errors.Join(err, a.PrintWrapped("FAIL %s is down: neither its NATS server nor its API answers", node))
+	}
+	failed = slices.DeleteFunc(failed, func(c doctor.Check) bool { return slices.Contains(down, c.Node) })
+	// The cluster's checks come last: they mostly follow from those of a node.
+	slices.SortStableFunc(failed, func(x, y doctor.Check) int {
+		return cmp.Or(cmp.Compare(rankOfNode(x.Node), rankOfNode(y.Node)), cmp.Compare(x.Node, y.Node))
+	})
+	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0))
+	if len(down) > 0 { // the remedies of the other checks assume that all nodes run
+		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "))))
+	}
+	printDoctorAdvice(a, r)
+	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))
+}
+
+// downNodes returns the nodes on which, according to the failed checks, neither the NATS server nor the API responds.
+func downNodes(failed []doctor.Check) (down []string) {
+	silent := map[string]int{}
+	for _, c := range failed {
+		if c.IsSilent {
+			silent[c.Node]++
+			if silent[c.Node] == 2 {
+				down = append(down, c.Node)
+			}
+		}
+	}
+	return down
+}
+
+// showFailedChecks prints the failed checks, with one line per node and kind of check.
+func showFailedChecks(a *cmdutil.App, failed []doctor.Check, withRemedies bool) (err error) {
+	for len(failed) > 0 {
+		first := failed[0]
+		before := len(failed)
+		failed = slices.DeleteFunc(failed, func(c doctor.Check) bool {
+			return c.Node == first.Node && c.Status == first.Status && checkKind(c) == checkKind(first)
+		})
+		name := first.Name
+		if more := before - len(failed) - 1; more > 0 {
+			name += fmt.Sprintf(" and %d more", more)
+		}
+		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, doctorDetail(a, first)))
+		isRepeatedNext := len(failed) > 0 && failed[0].Hint == first.Hint
+		if withRemedies && first.Hint != "" && !isRepeatedNext {
+			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
+		}
+	}
+	return err
+}
+
+func rankOfNode(name string) int {
+	if name == "cluster" {
+		return 1
+	}
+	return 0
+}
+
+// checkKind returns the first word of a check's name, such as "bucket" for "bucket KV_UNIBUS_users".
+func checkKind(c doctor.Check) string {
+	kind, _, _ := strings.Cut(c.Name, " ")
+	return kind
+}
+
+func printDoctorAdvice(a *cmdutil.App, r doctor.Report) {
+	for _, what := range r.Recommended {
+		a.Infof("Recommended: %s", what)
+	}
+	var needs []string
+	for _, what := range r.Skipped {
+		if _, flag, ok := strings.Cut(what, ": give "); !ok {
+			a.Infof("Skipped: %s", what)
+		} else if !slices.Contains(needs, flag) {
+			needs = append(needs, flag)
+		}
+	}
+	if len(needs) > 0 {
+		a.Infof("More checks run with %s.", strings.Join(needs, " and "))
+	}
+}
+
+// doctorPhrases rewords the details of doctor's checks for display in a terminal. Piped and JSON output keep the original
+// wording.
+var doctorPhrases = strings.NewReplacer(
+	"the state cannot be proven current", "cannot confirm that the control-plane state is current",
+	"takes no write", "accepts no writes",
+	"may not serve", "is not ready",
+	"serves in spite of a fault", "is serving despite a fault",
+	"is not good for --ca", "is not trusted by --ca",
+	"strangers refused", "unauthenticated routes refused",
+	"defined as it must be", "settings correct",
+	"not to be reached from outside", "not reachable from other machines",
+	"none outlasts the right of whoever made it", "no grant outlasts its creator's access",
+	"the oldest change that is not copied", "the oldest change that is not backed up",
+	"a change of access waits for", "access changes are delayed by",
+	"a barrier was stored by a quorum", "a test write was stored by a quorum",
+	"the probe users cannot be prepared", "doctor cannot create its test users",
+	"the probe user is not admitted", "doctor's test user cannot log in",
+	"the permissions cannot be tried", "the permissions cannot be tested",
+	"no authcallout holds a lease on this node", "the auth service of this node is down, or has no current list of users",
+	"ADMITTED: the server continued the connection", "the server accepted the connection, which it must refuse",
+	" is stuck", " is stalled",
+	" is unheld", " has no active worker",
+	", and all work", ", all active",
+)
+
+// doctorDetail returns what a check has found, reworded if stdout is a terminal.
+func doctorDetail(a *cmdutil.App, c doctor.Check) string {
+	if a.IsPretty() {
+		return term.Reword(doctorPhrases.Replace(c.Detail))
+	}
+	return c.Detail
+}

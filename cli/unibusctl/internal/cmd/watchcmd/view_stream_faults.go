@@ -1,0 +1,137 @@
+package watchcmd
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// streamFaults returns what is wrong with the stream itself. A node of an earlier release sends only its condition.
+func streamFaults(s bus.AppStreamInfo) []bus.AppCondition {
+	if len(s.Faults) == 0 && s.Condition != bus.AppOK {
+		return []bus.AppCondition{s.Condition}
+	}
+	return s.Faults
+}
+
+// streamExtraFields returns the fields that only some streams have.
+func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string) {
+	for _, o := range s.Origins {
+		name := "Source"
+		if o.Mirror {
+			name = "Mirror of"
+		}
+		fields = append(fields, [2]string{name, describeOrigin(a, o)})
+	}
+	if s.Unmatched > 0 || s.Lost > 0 {
+		fields = append(fields, [2]string{"Unmatched", fmt.Sprintf("at least %d waiting, and %d removed by retention", s.Unmatched, s.Lost)})
+	}
+	for _, v := range s.Vanished {
+		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(v.Name), cmdutil.AgeOf(a, v.LastSeenAt), v.Backlog)
+		fields = append(fields, [2]string{"Vanished", text})
+	}
+	if intent := describeIntent(s.AppIntent); intent != "" {
+		fields = append(fields, [2]string{"Metadata", intent})
+	}
+	return fields
+}
+
+func describeOrigin(a *cmdutil.App, o bus.AppOrigin) string {
+	const streamNotFound = 10059
+	text := term.OneLine(o.Name)
+	if o.External {
+		text += " of another account"
+	}
+	switch o.Condition {
+	case bus.AppSilent:
+		text += ", silent for " + cmdutil.AgeOf(a, o.SilentSince)
+	case bus.AppDiverged:
+		text += ", which was created again"
+	default:
+		text += fmt.Sprintf(", %d to copy", o.Lag)
+	}
+	switch o.ErrorCode {
+	case 0:
+		return text
+	case streamNotFound:
+		return text + ": there is no such stream"
+	}
+	return fmt.Sprintf("%s: JetStream's error %d", text, o.ErrorCode)
+}
+
+func describeIntent(intent bus.AppIntent) string {
+	var parts []string
+	if intent.MaxRestSeconds > 0 {
+		parts = append(parts, "may rest for "+term.FormatDuration(time.Duration(intent.MaxRestSeconds)*time.Second))
+	}
+	if intent.LossesIntended {
+		parts = append(parts, "losses are intended")
+	}
+	switch intent.InvalidMetadata {
+	case bus.AppMaxRestKey:
+		parts = append(parts, bus.AppMaxRestKey+" is ignored: it must be a duration, such as 15m")
+	case bus.AppLossesKey:
+		parts = append(parts, bus.AppLossesKey+" is ignored: it must be intended or reported")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// streamFaultAdvice returns "" for a fault of a later release.
+func streamFaultAdvice(fault bus.AppCondition, retention string) string {
+	switch fault {
+	case bus.AppFull, bus.AppNearlyFull:
+		if retention == "limits" { // an acknowledgement frees nothing
+			return "Remove messages, or raise its limit."
+		}
+		return "Remove messages, let its consumers catch up, or raise its limit."
+	case bus.AppUnavailable:
+		return "These are its last known figures. To see which node is missing: unibusctl status"
+	case bus.AppLosing, bus.AppUnmatched:
+		return "Compare the subjects of its jobs with the filters of its consumers. Correct a filter, or add a consumer."
+	case bus.AppSilent:
+		return "See whether its origin exists and has a leader. One of another account also needs its share: unibusctl share list"
+	case bus.AppDiverged:
+		return "It has messages of the former origin, and skips as many of the new one. Delete this mirror, and create it again. " +
+			"That loses its consumers and the messages of the former origin, so first save what you need."
+	case bus.AppBehind:
+		return "Its origin gets messages faster than they are copied. Look for a slow disk or link: unibusctl status"
+	case bus.AppConsumerVanished:
+		return "A consumer was deleted, or its inactive_threshold has passed. Start its program, or create it again. " +
+			"Its position is lost, so it may repeat or skip messages. Otherwise this notice ends after a day."
+	case "restoring":
+		return "Wait for the restore. If it was interrupted, run the same command again."
+	}
+	return ""
+}
+
+// lossAdvice continues a sentence about a consumer, by the way in which it has lost most of its messages.
+func lossAdvice(c bus.AppConsumerInfo, connections string) string {
+	messages := func(count uint64) string { return term.Pluralize(int(count), "message") }
+	removed := c.Lost - min(c.Lost, c.GivenUp)
+	switch {
+	case c.GivenUp >= removed:
+		return fmt.Sprintf("has given up at least %s at its max_deliver. Read its program's log. They stay in the stream until a limit removes them.",
+			messages(c.GivenUp))
+	case c.Paused:
+		return fmt.Sprintf("is paused, and has lost at least %s to retention. Resume it, or raise the stream's limits.", messages(removed))
+	case 2*c.Expired > removed:
+		return fmt.Sprintf("has lost at least %s to retention, mostly after their delivery. See why its program does not acknowledge them in time: %s",
+			messages(removed), connections)
+	}
+	return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and see whether its program runs: %s", messages(removed), connections)
+}
+
+// describeConsumerIntents says what the first few consumers declare beyond their stream.
+func describeConsumerIntents(d streamDetail) (lines []string) {
+	const maxLines = 5
+	for _, c := range d.Consumers {
+		if intent := describeIntent(c.AppIntent); intent != "" && c.AppIntent != d.Stream.AppIntent && len(lines) < maxLines {
+			lines = append(lines, fmt.Sprintf("Metadata of %s: %s.", bus.ShellQuote(c.Name), intent))
+		}
+	}
+	return lines
+}

@@ -1,0 +1,319 @@
+package watchcmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// oldFigures is the age from which a command says how old its figures are.
+const oldFigures = 30 * time.Second
+
+func streamFullName(s bus.AppStreamInfo) string { return string(s.Account) + "/" + s.Name }
+
+func conditionWords(c bus.AppCondition) string { return strings.ReplaceAll(string(c), "_", " ") }
+
+// streamStatus names the faults of a stream and of its consumers.
+func streamStatus(s bus.AppStreamInfo) string {
+	var faults []string
+	for _, fault := range streamFaults(s) {
+		faults = append(faults, conditionWords(fault))
+	}
+	for _, consumers := range []struct {
+		count     int
+		condition bus.AppCondition
+	}{{s.LosingConsumers, bus.AppLosing}, {s.StalledConsumers, bus.AppStalled}, {s.BehindConsumers, bus.AppBehind}} {
+		if consumers.count > 0 {
+			faults = append(faults, fmt.Sprintf("%d %s", consumers.count, consumers.condition))
+		}
+	}
+	return cmp.Or(strings.Join(faults, ", "), string(bus.AppOK))
+}
+
+func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Bytes)) }
+
+func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
+	defer noteCoverage(a, list.AppCoverage)
+	if len(list.Streams) == 0 && !a.JSON {
+		a.Infof("No application account that you may see has a stream. The accounts: unibusctl account list")
+		a.Infof("A new stream appears here after about ten seconds.")
+		a.Infof("A durable room stores messages too: unibusctl room list")
+		return nil
+	}
+	header := table.Row{"stream", "status", "messages", "size", "full", "reserved", "replicas"}
+	if !a.IsBrief() {
+		header = append(header, "consumers", "leader")
+	}
+	err := term.PrintRows(&a.Console, list, list.Streams, header, func(s bus.AppStreamInfo) table.Row {
+		full, reserved := "-", "-"
+		if s.MaxBytes > 0 || s.MaxMessages > 0 {
+			full = fmt.Sprintf("%d%%", s.PercentFull)
+		}
+		if s.Reserved > 0 {
+			reserved = term.FormatSize(s.Reserved)
+		}
+		replicas := fmt.Sprintf("%d/%d", s.CurrentReplicas, s.Replicas)
+		row := table.Row{term.OneLine(streamFullName(s)), streamStatus(s), s.Messages, streamSize(s), full, reserved, replicas, s.Consumers, cmp.Or(s.Leader, "-")}
+		return row[:len(header)]
+	})
+	noteOmitted(a, len(list.Streams), list.Total)
+	if !a.JSON && streamStatus(list.Streams[0]) != string(bus.AppOK) {
+		a.Infof("Next: %s", bus.Command("unibusctl stream show %s", streamFullName(list.Streams[0])))
+	}
+	return err
+}
+
+func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
+	defer noteCoverage(a, list.AppCoverage)
+	if len(list.Consumers) == 0 && !a.JSON {
+		a.Infof("No such consumer is in an application account that you may see. For those of a room: unibusctl consumer list ROOM")
+		return nil
+	}
+	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
+		return append(table.Row{term.OneLine(string(c.Account) + "/" + c.Stream)}, consumerRow(a, c)...)
+	})
+	noteOmitted(a, len(list.Consumers), list.Total)
+	if !a.JSON && list.Consumers[0].Condition.NeedsAttention() {
+		worst := list.Consumers[0]
+		a.Infof("Next: %s", bus.Command("unibusctl stream show %s", string(worst.Account)+"/"+worst.Stream))
+	}
+	return err
+}
+
+func consumerHeader() table.Row {
+	return table.Row{"consumer", "status", "pending", "unacked", "redelivered", "delivered"}
+}
+
+func consumerRow(a *cmdutil.App, c bus.AppConsumerInfo) table.Row {
+	delivered := "-"
+	switch {
+	case !c.LastDeliveryAt.IsZero():
+		delivered = cmdutil.AgeOf(a, c.LastDeliveryAt) + " ago"
+	case c.Deliveries == 0:
+		delivered = "never"
+	}
+	return table.Row{term.OneLine(c.Name), c.Condition, c.Pending, c.Unacked, c.Redelivered, delivered}
+}
+
+func printAppStream(a *cmdutil.App, d streamDetail) error {
+	defer noteCoverage(a, d.AppCoverage)
+	if a.JSON {
+		return a.Print(d, nil)
+	}
+	fields, extra := streamFields(a, d.Stream), streamExtraFields(a, d.Stream)
+	if a.IsPretty() { // what a pipe gets on stdout is frozen
+		fields, extra = append(fields, extra...), nil
+	}
+	err := a.PrintFields(fields)
+	for _, field := range extra {
+		a.Infof("%s: %s", field[0], field[1])
+	}
+	if len(d.Consumers) > 0 {
+		row := func(c bus.AppConsumerInfo) table.Row { return consumerRow(a, c) }
+		err = errors.Join(err, a.PrintText("\n"), cmdutil.ShowList(a, d.Consumers, consumerHeader(), row))
+	}
+	noteOmitted(a, len(d.Consumers), d.Total)
+	for _, advice := range streamAdvice(d) {
+		a.Infof("%s", advice)
+	}
+	return err
+}
+
+func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
+	messages, size := fmt.Sprint(s.Messages), streamSize(s)
+	if s.MaxMessages > 0 {
+		messages += fmt.Sprintf(" of %d", s.MaxMessages)
+	}
+	if s.Messages > 0 {
+		messages += fmt.Sprintf(" on %s, the newest %s ago", term.Pluralize(s.Subjects, "subject"), cmdutil.AgeOf(a, s.LastAt))
+	}
+	if s.MaxBytes > 0 {
+		size += fmt.Sprintf(" of %s; reserves %s of the account", term.FormatSize(s.MaxBytes), term.FormatSize(s.Reserved))
+	}
+	retention := s.Retention
+	if s.MaxAgeSeconds > 0 {
+		retention += ", for " + term.FormatDuration(time.Duration(s.MaxAgeSeconds)*time.Second)
+	}
+	switch {
+	case s.MaxBytes == 0 && s.MaxMessages == 0:
+	case s.Discard == "new":
+		retention += "; when full it refuses new messages"
+	default:
+		retention += "; when full it discards old messages"
+	}
+	storage := "on disk"
+	if s.Memory {
+		storage = "in memory"
+	}
+	replicas := fmt.Sprintf("%d of %d current (%s), %s; leader %s", s.CurrentReplicas, s.Replicas, strings.Join(s.Nodes, ", "), storage,
+		cmp.Or(s.Leader, "none"))
+	return [][2]string{
+		{"Stream", streamFullName(s)},
+		{"Status", streamStatus(s)},
+		{"Messages", messages},
+		{"Size", size},
+		{"Retention", retention},
+		{"Replicas", replicas},
+	}
+}
+
+// streamAdvice says what to do about the stream's fault and about its worst consumer, and how to read it.
+func streamAdvice(d streamDetail) (lines []string) {
+	s := d.Stream
+	natsContext := "unibus-" + string(s.Account)
+	faults := streamFaults(s)
+	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
+	for _, fault := range faults {
+		if advice := streamFaultAdvice(fault, s.Retention); advice != "" && !slices.Contains(lines, advice) {
+			lines = append(lines, advice)
+		}
+	}
+	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
+		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
+	}
+	if s.StalledConsumers > 0 || s.LosingConsumers > 0 {
+		lines = append(lines, "If that is intended, a consumer can say so in its metadata: unibusctl help watching")
+	}
+	lines = append(lines, describeConsumerIntents(d)...)
+	read := bus.Command("stream view -- %s", s.Name)
+	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
+		read = bus.Command("kv ls -- %s", bucket)
+	}
+	lines = append(lines,
+		"With a grant, the web UI shows its messages. So does the nats CLI, after: "+bus.Command("unibusctl account context %s", s.Account),
+		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(read)))
+	if isAtLimit { // last, because it needs the context too
+		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
+	}
+	return lines
+}
+
+// nearestLimitFlag returns the flag of nats stream edit for the limit of which the stream uses the larger part.
+func nearestLimitFlag(s bus.AppStreamInfo) bus.ShellLiteral {
+	partOf := func(used uint64, limit int64) float64 {
+		if limit <= 0 {
+			return 0
+		}
+		return float64(used) / float64(limit)
+	}
+	if partOf(s.Messages, s.MaxMessages) > partOf(s.Bytes, s.MaxBytes) {
+		return "--max-msgs=N"
+	}
+	return "--max-bytes=SIZE"
+}
+
+func consumerAdvice(c bus.AppConsumerInfo) string {
+	connections := bus.Command("unibusctl conn list --account %s", c.Account)
+	isAtUnackedLimit := c.MaxUnacked > 0 && c.Unacked >= c.MaxUnacked
+	switch {
+	case c.Condition == bus.AppUnavailable:
+		return "has no leader. To see which node is missing: unibusctl status"
+	case c.Condition == bus.AppLosing:
+		return lossAdvice(c, connections)
+	case c.Condition == bus.AppBehind:
+		return "gets messages faster than its programs finish them. Run more of them: " + connections
+	case c.Redelivered > 0 && c.Connected:
+		return "gets the same messages again and again, and acknowledges none. Read its program's log."
+	case isAtUnackedLimit:
+		return "has reached its max_ack_pending, and acknowledges nothing. See whether its program hangs: " + connections
+	case !c.Connected:
+		return "has no program that takes its messages. Start it, or pause or delete the consumer. Who is connected: " + connections
+	}
+	return "has a program that acknowledges nothing. See whether it hangs: " + connections
+}
+
+func noteOmitted(a *cmdutil.App, listed, total int) {
+	if listed < total {
+		a.Infof("These are the worst %d of %d. For all, add --limit 0.", listed, total)
+	}
+}
+
+// noteCoverage says what the figures lack.
+func noteCoverage(a *cmdutil.App, c bus.AppCoverage) {
+	if len(c.Missing) > 0 {
+		a.Infof("No current figures from %s: what is led from there may be missing or old.", strings.Join(c.Missing, ", "))
+	}
+	noteIncomplete(a, c)
+	if !c.MeasuredAt.IsZero() && cmdutil.ClusterNow(a).Sub(c.MeasuredAt) > oldFigures {
+		a.Infof("The figures are up to %s old.", cmdutil.AgeOf(a, c.MeasuredAt))
+	}
+}
+
+func noteIncomplete(a *cmdutil.App, c bus.AppCoverage) {
+	for _, account := range c.Incomplete {
+		a.Infof("WARNING: not all streams and consumers of account %s are watched: they are too many or too large, or a server is too slow.", account)
+	}
+}
+
+// maxAttentionLines keeps the status on one screen.
+const maxAttentionLines = 8
+
+// attentionLines returns the items, each followed by its next command unless the next item has the same. attention may be nil.
+func attentionLines(a *cmdutil.App, attention *bus.Attention) (lines []string) {
+	if attention == nil {
+		return nil
+	}
+	items := attention.Items
+	if !a.Verbose {
+		items = items[:min(len(items), maxAttentionLines)]
+	}
+	for i, item := range items {
+		lines = append(lines, "- "+item.What)
+		isRepeated := slices.ContainsFunc(items[i+1:min(i+2, len(items))], func(next bus.AttentionItem) bool { return next.Next == item.Next })
+		if item.Next != "" && !isRepeated {
+			lines = append(lines, "  "+item.Next)
+		}
+	}
+	if more := attention.Total - len(items); more > 0 {
+		lines = append(lines, fmt.Sprintf("And %d more: unibusctl status --verbose; unibusctl stream list", more))
+	}
+	return lines
+}
+
+func attentionSummary(attention *bus.Attention) string {
+	if attention.Total == 1 {
+		return "1 thing needs attention"
+	}
+	return fmt.Sprintf("%d things need attention", attention.Total)
+}
+
+func showAttention(a *cmdutil.App, attention *bus.Attention) (err error) {
+	for i, line := range attentionLines(a, attention) {
+		if i == 0 {
+			err = a.PrintText("\nNeeds attention:\n")
+		}
+		if strings.HasPrefix(line, " ") { // a command is never wrapped
+			err = errors.Join(err, a.PrintText("  "+term.OneLine(line)+"\n"))
+		} else {
+			err = errors.Join(err, a.PrintWrapped("%s", line))
+		}
+	}
+	return err
+}
+
+// noteAttention prints on stderr what needs attention. It is for pipes, where stdout must stay as earlier releases print it.
+func noteAttention(a *cmdutil.App, attention *bus.Attention) {
+	for i, line := range attentionLines(a, attention) {
+		if i == 0 {
+			a.Infof("WARNING: %s:", attentionSummary(attention))
+		}
+		a.Infof("%s", line)
+	}
+}
+
+// pointToProgramFaults tells admins and auditors of a cluster with accounts where to find what status cannot list: only the servers'
+// logs have permission violations.
+func pointToProgramFaults(a *cmdutil.App, clusterReport *bus.Cluster, attention *bus.Attention) {
+	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts && clusterReport != nil {
+		a.Infof("For permission violations of programs: unibusctl logs")
+	}
+}
