@@ -58,8 +58,8 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 var (
 	// hintEndPattern matches the punctuation that may stand behind a command in a message.
 	hintEndPattern = regexp.MustCompile("[;,:.)]( |$)| \\(|\\)|\\.\\.| >|%v|[`\"]| &&")
-	// PlaceholderPattern matches a value that a program, Prometheus or systemd puts into a text.
-	PlaceholderPattern = regexp.MustCompile(`%[a-z.0-9]+|{{.*?}}|\$\{?\w+\}?`)
+	// placeholderPattern matches a value that a program, Prometheus or systemd puts into a text.
+	placeholderPattern = regexp.MustCompile(`%[a-z.0-9]+|{{.*?}}|\$\{?\w+\}?`)
 	// proseWordPattern matches a word of a sentence.
 	proseWordPattern = regexp.MustCompile(`^[A-Za-z]+$`)
 )
@@ -73,7 +73,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 			if end := hintEndPattern.FindStringIndex(command); end != nil {
 				command = command[:end[0]]
 			}
-			words := strings.Fields(PlaceholderPattern.ReplaceAllString(command, "1"))
+			words := strings.Fields(placeholderPattern.ReplaceAllString(command, "1"))
 			if len(words) == 0 || !regexp.MustCompile(`^(--)?[a-z]`).MatchString(words[0]) || slices.Contains([]string{
 				"and", "with",
 				"drill",
@@ -90,7 +90,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				why = parseErrorFor(words, true)
 			}
 			if why != "" { // a value may also be a list of flags
-				why = parseErrorFor(strings.Fields(PlaceholderPattern.ReplaceAllString(command, "")), true)
+				why = parseErrorFor(strings.Fields(placeholderPattern.ReplaceAllString(command, "")), true)
 			}
 			if why != "" {
 				t.Errorf("%s: unibusctl %s: %s", where, command, why)

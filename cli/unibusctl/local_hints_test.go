@@ -16,7 +16,8 @@ import (
 func TestHintsFitALocalCluster(t *testing.T) {
 	a, _, _ := testApp()
 	cluster := emptyLocalCluster(t, a)
-	sources := regexp.MustCompile(`^(\.\./\.\./services/membership/(node|recorder|api)/|doctor/|rollout/refill|nodes/(health|replicas)|cluster_repair)`)
+	sources := regexp.MustCompile(`^(\.\./\.\./services/membership/(node|recorder|api)/|` +
+		`internal/ops/(doctor/|rollout/refill|nodes/health|compare/replicas)|internal/cmd/opscmd/cluster_repair)`)
 	deployed := regexp.MustCompile(`systemctl|journalctl|runuser|/var/lib/unibus|/etc/unibus|--inventory nodes\.env|--context unibus-`)
 	checked := 0
 	forEachMessage(t, func(where, text string) {
@@ -24,7 +25,7 @@ func TestHintsFitALocalCluster(t *testing.T) {
 			return
 		}
 		checked++
-		if got := cluster.RewriteHint("n1", PlaceholderPattern.ReplaceAllString(text, "n1")); deployed.MatchString(got) {
+		if got := cluster.RewriteHint("n1", placeholderPattern.ReplaceAllString(text, "n1")); deployed.MatchString(got) {
 			t.Errorf("%s: %s", where, got)
 		}
 	})

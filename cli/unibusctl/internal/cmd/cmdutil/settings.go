@@ -21,7 +21,7 @@ import (
 )
 
 // Settings holds the values of the global flags. Each is taken from the first of these sources that has a value: the flag, the
-// Profile named by --profile, a UNIBUS_ environment variable, the selected profile, a nats CLI environment variable, the
+// profile named by --profile, a UNIBUS_ environment variable, the selected profile, a nats CLI environment variable, the
 // default.
 type Settings struct {
 	Direct   bool
@@ -292,7 +292,7 @@ func (a *App) Endpoints() nodes.Reach {
 	return r
 }
 
-// EndpointsWithSysSeed is like endpoints, and also sets the sys seed: --sys-seed, or else sys.nk next to the ops seed.
+// EndpointsWithSysSeed is like Endpoints, and also sets the sys seed: --sys-seed, or else sys.nk next to the ops seed.
 func EndpointsWithSysSeed(a *App, seed string) (nodes.Reach, error) {
 	r := a.Endpoints()
 	if seed == "" && r.OpsSeed == "" {
