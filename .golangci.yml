@@ -42,6 +42,8 @@ linters:
           msg: write to an injected writer, or log with slog
         - pattern: ^context\.(Background|TODO)$
           msg: take the context from the caller
+        - pattern: ^remote\.TakeLock$
+          msg: nodes change only through operation.Run
     depguard:
       rules:
         nats-server:
@@ -218,7 +220,7 @@ linters:
         text: context\.Background
         linters: [forbidigo]
       - path: _test\.go$
-        text: context\.Background
+        text: context\.Background|TakeLock
         linters: [forbidigo]
       # Building the programs under test belongs to no single test's context;
       # namespaces are removed when it has ended, and a nats.CustomDialer has none.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -138,11 +139,17 @@ func completeHint(a *cmdutil.App, err error) error {
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.Settings.Direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
-	if hint != "" && opscmd.IsAboutClusterInUse(a.Command) {
+	if hint != "" && !isAboutFiles(a.Command) {
 		hint = cmdutil.NewHintRewriter(a)("", hint)
 	}
 	if e.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
 		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")
 	}
 	return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
+}
+
+// isAboutFiles reports whether the hints of a command are about the files that it names, and not about the cluster in use.
+func isAboutFiles(command string) bool {
+	words := strings.Fields(command)
+	return len(words) > 1 && slices.Contains([]string{"pki", "config", "local"}, words[1])
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"regexp"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 	"unibus.internal/cli/unibusctl/internal/rooms/messaging"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -172,8 +172,9 @@ func alertNames(ctx context.Context, a *cmdutil.App, room string) (names []strin
 // nodeNames returns node names for completion. It prefers the inventory, because nodes are mostly named when they are
 // down or not yet installed. Without an inventory it queries the cluster, which requires an admin.
 func nodeNames(ctx context.Context, a *cmdutil.App) []string {
-	if inv, err := inventory.Read(cmp.Or(a.Getenv("UNIBUS_INVENTORY"), cmdutil.DefaultInventory(a))); err == nil {
-		return collectNames(inv.Nodes, func(n inventory.Node) (string, bool) { return n.Name, true })
+	named := target.Files{Inventory: a.Getenv("UNIBUS_INVENTORY")}
+	if c, err := target.Resolve(&a.Console, a.TargetSettings(), target.Request{Files: named}); err == nil && c.Parsed != nil {
+		return collectNames(c.Parsed.Nodes, func(n inventory.Node) (string, bool) { return n.Name, true })
 	}
 	api, err := a.OpenAPI()
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // No command that the nodes, status, check, refill or doctor suggest needs systemd or the directories of a deployed node
@@ -50,4 +51,29 @@ func emptyLocalCluster(t *testing.T, a *cmdutil.App) *local.Cluster {
 		t.Fatal("the directory is not taken for a local cluster")
 	}
 	return cluster
+}
+
+// The hints of a command that works on an inventory stay as they are, even if the profile is that of a local cluster. A command that
+// could mean either cluster refuses.
+func TestInventoryCommandsKeepTheirHints(t *testing.T) {
+	l := newLaptop(t, "exit 255")
+	a, _, _ := testApp()
+	env := map[string]string{"UNIBUS_LOCAL": emptyLocalCluster(t, a).Dir, "UNIBUS_API_URL": "https://127.0.0.1:1"}
+	t.Chdir(l.path("staging"))
+	for command, want := range map[string]bool{
+		"cluster init": false, "cluster apply": false, "account add ci --inventory nodes.env": false, "backup now": false,
+		"recovery restore none.age --handle ann --backups none --yes": false,
+		"cluster status": true, "cluster rollout finish": true, "account grant shop ann": true, "backup create --out none": true,
+	} {
+		const hint = "systemctl restart unibus-nats"
+		a, _, stderr := l.run(env, command+" --timeout 20ms")
+		if isRewritten := cmdutil.NewHintRewriter(a)("n1", hint) != hint; isRewritten != want {
+			t.Errorf("%s: %v: %s", command, isRewritten, stderr)
+		}
+	}
+	for _, command := range []string{"account add ci", "cluster refill n1", "cluster gate", "pki renew"} {
+		if _, code, stderr := l.run(env, command); code != term.ExitUsage || !strings.Contains(stderr, "is for another") {
+			t.Errorf("%s: exit %d: %s", command, code, stderr)
+		}
+	}
 }

@@ -200,7 +200,7 @@ func TestLocalAccounts(t *testing.T) {
 	ctl(2, "local account add ci --streams 0", "--streams must be a number from 1")
 	settings := filepath.Join(l.dir, "nats.conf")
 	noError(t, os.WriteFile(settings, []byte("max_connections: 10000\n"), 0o600)) // otherwise it follows the accounts
-	ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")
+	ctl(1, "local account add ci --connections 4600 --yes", "they could lock out the rooms")
 	noError(t, os.Remove(settings))
 	if out := ctl(0, "account list", "0% of 3.0 GiB"); strings.Contains(out, "ci ") {
 		t.Errorf("a refused account is there:\n%s", out)

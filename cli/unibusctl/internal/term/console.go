@@ -51,6 +51,9 @@ type Console struct {
 	Args        []string        // the arguments of Command, without flags
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
+	// Heading names the cluster and its hosts. It precedes the first plan or question.
+	Heading string
+
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
 	stdinSpoolPath string
 }

@@ -185,6 +185,14 @@ func (c *Console) WatchEnterKey(ctx context.Context) <-chan struct{} {
 	return ends
 }
 
+// PrintHeading prints c.Heading on stderr, once.
+func (c *Console) PrintHeading() {
+	if c.Heading != "" && !c.Quiet {
+		c.printStderr("%s", c.Heading)
+		c.Heading = ""
+	}
+}
+
 // Confirm asks the user before a change that cannot be undone. Without a terminal it
 // returns an error, unless --yes is set.
 func (c *Console) Confirm(prompt string) error {
@@ -193,6 +201,10 @@ func (c *Console) Confirm(prompt string) error {
 	}
 	if !c.CanConfirm() {
 		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
+	}
+	if c.Heading != "" { // a question is asked despite --quiet
+		c.printStderr("%s", c.Heading)
+		c.Heading = ""
 	}
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
 		return err
@@ -247,6 +259,7 @@ func (c *Console) errorHint(err error) string {
 
 // PrintPlan prints the change that a command would have made if --dry-run had not been given.
 func (c *Console) PrintPlan(what string, details ...string) error {
+	c.PrintHeading()
 	if c.JSON {
 		if details == nil {
 			details = []string{}

@@ -124,6 +124,7 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	}
 	p.FixedAddresses = there.FixedAddresses
 	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
+		a.Heading = "" // this changes no cluster
 		if err := a.Confirm(fmt.Sprintf("replace profile %s, which has other settings?", p.Name)); err != nil {
 			return err
 		}

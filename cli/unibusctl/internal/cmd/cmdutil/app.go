@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -16,8 +17,9 @@ type App struct {
 	Rand         io.Reader
 	Environ      []string // for the names of all variables; their values come from Getenv
 	Settings     Settings
-	clockWarning sync.Once    // limits the clock warning to one per run
-	ClockOffset  atomic.Int64 // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
+	Cluster      *target.Cluster // set by FindCluster
+	clockWarning sync.Once       // limits the clock warning to one per run
+	ClockOffset  atomic.Int64    // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
 }
 
 // SuggestInstead adds to err that another command is for the file which the user has named. The exit code stays the same.

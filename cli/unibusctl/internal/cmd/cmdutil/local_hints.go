@@ -2,30 +2,24 @@ package cmdutil
 
 import (
 	"cmp"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
-// FindLocalCluster returns the local cluster whose addresses are in use, or nil. It looks in the profile's directory, and then
-// in UNIBUS_LOCAL, which the file env of a local cluster sets.
-func FindLocalCluster(a *App) *local.Cluster {
-	if p := a.Settings.Profile; slices.Equal(nodes.SplitURLs(a.Settings.APIURL), p.APIURLs) {
-		if cluster := local.Find(&a.Console, p.Dir); cluster != nil {
-			return cluster
-		}
+// findLocalCluster returns the cluster of this command if that is a local one, and otherwise nil.
+func findLocalCluster(a *App) *local.Cluster {
+	if a.Cluster != nil {
+		return a.Cluster.Local
 	}
-	if a.Settings.APIURL != a.Getenv("UNIBUS_API_URL") {
-		return nil
-	}
-	return local.Find(&a.Console, a.Getenv("UNIBUS_LOCAL"))
+	return target.LocalInUse(&a.Console, a.TargetSettings())
 }
 
 // LocalStartCommand returns the command that starts stopped nodes if the cluster in use is a local one, and otherwise "".
 func LocalStartCommand(a *App) string {
-	if cluster := FindLocalCluster(a); cluster != nil {
+	if cluster := findLocalCluster(a); cluster != nil {
 		return cluster.StartCommand()
 	}
 	return ""
@@ -38,7 +32,7 @@ func ApplyHint(a *App) string { return cmp.Or(LocalStartCommand(a), "unibusctl c
 type hintRewriter func(node, text string) string
 
 func NewHintRewriter(a *App) hintRewriter {
-	if cluster := FindLocalCluster(a); cluster != nil {
+	if cluster := findLocalCluster(a); cluster != nil {
 		return cluster.RewriteHint
 	}
 	return func(_, text string) string { return text }

@@ -185,6 +185,7 @@ func (a *App) Configure(c *cli.Context) error {
 		}
 		a.Settings.Origins = append(a.Settings.Origins, o)
 	}
+	a.Heading = a.settingsHeading()
 	if p := a.Settings.Profile; p.Dir != "" {
 		warnIfWorldWritable(a, filepath.Join(p.Dir, "profile.json"), p.CA)
 		warnIfSSOExpiresSoon(a, p)

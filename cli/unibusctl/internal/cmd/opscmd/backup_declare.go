@@ -173,7 +173,7 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 	if err := b.check(); err != nil {
 		return err
 	}
-	cluster, err := findInventory(a, files)
+	cluster, err := openCluster(a, files)
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -32,7 +33,11 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl backup now\n   unibusctl backup now --node n1",
 		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "only the node `NAME` (repeat)"}),
 		Action: func(c *cli.Context) error {
-			files.applyDefaults(a)
+			if err := files.resolve(a, target.Deployed); errors.Is(err, target.ErrOneMachine) {
+				return errNoBackupTimers()
+			} else if err != nil {
+				return err
+			}
 			files.Only = c.StringSlice("node")
 			result, err := makeVerifiedBackup(c.Context, a, files)
 			if err != nil {

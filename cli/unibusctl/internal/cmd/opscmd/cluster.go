@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -67,7 +68,7 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 			}
 			ctx, cancel := a.WithTimeout(c.Context, 5*time.Minute)
 			defer cancel()
-			return rollout.Reload(ctx, &a.Console, reach, a.OpenLiveAt, only, dryRun)
+			return rollout.Reload(ctx, &a.Console, rollout.Options{Endpoints: reach, Live: a.OpenLiveAt, Log: newAuditLog(a, reach)}, only, dryRun)
 		},
 	}
 }
@@ -80,20 +81,28 @@ type rolloutOptions struct {
 
 func gateFlags(o *rolloutOptions) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "inventory", Value: "nodes.env", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-			Usage: "`FILE` with the nodes", Destination: &o.Inventory,
-		},
+		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),
 	}
 }
 
-// findInventory lets the command work outside the cluster directory too.
-func (o *rolloutOptions) findInventory(a *cmdutil.App, c *cli.Context) {
-	if !c.IsSet("inventory") {
-		o.Inventory = cmdutil.DefaultInventory(a)
+// resolve finds the cluster, and fills in how its nodes and its audit log are reached.
+func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
+	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, LocalDir: o.Access.Local}, Scope: scope})
+	if err != nil {
+		return err
 	}
+	o.Inventory = c.Inventory
+	o.Access.Local = c.LocalDir
+	switch {
+	case c.Parsed == nil:
+	case a.Settings.OpsSeed == "":
+		o.Log = newAuditLog(a, c.Reach(c.Parsed))
+	default:
+		o.Log = newAuditLog(a, a.Endpoints().ForInventory(c.Parsed))
+	}
+	return nil
 }
 
 // applySettings fills in the options that come from global settings. It requires the ops and sys seeds.
@@ -124,10 +133,12 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 			Flags: append(gateFlags(&o),
 				&cli.StringFlag{Name: "from", Usage: "continue with this `NODE`; skip those before it", Destination: &o.From}),
 			Action: func(c *cli.Context) error {
+				if err := o.resolve(a, target.Deployed); err != nil {
+					return err
+				}
 				if err := o.applySettings(a); err != nil {
 					return err
 				}
-				o.findInventory(a, c)
 				return rollout.Run(c.Context, &a.Console, name, o.Options)
 			},
 		}
@@ -167,7 +178,7 @@ func clusterForgetCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return rollout.RemoveNode(c.Context, &a.Console, reach, node)
+			return rollout.RemoveNode(c.Context, &a.Console, reach, newAuditLog(a, reach), node)
 		},
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
 func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
@@ -20,8 +21,9 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 		Flags:  nodeAccessFlags(&o),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
-			o.findInventory(a, c)
-			o.useLocalCluster(a, c)
+			if err := o.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			return rollout.AcceptDisk(c.Context, &a.Console, node, o.Options)
 		},
 	}

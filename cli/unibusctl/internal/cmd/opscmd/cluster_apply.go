@@ -3,20 +3,17 @@ package opscmd
 import (
 	"cmp"
 	"context"
-	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -27,9 +24,8 @@ type applyOptions struct {
 	DryRun   bool
 	Check    bool
 
-	AsksOnlyIfHarmful bool         // a plan that only adds and raises needs no confirmation
-	NoResult          bool         // stdout is the caller's
-	Accepted          func() error // if set, it runs after the last refusal, before the first node changes
+	Edit     *applied.Edit // of a command that has edited the inventory; a plan that is only this, and harmless, needs no confirmation
+	NoResult bool          // stdout is the caller's
 
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
@@ -51,8 +47,13 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 			"interruption, repeat it. While a node is down it restarts nothing, and exits with 3 unless it has only\n" +
 			"raised limits. Commit nodes.env.seen together with nodes.env.\n\n" +
 			"   unibusctl cluster apply\n   unibusctl cluster apply --check\n   unibusctl cluster apply --programs",
-		Flags:  append(flags, append(o.flags(), o.programFlags()...)...),
-		Action: func(c *cli.Context) error { return applyCluster(c.Context, a, o) },
+		Flags: append(flags, append(o.flags(), o.programFlags()...)...),
+		Action: func(c *cli.Context) error {
+			if err := o.resolve(a, target.Deployed); err != nil {
+				return err
+			}
+			return applyCluster(c.Context, a, o)
+		},
 	}
 }
 
@@ -60,77 +61,84 @@ func overwriteFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{Name: "overwrite", Usage: "also undo changes that this directory has not seen", Destination: to}
 }
 
-// reach returns the addresses of an inventory, with the keys of the cluster directory. The profile may be that of another cluster.
-func (f *clusterFiles) reach(a *cmdutil.App, inv *inventory.Inventory) nodes.Reach {
-	return nodes.Reach{
-		CA: pki.Dir(f.PKI).CACert(pki.ClientCA), Timeout: a.Timeout,
-		OpsSeed: filepath.Join(f.Secrets, "ops.nk"), SysSeed: filepath.Join(f.Secrets, "sys.nk"),
-	}.ForInventory(inv)
-}
-
 // applyCluster plans, asks and applies.
 func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
-	o.applyDefaults(a)
 	o.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == ""
 	inv, _, err := o.ReadFiles()
 	if err != nil {
 		return err
-	}
-	isListed := func(n inventory.Node) bool { return slices.Contains(a.Settings.Profile.APIURLs, n.APIURL()) }
-	if a.SettingSource("profile") == "flag --profile" && !slices.ContainsFunc(inv.Nodes, isListed) {
-		return term.Usagef("the profile %s is not for the cluster %s of %s", a.Settings.Profile.Name, inv.Cluster, inv.Path)
 	}
 	access := remote.Access{SSHConfig: o.SSHConfig}
 	hosts, err := remote.Hosts(inv, access)
 	if err != nil {
 		return err
 	}
-	log := &changeLog{App: a, reach: o.reach(a, inv), action: "cluster.apply"}
+	log := newAuditLog(a, o.reach(a, inv))
 	options := rollout.ApplyOptions{
-		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: log.reach, GateTimeout: a.Timeout, Live: a.OpenPatiently},
+		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: log.Reach, GateTimeout: a.Timeout, Live: a.OpenPatiently},
 		Files:   o.Options, Sources: o.Sources, Lost: o.Lost,
 	}
 	options.DiscardsLastCopies = o.DiscardsLastCopies
+	a.PrintHeading()
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)
 	}
-	options.Files.Operator = log.nameOperator(ctx)
+	options.Files.Operator = log.Operator(ctx)
 
-	// attempt returns the plan instead of carrying it out, if the operator has to confirm it.
-	attempt := func(confirmed *rollout.Plan) (*rollout.Plan, error) {
-		ctx, unlock, err := remote.Lock(ctx, &a.Console, hosts)
-		if err != nil {
-			return nil, err
+	var run *rollout.Application
+	closeRun := func() {
+		if run != nil {
+			run.Close()
 		}
-		defer unlock()
-		run, err := rollout.PlanApply(ctx, &a.Console, options)
-		if err != nil {
-			return nil, err
-		}
-		defer run.Close()
-		if confirmed == nil {
-			printApplyPlan(ctx, a, o, run)
-		} else {
-			err = run.CheckSamePlan(*confirmed)
-		}
-		if err := cmp.Or(run.Refusal, err); err != nil {
-			return nil, err
-		}
-		isHarmless := o.AsksOnlyIfHarmful && run.Plan.IsHarmless()
-		if confirmed == nil && !a.Yes && !isHarmless && run.Plan.HasWork() {
-			return &run.Plan, nil
-		}
-		return nil, carryOutPlan(ctx, a, o, run, log)
 	}
-	plan, err := attempt(nil)
-	if plan == nil {
+	defer closeRun()
+	plan := func(ctx context.Context) (_ operation.Plan, err error) {
+		closeRun()
+		if run, err = rollout.PlanApply(ctx, &a.Console, options); err != nil {
+			return operation.Plan{}, err
+		}
+		return o.planOf(ctx, a, run), nil
+	}
+	if err := operation.Run(ctx, &a.Console, operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan}); err != nil {
 		return err
 	}
-	if err := a.Confirm(cmp.Or(o.Question, "apply this?")); err != nil { // without the lock: an unanswered question must block nobody
-		return err
+	return reportApplied(a, o, run)
+}
+
+func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.Application) operation.Plan {
+	plan := operation.Plan{
+		Show:       func() { printApplyPlan(ctx, a, o, run) },
+		Refusal:    run.Refusal,
+		Terms:      run.Terms(),
+		Wait:       run.WaitForGate,
+		Changes:    applied.Texts(run.Plan.Changes),
+		NeedsAudit: !endsAccessOnly(run.Plan.Changes),
+		IsUnproven: run.Plan.CheckDone() != nil,
+		Act:        run.Run,
 	}
-	_, err = attempt(plan)
-	return err
+	if !run.Plan.HasWork() {
+		return plan
+	}
+	if len(plan.Changes) == 0 {
+		plan.Changes = []string{"activate the files that the nodes have"}
+	}
+	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit {
+		plan.Question = cmp.Or(o.Question, "apply this?")
+	}
+	return plan
+}
+
+func reportApplied(a *cmdutil.App, o applyOptions, run *rollout.Application) error {
+	if err := run.Plan.CheckDone(); err != nil {
+		return &term.OutcomeError{Err: err}
+	}
+	if behind := run.Plan.Behind(); len(behind) > 0 {
+		a.WarnAlways("%s is behind, and lacks this change. When it is back: unibusctl cluster apply", strings.Join(behind, " and "))
+	}
+	if run.AwaitsFinish() {
+		a.Infof("The upgrade is not finished, so you can still go back. To finish it: unibusctl cluster rollout finish")
+	}
+	return printApplyResult(a, o, newApplyResult(run, true), describeApplied(o, run))
 }
 
 func previewApply(ctx context.Context, a *cmdutil.App, o applyOptions, options rollout.ApplyOptions) error {
@@ -156,47 +164,6 @@ func previewApply(ctx context.Context, a *cmdutil.App, o applyOptions, options r
 		return err
 	}
 	return printApplyResult(a, o, newApplyResult(run, false), describeMatch(run))
-}
-
-func carryOutPlan(ctx context.Context, a *cmdutil.App, o applyOptions, run *rollout.Application, log *changeLog) error {
-	if err := run.WaitForGate(ctx); err != nil {
-		return err
-	}
-	changes := applied.Texts(run.Plan.Changes)
-	if len(changes) == 0 && run.Plan.HasWork() {
-		changes = []string{"activate the files that the nodes have"}
-	}
-	if err := log.recordAttempts(ctx, changes); err != nil && !endsAccessOnly(run.Plan.Changes) {
-		return bus.E(bus.Unavailable, "the audit log cannot be written, so nothing was changed: %w", err).
-			WithHint("unibusctl cluster status. To install files without it: unibusctl deploy stage")
-	}
-	var err error
-	if o.Accepted != nil {
-		err = o.Accepted()
-	}
-	if err == nil {
-		err = run.Run(ctx)
-	}
-	if err != nil {
-		log.recordOutcomes(ctx, changes, "failed")
-		return err
-	}
-	notDone := run.Plan.CheckDone()
-	if notDone == nil {
-		log.recordOutcomes(ctx, changes, "ok")
-	} else {
-		log.recordOutcomes(ctx, changes, "unproven")
-	}
-	if err := cmp.Or(run.Finish(ctx), notDone); err != nil {
-		return &term.OutcomeError{Err: err}
-	}
-	if behind := run.Plan.Behind(); len(behind) > 0 {
-		a.WarnAlways("%s is behind, and lacks this change. When it is back: unibusctl cluster apply", strings.Join(behind, " and "))
-	}
-	if run.AwaitsFinish() {
-		a.Infof("The upgrade is not finished, so you can still go back. To finish it: unibusctl cluster rollout finish")
-	}
-	return printApplyResult(a, o, newApplyResult(run, true), describeApplied(o, run))
 }
 
 // endsAccessOnly reports whether the changes must not wait for the audit log, as a revoke does not.

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -42,7 +43,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			term.DryRunFlag(&o.dryRun),
 			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of a node, if you have no inventory", Destination: &o.from},
-			o.inventoryFlag(),
+			cmdutil.InventoryFlag(&o.Inventory),
 			o.sshFlag(),
 		},
 		Action: func(c *cli.Context) error { return runClusterFetch(c.Context, a, o) },
@@ -50,10 +51,13 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions) error {
-	if o.from != "" && o.Inventory == "" { // the profile's directory may be that of another cluster
-		o.Inventory = cmdutil.InventoryName
+	scope := target.Deployed
+	if o.from != "" {
+		scope = target.NewDirectory
 	}
-	o.applyDefaults(a)
+	if err := o.resolve(a, scope); err != nil {
+		return err
+	}
 	record, err := o.fetchRecord(ctx, a)
 	if err != nil {
 		return err

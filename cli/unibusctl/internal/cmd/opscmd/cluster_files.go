@@ -1,13 +1,18 @@
 package opscmd
 
 import (
-	"cmp"
 	"path/filepath"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
 // clusterFiles names the files from which an operator manages a cluster. By default they are in one directory, the cluster
@@ -17,20 +22,13 @@ type clusterFiles struct {
 	deploy.Sources
 }
 
-// flags returns the flags for the inventory, the keys and ssh. Call applyDefaults after they are parsed.
+// flags returns the flags for the inventory, the keys and ssh. Call resolve after they are parsed.
 func (f *clusterFiles) flags() []cli.Flag {
 	return []cli.Flag{
-		f.inventoryFlag(),
+		cmdutil.InventoryFlag(&f.Inventory),
 		&cli.StringFlag{Name: "secrets", Usage: "`DIR` of the keys; default: secrets, beside the inventory", Destination: &f.Secrets},
 		&cli.StringFlag{Name: "pki", Usage: "`DIR` of the certificates; default: pki, beside the inventory", Destination: &f.PKI},
 		f.sshFlag(),
-	}
-}
-
-func (f *clusterFiles) inventoryFlag() cli.Flag {
-	return &cli.StringFlag{
-		Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-		Usage: "`FILE` with the nodes; default: nodes.env", Destination: &f.Inventory,
 	}
 }
 
@@ -49,12 +47,51 @@ func (f *clusterFiles) programFlags() []cli.Flag {
 	}
 }
 
-// applyDefaults fills in the paths that no flag has set.
-func (f *clusterFiles) applyDefaults(a *cmdutil.App) {
-	f.Inventory = cmp.Or(f.Inventory, cmdutil.DefaultInventory(a))
-	f.Secrets = cmp.Or(f.Secrets, filepath.Join(f.dir(), "secrets"))
-	f.PKI = cmp.Or(f.PKI, filepath.Join(f.dir(), "pki"))
+// resolve finds the cluster, and fills in the paths that no flag has set.
+func (f *clusterFiles) resolve(a *cmdutil.App, scope target.Scope) error {
+	c, err := a.FindCluster(target.Request{Files: f.paths(), Scope: scope})
+	if err != nil {
+		return err
+	}
+	f.Inventory = c.Inventory
+	f.Secrets = c.Secrets
+	f.PKI = c.PKI
+	if c.Parsed != nil {
+		f.Log = newAuditLog(a, f.reach(a, c.Parsed))
+	}
+	return nil
+}
+
+func (f *clusterFiles) paths() target.Files {
+	return target.Files{Inventory: f.Inventory, Secrets: f.Secrets, PKI: f.PKI}
+}
+
+// reach returns the addresses of an inventory, with the keys of the cluster directory.
+func (f *clusterFiles) reach(a *cmdutil.App, inv *inventory.Inventory) nodes.Reach {
+	reach := f.paths().Reach(inv)
+	reach.Timeout = a.Timeout
+	return reach
+}
+
+// newAuditLog returns the log for the changes of the nodes at reach.
+func newAuditLog(a *cmdutil.App, reach nodes.Reach) *operation.Log {
+	return &operation.Log{
+		Console: &a.Console, Reach: reach, Open: a.OpenPatiently,
+		Key: func() (bus.UserKey, error) { return cmdutil.OwnKey(a) },
+	}
 }
 
 // dir returns the cluster directory.
 func (f *clusterFiles) dir() string { return filepath.Dir(f.Inventory) }
+
+// resolveNamed is for a command that reaches the nodes of an inventory only if a flag names one. It completes by.
+func resolveNamed(a *cmdutil.App, inventoryPath string, by *remote.Access) error {
+	if inventoryPath == "" {
+		return nil
+	}
+	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath, LocalDir: by.Local}})
+	if err == nil {
+		by.Local = c.LocalDir
+	}
+	return err
+}

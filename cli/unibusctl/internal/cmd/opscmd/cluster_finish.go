@@ -81,6 +81,7 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 			return err
 		}
 	}
+	a.PrintHeading()
 	if !a.Yes {
 		return printFinishResult(a, result)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
 func clusterGateCommand(a *cmdutil.App) *cli.Command {
@@ -22,11 +23,12 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl cluster gate --inventory nodes.env",
 		Flags: gateFlags(&o),
 		Action: func(c *cli.Context) error {
+			if err := o.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			if err := o.applySettings(a); err != nil {
 				return err
 			}
-			o.findInventory(a, c)
-			o.useLocalCluster(a, c)
 			started := a.Now()
 			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
 			if err != nil {

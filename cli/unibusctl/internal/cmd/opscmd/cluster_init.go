@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -73,9 +74,10 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
 			}
-			// Unlike other commands, this one never follows the profile, which is that of another cluster.
-			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, cmdutil.InventoryName))
-			c.files.applyDefaults(a)
+			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, target.InventoryName))
+			if err := c.files.resolve(a, target.NewDirectory); err != nil {
+				return err
+			}
 			c.cluster = &install.Cluster{Console: &a.Console, Options: c.files.Options, Sources: c.files.Sources, Rand: a.Rand}
 			return c.run(line.Context)
 		},
@@ -97,6 +99,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 	if err := c.findInventory(ctx); err != nil {
 		return err
 	}
+	a.Heading = c.cluster.Inventory.Heading()
 	if err := c.cluster.Inspect(ctx); err != nil {
 		return err
 	}
@@ -135,19 +138,13 @@ func (c *clusterInit) run(ctx context.Context) error {
 	if c.dryRun {
 		return a.PrintPlan(what, details...)
 	}
-	a.Infof("This will %s:", what)
-	for _, line := range details {
-		a.Infof("%s", line)
-	}
-	if err := a.Confirm(what + "?"); err != nil {
-		return err
-	}
-	if c.needsRecoveryFile() {
-		if err := c.recovery.prepare(a); err != nil {
-			return err
+	show := func() {
+		a.Infof("This will %s:", what)
+		for _, line := range details {
+			a.Infof("%s", line)
 		}
 	}
-	if err := c.runSteps(ctx, steps); err != nil {
+	if err := c.cluster.Run(ctx, show, what+"?", func(ctx context.Context) error { return c.runSteps(ctx, steps) }); err != nil {
 		return err
 	}
 	return c.reportReady()

@@ -55,6 +55,11 @@ func (c *clusterInit) steps() (steps []initStep, err error) {
 }
 
 func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
+	if c.needsRecoveryFile() {
+		if err := c.recovery.prepare(c.app); err != nil {
+			return err
+		}
+	}
 	if err := install.IgnoreKeys(c.files.dir(), c.secretPaths()...); err != nil {
 		return err
 	}

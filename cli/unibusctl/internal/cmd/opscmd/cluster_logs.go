@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -49,16 +50,14 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 				Name: "since", Value: "1h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.since, a.ParsePastTime)),
 			},
-			&cli.StringFlag{
-				Name: "inventory", Value: "nodes.env", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-				Usage: "`FILE` with the nodes; a local cluster needs none", Destination: &o.Inventory,
-			},
+			cmdutil.InventoryFlag(&o.Inventory),
 			cmdutil.SSHConfigFlag(&o.Access),
 			&cli.StringFlag{Name: "local", TakesFile: true, Usage: "`DIR` of a local cluster, if it is not the one in use", Destination: &o.Access.Local},
 		},
 		Action: func(c *cli.Context) error {
-			o.findInventory(a, c)
-			o.useLocalCluster(a, c)
+			if err := o.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			return runClusterLogs(c.Context, a, o)
 		},
 	}

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -28,8 +29,9 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 			if !isStreamName(name) {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS")
 			}
-			o.findInventory(a, c)
-			o.useLocalCluster(a, c)
+			if err := o.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			return rollout.RecoverStream(c.Context, &a.Console, node, name, o.Options)
 		},
 	}
@@ -38,11 +40,7 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 // nodeAccessFlags returns the flags that say how the machines of the nodes are reached.
 func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "inventory", Value: "nodes.env", TakesFile: true,
-			EnvVars: []string{"UNIBUS_INVENTORY"}, Usage: "the nodes and how they are reached, `nodes.env`",
-			Destination: &o.Inventory,
-		},
+		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SSHConfigFlag(&o.Access),
 		&cli.StringFlag{
 			Name: "local", EnvVars: []string{"UNIBUS_LOCAL"},

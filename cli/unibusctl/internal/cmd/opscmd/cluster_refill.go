@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -40,11 +41,12 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			if c.IsSet("stream") && (anyway || !isStreamName(only)) {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and no --anyway")
 			}
+			if err := o.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			if err := o.applySettings(a); err != nil {
 				return err
 			}
-			o.findInventory(a, c)
-			o.useLocalCluster(a, c)
 			seed, err := cmdutil.FindBusSeed(busSeed, o.Endpoints.OpsSeed, "")
 			if err != nil {
 				return err

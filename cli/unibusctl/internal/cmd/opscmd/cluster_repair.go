@@ -19,6 +19,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -94,29 +96,37 @@ func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 	defer d.Close()
-	lost, _ := d.View.DetectedRollback()
-	if lost != "" {
-		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
-			return bus.E(bus.Conflict,
-				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, "+
-					"and must be moved away first. Keep it: only it has the node's newer messages, and its streams and consumers with one replica", node, in).
-				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
-		}
-		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
-			return err
-		}
-	}
-	ctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
-	defer cancel()
-	_, err = d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
-		err := d.View.AcceptRollback(ctx)
-		return bus.Change{Verified: err == nil}, err
-	})
-	if err != nil {
+	plan := func(ctx context.Context) (operation.Plan, error) { return planAccept(ctx, a, d) }
+	if err := operation.Run(ctx, &a.Console, operation.Operation{Plan: plan}); err != nil {
 		return err
 	}
 	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
 		cmdutil.LabelForOutput(a, "decide again", "resume"))
+}
+
+func planAccept(ctx context.Context, a *cmdutil.App, d *cmdutil.DirectBackend) (operation.Plan, error) {
+	lost, _ := d.View.DetectedRollback()
+	plan := operation.Plan{Act: func(ctx context.Context, _ remote.Lock) error {
+		ctx, cancel := a.WithTimeout(ctx, cmdutil.DirectSyncTimeout)
+		defer cancel()
+		_, err := d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
+			err := d.View.AcceptRollback(ctx)
+			return bus.Change{Verified: err == nil}, err
+		})
+		return err
+	}}
+	if lost == "" {
+		return plan, nil
+	}
+	if node, in := findLaggingNode(ctx, d.Conn); node != "" {
+		return plan, bus.E(bus.Conflict,
+			"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, "+
+				"and must be moved away first. Keep it: only it has the node's newer messages, and its streams and consumers with one replica", node, in).
+			WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
+	}
+	plan.Question = "let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"
+	plan.Terms = []string{lost}
+	return plan, nil
 }
 
 // findLaggingNode waits up to 15 s for all replicas to catch up. It returns a running node that still lags and the

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -52,7 +53,9 @@ func parseNodeAddress(s string) (string, error) {
 }
 
 func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost string, given inventory.Node) (err error) {
-	o.applyDefaults(a)
+	if err := o.resolve(a, target.Deployed); err != nil {
+		return err
+	}
 	if local.IsInventory(o.Inventory) {
 		return bus.E(bus.Conflict, "%s is a cluster on one machine", o.dir()).WithHint("to move it to three: unibusctl local grow --help")
 	}

@@ -89,6 +89,9 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			localFlag(&by),
 		},
 		Action: func(c *cli.Context) error {
+			if err := resolveNamed(a, inventoryPath, &by); err != nil {
+				return err
+			}
 			inv, err := inventory.Read(inventoryPath)
 			if err != nil {
 				return err
@@ -303,6 +306,9 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
 		Action: func(c *cli.Context) error {
+			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
+				return err
+			}
 			o.secrets = slices.Concat(named...)
 			return runConfigRotate(c.Context, a, o)
 		},
@@ -367,6 +373,7 @@ func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions)
 			return err
 		}
 	}
+	a.PrintHeading()
 	act := ""
 	for _, s := range o.secrets {
 		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -59,19 +60,15 @@ func onlyNodesFlag(f *clusterFiles) cli.Flag {
 	}
 }
 
-// auditedOptions returns the options of a deploy command whose changes the audit log gets under this action.
-func auditedOptions(a *cmdutil.App, f clusterFiles, action string) deploy.Options {
-	f.Audit = func(ctx context.Context, changes []string) { auditChanges(ctx, a, f, action, changes...) }
-	return f.Options
-}
-
 // deployNodesCommand completes command with flags and an action that calls run. It is for deploy commands that act on files
 // already installed on the nodes.
 func deployNodesCommand(a *cmdutil.App, run func(context.Context, *term.Console, deploy.Options) error, command cli.Command) *cli.Command {
 	var f clusterFiles
-	command.Flags = []cli.Flag{f.inventoryFlag(), onlyNodesFlag(&f), f.sshFlag()}
+	command.Flags = []cli.Flag{cmdutil.InventoryFlag(&f.Inventory), onlyNodesFlag(&f), f.sshFlag()}
 	command.Action = func(c *cli.Context) error {
-		f.applyDefaults(a)
+		if err := f.resolve(a, target.Deployed); err != nil {
+			return err
+		}
 		return run(c.Context, &a.Console, f.Options)
 	}
 	return &command
@@ -84,8 +81,10 @@ func deployContentCommand(
 	var f clusterFiles
 	command.Flags = slices.Concat(f.flags(), f.programFlags(), []cli.Flag{onlyNodesFlag(&f), overwriteFlag(&f.Overwrite)})
 	command.Action = func(c *cli.Context) error {
-		f.applyDefaults(a)
-		return run(c.Context, &a.Console, auditedOptions(a, f, "cluster.stage"), f.Sources)
+		if err := f.resolve(a, target.Deployed); err != nil {
+			return err
+		}
+		return run(c.Context, &a.Console, f.Options, f.Sources)
 	}
 	return &command
 }
@@ -105,8 +104,10 @@ func deployRollbackCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "to", Usage: "as it was before the backup `ID` (default: the last)", Destination: &to},
 			&cli.BoolFlag{Name: "uninstall", Usage: "also undo the first stage of a node that runs", Destination: &uninstall}),
 		Action: func(c *cli.Context) error {
-			f.applyDefaults(a)
-			return deploy.Rollback(c.Context, &a.Console, auditedOptions(a, f, "cluster.rollback"), to, uninstall)
+			if err := f.resolve(a, target.Deployed); err != nil {
+				return err
+			}
+			return deploy.Rollback(c.Context, &a.Console, f.Options, to, uninstall)
 		},
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -29,7 +30,7 @@ func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, d
 	var files clusterFiles
 	command.Flags = append(command.Flags, files.flags()...)
 	command.Action = func(c *cli.Context) error {
-		cluster, err := findInventory(a, &files)
+		cluster, err := openCluster(a, &files)
 		if err != nil {
 			return err
 		}
@@ -38,23 +39,18 @@ func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, d
 	return &command
 }
 
-// findInventory completes files, and returns the cluster to which they belong.
-func findInventory(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
-	isNamed := files.Inventory != ""
-	if inUse := cmdutil.FindLocalCluster(a); inUse != nil && !isNamed {
-		files.Inventory = inUse.InventoryFile()
-		if term.Exists(cmdutil.InventoryName) && !isSameFile(cmdutil.InventoryName, files.Inventory) {
-			return nil, term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
-				inUse.ShortDir(), cmdutil.InventoryName)
-		}
+// openCluster completes files, and returns the cluster to which they belong.
+func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
+	if err := files.resolve(a, target.AnyCluster); err != nil {
+		return nil, err
 	}
-	files.applyDefaults(a)
+	isNamed := a.Cluster.IsNamed
 	switch {
 	case !isNamed && !term.Exists(files.Inventory):
-		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", cmdutil.InventoryName).
+		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", target.InventoryName).
 			WithHint("run it in the cluster directory, or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
-		return local.Open(&a.Console, local.Options{Dir: filepath.Dir(files.Inventory), Rand: a.Rand, Live: a.OpenLiveAt, IsInUse: !isNamed})
+		return openLocalCluster(a, filepath.Dir(files.Inventory), !isNamed)
 	}
 	return deployedCluster{a, files}, nil
 }
@@ -70,7 +66,7 @@ func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) e
 	if err != nil {
 		return err
 	}
-	o := applyOptions{clusterFiles: *c.files, AsksOnlyIfHarmful: true, NoResult: true}
+	o := applyOptions{clusterFiles: *c.files, Edit: &d.Edit, NoResult: true}
 	o.Draft = d.File
 	return applyCluster(ctx, c.app, o)
 }
@@ -92,7 +88,7 @@ func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRo
 }
 
 func (c deployedCluster) Command(words string) bus.ShellLiteral {
-	if c.files.Inventory != cmdutil.DefaultInventory(c.app) {
+	if c.app.Cluster.IsNamed {
 		words += bus.Command(" --inventory %s", c.files.Inventory)
 	}
 	return bus.ShellLiteral(term.Program + " " + words)

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -43,13 +44,17 @@ func withLocalCluster(a *cmdutil.App, command cli.Command, run func(*cli.Context
 		if c.IsSet("dir") && dir == "" { // an empty variable in a script must not mean the default cluster
 			return term.Usagef("--dir needs the name of a directory")
 		}
-		cluster, err := local.Open(&a.Console, local.Options{Dir: dir, Rand: a.Rand, Live: a.OpenLiveAt})
+		cluster, err := openLocalCluster(a, dir, false)
 		if err != nil {
 			return err
 		}
 		return run(c, cluster)
 	}
 	return &command
+}
+
+func openLocalCluster(a *cmdutil.App, dir string, isInUse bool) (*local.Cluster, error) {
+	return local.Open(&a.Console, local.Options{Dir: dir, Rand: a.Rand, Live: a.OpenLiveAt, Log: newAuditLog(a, nodes.Reach{}), IsInUse: isInUse})
 }
 
 func localUpCommand(a *cmdutil.App) *cli.Command {

@@ -72,7 +72,7 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 	if err != nil {
 		return err
 	}
-	cluster, err := findInventory(a, &o.clusterFiles)
+	cluster, err := openCluster(a, &o.clusterFiles)
 	if err != nil {
 		return err
 	}

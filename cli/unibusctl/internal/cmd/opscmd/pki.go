@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -269,6 +270,9 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 			if o.onNodes && o.inventory == "" {
 				return term.Usagef("--nodes needs --inventory")
 			}
+			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
+				return err
+			}
 			return runPKIStatus(c.Context, a, o)
 		},
 	}
@@ -343,10 +347,7 @@ type certificateOptions struct {
 func certificateFlags(o *certificateOptions) []cli.Flag {
 	return []cli.Flag{
 		pkiDirFlag(&o.Dir, false),
-		&cli.StringFlag{
-			Name: "inventory", TakesFile: true,
-			Usage: "the nodes and how they are reached, `nodes.env`; by default this and --dir are in the cluster directory", Destination: &o.Inventory,
-		},
+		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),
 		localFlag(&o.Access),
@@ -357,19 +358,21 @@ func certificateFlags(o *certificateOptions) []cli.Flag {
 func (o certificateOptions) runWithTimeout(
 	ctx context.Context, a *cmdutil.App, do func(context.Context, rollout.CertificateOptions) error,
 ) (err error) {
+	c, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, PKI: string(o.Dir), LocalDir: o.Access.Local}})
+	if err != nil {
+		return err
+	}
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
-	files := clusterFiles{}
-	files.Inventory = o.Inventory
-	files.PKI = string(o.Dir)
-	files.applyDefaults(a)
-	o.Inventory = files.Inventory
-	o.Dir = pki.Dir(files.PKI)
+	o.Inventory = c.Inventory
+	o.Dir = pki.Dir(c.PKI)
+	o.Access.Local = c.LocalDir
+	o.Log = newAuditLog(a, o.Endpoints)
 	o.Rand = a.Rand
 	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)
 	defer cancel()
-	return changeCertificates(ctx, a, o.CertificateOptions, func(ctx context.Context) error { return do(ctx, o.CertificateOptions) })
+	return do(ctx, o.CertificateOptions)
 }
 
 func pkiRenewCommand(a *cmdutil.App) *cli.Command {

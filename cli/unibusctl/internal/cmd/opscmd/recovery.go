@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -22,17 +23,19 @@ func RecoveryCommand(a *cmdutil.App) *cli.Command {
 
 func recoveryCreateCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
-	var target recoveryTarget
+	var output recoveryTarget
 	return &cli.Command{
 		Name: "create", Usage: "write a recovery file; never overwrites one",
 		Description: "Asks for a passphrase, unless you name recipients. Whoever opens the file controls the cluster and reads\n" +
 			"its backups: keep it off the nodes, and away from the backups. Your own admin key is not in it.\n\n" +
 			"   unibusctl recovery create\n" +
 			"   unibusctl recovery create --out for-bob.age --recipient age1...",
-		Flags: slices.Concat(target.flags(""), offlineFlags(&files)),
+		Flags: slices.Concat(output.flags(""), offlineFlags(&files)),
 		Action: func(*cli.Context) error {
-			files.applyDefaults(a)
-			return runRecoveryCreate(a, files, target)
+			if err := files.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
+			return runRecoveryCreate(a, files, output)
 		},
 	}
 }
@@ -42,22 +45,22 @@ func offlineFlags(files *clusterFiles) []cli.Flag {
 	return slices.DeleteFunc(files.flags(), func(f cli.Flag) bool { return f.Names()[0] == "ssh-config" })
 }
 
-func runRecoveryCreate(a *cmdutil.App, files clusterFiles, target recoveryTarget) error {
+func runRecoveryCreate(a *cmdutil.App, files clusterFiles, output recoveryTarget) error {
 	// Nobody should type a passphrase twice for a file that cannot be written.
 	f, err := collectKeys(a, files)
 	if err != nil {
 		return err
 	}
-	if err := target.refuseExisting(files); err != nil {
+	if err := output.refuseExisting(files); err != nil {
 		return err
 	}
-	if err := target.prepare(a); err != nil {
+	if err := output.prepare(a); err != nil {
 		return err
 	}
-	if err := target.write(a, files); err != nil || !a.JSON {
+	if err := output.write(a, files); err != nil || !a.JSON {
 		return err
 	}
-	return a.Print(map[string]any{"file": target.path(files), "keys": f.KeyNames()}, nil)
+	return a.Print(map[string]any{"file": output.path(files), "keys": f.KeyNames()}, nil)
 }
 
 func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
@@ -71,7 +74,9 @@ func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&source.path)),
 		Action: func(*cli.Context) error {
 			isNamed := files.Inventory != "" || files.Secrets != ""
-			files.applyDefaults(a)
+			if err := files.resolve(a, target.AnyCluster); err != nil {
+				return err
+			}
 			return runRecoveryVerify(a, files, source, isNamed || term.Exists(files.Secrets))
 		},
 	}

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -44,9 +45,10 @@ func (o *newOperator) open() (err error) {
 	if o.dir != "" && o.files.Inventory != "" {
 		return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
 	}
-	// The selected profile may be that of another cluster, so it does not choose the directory.
-	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, cmdutil.InventoryName))
-	o.files.applyDefaults(o.app)
+	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, target.InventoryName))
+	if err := o.files.resolve(o.app, target.NewDirectory); err != nil {
+		return err
+	}
 	o.file, err = o.source.read(o.app)
 	return err
 }
@@ -58,11 +60,16 @@ func (o *newOperator) settingsPath() string {
 }
 
 func (o *newOperator) confirm(what string, details []string) error {
+	o.printPlan(what, details)
+	return o.app.Confirm(what + "?")
+}
+
+func (o *newOperator) printPlan(what string, details []string) {
+	o.app.PrintHeading()
 	o.app.Infof("This will %s:", what)
 	for _, line := range details {
 		o.app.Infof("- %s", line)
 	}
-	return o.app.Confirm(what + "?")
 }
 
 // writeKeys writes the keys of the recovery file, where Git ignores them.

@@ -101,17 +101,18 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	if err := r.findMachines(ctx); err != nil {
 		return err
 	}
+	a.Heading = r.cluster.Inventory.Heading()
 	what, details := r.describePlan()
 	if r.dryRun {
 		return a.PrintPlan(what, details...)
 	}
+	if !r.filesOnly {
+		return r.cluster.Run(ctx, func() { r.printPlan(what, details) }, what+"?", r.runSteps)
+	}
 	if err := r.confirm(what, details); err != nil {
 		return err
 	}
-	if r.filesOnly {
-		return r.writeFilesOnly()
-	}
-	return r.runSteps(ctx)
+	return r.writeFilesOnly()
 }
 
 // refuseOtherKeys protects the directory of another cluster, and one with newer keys: no node is left to say which are current.

@@ -62,6 +62,7 @@ func (t *takeover) run(ctx context.Context) error {
 	if err := t.file.CheckCurrent(t.nodeFiles); err != nil {
 		return err
 	}
+	a.Heading = t.inventory.Heading()
 	what, details := t.describePlan()
 	if t.dryRun {
 		return a.PrintPlan(what, details...)

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -27,14 +28,12 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 		Description: "Needs --ops-seed and --ca. The first run creates three test users, one of them revoked, and a test room.\n" +
 			"Later runs use them again. Their access ends a minute after each run. Exit code 0 all well, 1 warnings,\n" +
 			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n" +
-			"It finds sys.nk beside the ops seed, and the cluster's nodes.env here or in its cluster directory.\n\n" +
+			"It finds sys.nk beside the ops seed, and the cluster's nodes.env here or in its cluster directory.\n" +
+			"With that inventory it also checks route ports, certificates of routes and monitors.\n\n" +
 			"   unibusctl doctor\n" +
 			"   unibusctl doctor --inventory nodes.env --json",
 		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"},
-				Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventoryPath,
-			},
+			cmdutil.InventoryFlag(&inventoryPath),
 			&cli.StringFlag{
 				Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
 				Usage:       "`FILE` of the sys nkey: also ask every server, even a remote one, about its state",
@@ -49,6 +48,11 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 			},
 		},
 		Action: func(c *cli.Context) error {
+			if inventoryPath != "" { // without one, doctor follows the profile, as status does
+				if _, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath}}); err != nil {
+					return err
+				}
+			}
 			o.Reach = a.Endpoints()
 			o.Live = a.OpenLiveAt
 			o.Now = a.Now
@@ -118,8 +122,8 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 // findOwnInventory returns the default inventory if it has exactly the addresses of the settings, and otherwise nil. The working
 // directory may be that of another cluster, and the settings may name only one node, or a proxy.
 func findOwnInventory(a *cmdutil.App) *inventory.Inventory {
-	inv, err := inventory.Read(cmdutil.DefaultInventory(a))
-	if err != nil {
+	inv := target.InventoryInUse(&a.Console, a.TargetSettings())
+	if inv == nil {
 		return nil
 	}
 	sortedURLs := func(r nodes.Reach) []string { return slices.Sorted(slices.Values(slices.Concat(r.NATS, r.API))) }

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -214,12 +215,8 @@ func showStreams(a *cmdutil.App, streams []nodes.StreamHealth) error {
 
 // nameFromInventory fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
 func nameFromInventory(a *cmdutil.App, health []nodes.Health) {
-	file := cmp.Or(a.Getenv("UNIBUS_INVENTORY"), cmdutil.DefaultInventory(a))
-	if cluster := cmdutil.FindLocalCluster(a); cluster != nil {
-		file = cluster.InventoryFile()
-	}
-	inv, err := inventory.Read(file)
-	if err != nil {
+	inv := target.InventoryInUse(&a.Console, a.TargetSettings())
+	if inv == nil {
 		return
 	}
 	for i, h := range health {

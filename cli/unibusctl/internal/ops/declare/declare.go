@@ -10,14 +10,15 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // Cluster is a cluster whose inventory a command can change.
 type Cluster interface {
-	// Change lets edit change a draft of the inventory, and applies that. It asks before an account or a share ends. A change that
-	// is refused leaves the file as it was.
+	// Change lets edit change a draft of the inventory, and applies that. It asks before an account or a share ends, and if the
+	// inventory has other changes that were never applied. A change that is refused leaves the file as it was.
 	Change(ctx context.Context, edit func(*Draft) error) error
 	// Loaded returns the accounts and shares that any running server has.
 	Loaded(ctx context.Context) (inventory.AccountRows, error)
@@ -30,6 +31,8 @@ type Draft struct {
 	inventory.AccountRows                 // as they will be
 	File                  *inventory.File // for changes of other keys
 	Before                *inventory.Inventory
+
+	Edit applied.Edit // complete when the function Edit returns
 
 	console *term.Console
 	cluster Cluster
@@ -45,6 +48,7 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err != nil {
 		return nil, err
 	}
+	declared := itemsOf(file, before)
 	d := &Draft{File: file, Before: before, console: c, cluster: cluster}
 	d.Accounts = slices.Clone(before.Accounts)
 	d.Shares = slices.Clone(before.Shares)
@@ -58,6 +62,7 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err != nil {
 		return nil, err
 	}
+	d.Edit.Changes = applied.Diff(declared, itemsOf(file, after))
 	const raised = "This raises %s to %d. Delete it from the inventory to have it computed."
 	if after.SetsAccountsDisk && after.AccountsDiskGB > before.AccountsDiskGB {
 		c.Infof(raised, inventory.AccountsDiskKey, after.AccountsDiskGB)
@@ -66,6 +71,16 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 		c.Infof(raised, inventory.AccountsMemoryKey, after.AccountsMemoryMB)
 	}
 	return d, nil
+}
+
+// itemsOf returns what an inventory declares. inv is the parsed file.
+func itemsOf(file *inventory.File, inv *inventory.Inventory) applied.Items {
+	return applied.Files{Inventory: string(bus.NormalizeText(file.Bytes()))}.Items(inv)
+}
+
+// AskFor notes that the command asks for an item, whether or not the inventory has it already.
+func (d *Draft) AskFor(kind applied.Kind, name string) {
+	d.Edit.Named = append(d.Edit.Named, kind.Item(name))
 }
 
 // RequireAccount returns an error unless the inventory has an account.
@@ -83,6 +98,7 @@ func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
 // PutAccount declares an account. limits maps keys of its row, such as disk, to their values. Of an account that exists, only
 // these change.
 func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inventory.Account, error) {
+	d.AskFor(applied.Account, string(name))
 	account, exists := d.Before.Account(name)
 	if !exists {
 		account = inventory.Account{Name: name, Limits: inventory.NewAccountLimits()}
@@ -102,6 +118,7 @@ func (d *Draft) accountsWithout(name bus.AppAccount) []inventory.Account {
 
 // RemoveAccount removes an account that has no shares.
 func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
+	d.AskFor(applied.Account, string(name))
 	if !d.Has(name) { // an interrupted run may have changed the inventory, and not yet the servers
 		loaded, err := d.cluster.Loaded(ctx)
 		if err != nil {
@@ -123,6 +140,7 @@ func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
 
 // AddShare declares a share, and reports whether it is new.
 func (d *Draft) AddShare(s bus.AppShare) (isNew bool, err error) {
+	d.AskFor(applied.Share, s.String())
 	if slices.Contains(d.Shares, s) {
 		return false, nil
 	}
@@ -151,6 +169,7 @@ func (d *Draft) confirmIndirectShares() error {
 
 // RemoveShare removes a share. If s.As is empty, s matches the share under any name in the importer.
 func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
+	d.AskFor(applied.Share, s.String())
 	isMeant := func(other bus.AppShare) bool {
 		if s.As == "" {
 			other.As = ""
@@ -173,9 +192,11 @@ func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 // Import declares the accounts and shares of rows. It removes nothing, and a second run changes nothing.
 func (d *Draft) Import(rows inventory.AccountRows) error {
 	for _, a := range rows.Accounts {
+		d.AskFor(applied.Account, string(a.Name))
 		d.Accounts = append(d.accountsWithout(a.Name), a)
 	}
 	for _, s := range rows.Shares {
+		d.AskFor(applied.Share, s.String())
 		if !slices.Contains(d.Shares, s) {
 			d.Shares = append(d.Shares, s)
 		}

@@ -6,23 +6,37 @@ import (
 	"slices"
 
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ChangeCertificates calls change, which copies the certificates of dir to the nodes, under the lock. It refuses a directory
-// whose CAs or nodes have been replaced, and records what has changed, also if change fails halfway.
-func ChangeCertificates(ctx context.Context, c *term.Console, o Options, dir pki.Dir, change func(context.Context) error) error {
+// PlanCertificates completes the plan of makePlan, which copies the certificates of dir to the nodes. It first refuses a directory
+// whose CAs or nodes have been replaced. The returned plan also records what has changed, even if it fails halfway.
+func PlanCertificates(
+	ctx context.Context, c *term.Console, o Options, dir pki.Dir, makePlan func(context.Context) (operation.Plan, error),
+) (operation.Plan, error) {
 	d, err := newDeployment(c, o)
+	if err == nil {
+		err = d.prepareCertificates(ctx, dir)
+	}
 	if err != nil {
+		return operation.Plan{}, err
+	}
+	plan, err := makePlan(ctx)
+	change := plan.Act
+	plan.Act = func(ctx context.Context, lock remote.Lock) error {
+		err := change(ctx, lock)
+		if err := d.recordCertificates(ctx, lock, dir, err == nil); err != nil {
+			c.WarnAlways("the change of certificates is not recorded on all nodes: %v", err)
+		}
 		return err
 	}
-	ctx, unlock, err := d.lockIf(ctx, c.Yes)
-	if err != nil {
-		return err
-	}
-	defer unlock()
+	return plan, err
+}
+
+func (d *deployment) prepareCertificates(ctx context.Context, dir pki.Dir) error {
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
@@ -30,21 +44,12 @@ func ChangeCertificates(ctx context.Context, c *term.Console, o Options, dir pki
 		if d.seen != nil {
 			return err
 		}
-		c.WarnAlways("%v", err) // scripts from before the records have no such file
+		d.WarnAlways("%v", err) // scripts from before the records have no such file
 	}
 	if err := d.checkCAsAreCurrent(dir); err != nil {
 		return err
 	}
-	if err := d.adoptCertificates(dir); err != nil {
-		return err
-	}
-	err = change(ctx)
-	if c.Yes {
-		if err := d.recordCertificates(ctx, dir, err == nil); err != nil {
-			c.WarnAlways("the change of certificates is not recorded on all nodes: %v", err)
-		}
-	}
-	return err
+	return d.adoptCertificates(dir)
 }
 
 func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
@@ -63,7 +68,7 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	return nil
 }
 
-func (d *deployment) recordCertificates(ctx context.Context, dir pki.Dir, isComplete bool) error {
+func (d *deployment) recordCertificates(ctx context.Context, lock remote.Lock, dir pki.Dir, isComplete bool) error {
 	var changes []applied.Change
 	for _, h := range d.reached() {
 		files, err := h.Read(ctx, pki.LeafFiles()...)
@@ -72,7 +77,6 @@ func (d *deployment) recordCertificates(ctx context.Context, dir pki.Dir, isComp
 			changes = append(changes, certificatesChange(h.Host))
 		}
 	}
-	defer func() { d.audit(ctx, changes) }()
 	if d.record == nil {
 		return nil
 	}
@@ -85,7 +89,7 @@ func (d *deployment) recordCertificates(ctx context.Context, dir pki.Dir, isComp
 		return nil
 	}
 	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file stays as it is
-	return d.amendRecord(ctx, items, changes)
+	return d.amendRecord(ctx, lock, items, changes)
 }
 
 func certificatesChange(h *remote.Host) applied.Change {

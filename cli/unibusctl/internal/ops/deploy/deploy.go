@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -29,8 +30,7 @@ type Options struct {
 	Overwrite bool            // also undo changes that the directory has not seen
 	Operator  string          // for the record; empty: remote.Operator
 	Successor string          // the node whose machine takes the place of a lost one, for Prepare
-	// Audit, if set, is told what Stage, Rollback or ChangeCertificates has changed.
-	Audit func(ctx context.Context, changes []string)
+	Log       *operation.Log  // may be nil
 }
 
 // deployment is one run of a command over the selected nodes.
@@ -128,15 +128,25 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	if err != nil {
 		return err
 	}
-	inventory.WarnOfIndirectShares(c, nil, d.inventory.Shares)
-	ctx, unlock, err := d.lockIf(ctx, apply)
+	defer d.Close()
+	var next string
+	err = d.operate(ctx, "cluster.stage", apply, func(ctx context.Context) (operation.Plan, error) {
+		plan, err := d.planStage(ctx, sources, apply)
+		if err == nil {
+			next = d.nextCommand()
+		}
+		return plan, err
+	})
 	if err != nil {
 		return err
 	}
-	defer unlock()
-	defer d.Close()
+	return d.printPlan(ctx, apply, next)
+}
+
+func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool) (operation.Plan, error) {
+	inventory.WarnOfIndirectShares(d.Console, nil, d.inventory.Shares)
 	if err := d.prepare(ctx, sources); err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	changes := d.Changes(nil)
 	for _, change := range changes {
@@ -144,27 +154,20 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	}
 	if err := d.checkSeen(sources); err != nil {
 		if apply && d.seen != nil {
-			return err
+			return operation.Plan{}, err
 		}
 		d.WarnAlways("%v", err) // scripts from before the records have no such file
 	}
-	if err := d.checkFit(ctx, sources); err != nil {
-		return err
-	}
-	next := d.nextCommand()
-	if !apply {
-		return d.printPlan(ctx, false, next)
-	}
-	if err := d.Install(ctx, changes); err != nil {
-		return err
-	}
-	d.audit(ctx, changes)
-	if len(d.hosts) == len(d.all) { // the nodes that an operator leaves out on purpose are not behind
-		if err := d.MarkCurrent(ctx); err != nil {
+	install := func(ctx context.Context, lock remote.Lock) error {
+		if err := d.Install(ctx, lock, changes); err != nil {
 			return err
 		}
+		if len(d.hosts) < len(d.all) { // the nodes that an operator leaves out on purpose are not behind
+			return nil
+		}
+		return d.MarkCurrent(ctx, lock)
 	}
-	return d.printPlan(ctx, true, next)
+	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkFit(ctx, sources)
 }
 
 // buildFiles generates the files to install on node h. It returns an error if `config check` finds an error in the
@@ -233,13 +236,13 @@ func (d *deployment) preflight() error {
 }
 
 // sendAll sends the files to all nodes, where nothing reads them yet.
-func (d *deployment) sendAll(ctx context.Context) error {
+func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
 			continue
 		}
 		d.Infof("%s: sending %s", h.Name, term.Pluralize(len(h.probe.Changes), "file"))
-		if err := h.Send(ctx, h.probe.Changes); err != nil {
+		if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
 			return err
 		}
 	}
@@ -247,24 +250,24 @@ func (d *deployment) sendAll(ctx context.Context) error {
 }
 
 // installAll installs the files that were sent, on one node after the other.
-func (d *deployment) installAll(ctx context.Context) error {
+func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 	id := remote.BackupID(d.Now())
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
 			if h.probe.StageInterrupted {
-				if _, err := h.Run(ctx, "settle"); err != nil {
+				if _, err := lock.On(h.Host).Change(ctx, "settle"); err != nil {
 					return err
 				}
 			}
 			continue
 		}
 		if marks := h.restartMarks(); len(marks) > 0 {
-			if _, err := h.Run(ctx, append([]string{"mark_due"}, marks...)...); err != nil {
+			if _, err := lock.On(h.Host).Change(ctx, append([]string{"mark_due"}, marks...)...); err != nil {
 				return err
 			}
 		}
 		var err error
-		if h.backupID, err = h.InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
+		if h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
 		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",

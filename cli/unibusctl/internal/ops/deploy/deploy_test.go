@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -174,7 +176,8 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.hosts[0].probe = &remote.Probe{StageInterrupted: true}
-	if err := d.installAll(t.Context()); err != nil || term.Exists(unfinished) {
+	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.installAll}, nil }
+	if err := d.operate(t.Context(), "", true, plan); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
 }

@@ -130,7 +130,7 @@ func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, 
 
 // CopyPrograms installs those of the programs that a machine lacks. They pass through this machine, because no node can log in to
 // another.
-func (s *Staging) CopyPrograms(ctx context.Context, programs ClusterPrograms, to *remote.Host) error {
+func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs ClusterPrograms, to *remote.Host) error {
 	present, err := to.ListFiles(ctx, programPatterns())
 	if err != nil {
 		return err
@@ -157,9 +157,9 @@ func (s *Staging) CopyPrograms(ctx context.Context, programs ClusterPrograms, to
 	if err := to.CheckDeployable(probe); err != nil {
 		return err
 	}
-	if err := to.Send(ctx, probe.Changes); err != nil {
+	if err := lock.On(to).Send(ctx, probe.Changes); err != nil {
 		return err
 	}
-	_, err = to.InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
+	_, err = lock.On(to).InstallChanges(ctx, "place", probe.Changes, remote.BackupID(s.Now()))
 	return err
 }

@@ -27,7 +27,7 @@ func TestLock(t *testing.T) {
 	}
 	lock := func(ctx context.Context) (context.Context, func()) {
 		t.Helper()
-		ctx, unlock, err := remote.Lock(ctx, c, d.allHosts[1:2])
+		ctx, _, unlock, err := remote.TakeLock(ctx, c, d.allHosts[1:2])
 		if err != nil {
 			t.Fatal(err)
 		}

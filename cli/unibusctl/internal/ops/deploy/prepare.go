@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -84,6 +85,9 @@ func (s *Staging) Record() *applied.Record { return s.record }
 // IsRecorded reports whether the record has the wanted configuration already.
 func (s *Staging) IsRecorded() bool { return s.record != nil && maps.Equal(s.record.Items, s.wanted) }
 
+// Digest identifies the wanted configuration.
+func (s *Staging) Digest() string { return applied.Digest(fmt.Append(nil, s.wanted)) }
+
 // Check returns an error if the files may not be installed.
 func (s *Staging) Check(ctx context.Context) error {
 	if err := s.checkSeen(s.sources); err != nil {
@@ -124,11 +128,9 @@ func (d *deployment) reached() []*host {
 	return slices.DeleteFunc(slices.Clone(d.hosts), func(h *host) bool { return h.err != nil })
 }
 
-func (d *deployment) lockIf(ctx context.Context, changesNodes bool) (context.Context, func(), error) {
-	if !changesNodes {
-		return ctx, func() {}, nil
-	}
-	return remote.Lock(ctx, d.Console, d.allHosts)
+// operate runs an operation that asks nothing, and only plans unless acts is set.
+func (d *deployment) operate(ctx context.Context, action string, acts bool, plan func(context.Context) (operation.Plan, error)) error {
+	return operation.Run(ctx, d.Console, operation.Operation{Action: action, Hosts: d.allHosts, Log: d.options.Log, OnlyPlans: !acts, Plan: plan})
 }
 
 func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
@@ -285,14 +287,14 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 }
 
 // Install records the changes, and installs the files. It makes no new revision for what the record has already.
-func (d *deployment) Install(ctx context.Context, changes []applied.Change) error {
+func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []applied.Change) error {
 	for _, h := range d.reached() {
 		if !h.IsLocked(ctx) { // it has only begun to answer since
 			return bus.E(bus.Unavailable, "%s could not be locked against other runs, so no file was installed", h.Name).
 				WithHint("repeat the command; if that does not help, see whether /run on %s is full", h.Name)
 		}
 	}
-	if err := d.sendAll(ctx); err != nil {
+	if err := d.sendAll(ctx, lock); err != nil {
 		return err
 	}
 	if d.options.Draft != nil {
@@ -304,21 +306,21 @@ func (d *deployment) Install(ctx context.Context, changes []applied.Change) erro
 	if !isRecorded || (len(changes) > 0 && !slices.Equal(changes, d.record.Last().Changes)) {
 		d.record = d.record.Next(d.texts, d.wanted, d.newRevision(changes))
 	}
-	if err := d.saveRecord(ctx); err != nil {
+	if err := d.saveRecord(ctx, lock); err != nil {
 		return err
 	}
 	d.saveSeen(applied.SeenOf(d.wanted))
-	if err := d.installAll(ctx); err != nil {
+	if err := d.installAll(ctx, lock); err != nil {
 		return err
 	}
-	if _, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) { return h.noteInstalled(ctx) }); err != nil {
+	if _, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) { return h.noteInstalled(ctx, lock) }); err != nil {
 		return err
 	}
-	return d.saveRecord(ctx) // for the nodes that were empty
+	return d.saveRecord(ctx, lock) // for the nodes that were empty
 }
 
 // noteInstalled tells the node that its files are the wanted ones, also those that this run has not had to replace.
-func (h *host) noteInstalled(ctx context.Context) (remote.ScriptOutput, error) {
+func (h *host) noteInstalled(ctx context.Context, lock remote.Lock) (remote.ScriptOutput, error) {
 	words := []string{"note_installed"}
 	for _, f := range h.files {
 		if !f.CreateOnly {
@@ -326,23 +328,24 @@ func (h *host) noteInstalled(ctx context.Context) (remote.ScriptOutput, error) {
 			h.present[f.Name] = f.Data
 		}
 	}
-	return h.Run(ctx, words...)
+	return lock.On(h.Host).Change(ctx, words...)
 }
 
 // MarkCurrent tells the nodes, except some, that they have the recorded revision. They warn of a node that has an earlier one.
-func (d *deployment) MarkCurrent(ctx context.Context, except ...string) error {
+func (d *deployment) MarkCurrent(ctx context.Context, lock remote.Lock, except ...string) error {
 	_, err := nodes.MapConcurrently(d.reached(), func(h *host) (remote.ScriptOutput, error) {
 		if h.revision == d.record.Revision() || slices.Contains(except, h.Name) {
 			return nil, nil
 		}
-		return h.Run(ctx, "applied_reached", strconv.Itoa(d.record.Revision()))
+		return lock.On(h.Host).Change(ctx, "applied_reached", strconv.Itoa(d.record.Revision()))
 	})
 	return err
 }
 
-// audit passes changes to Options.Audit, unless the cluster has never run.
-func (d *deployment) audit(ctx context.Context, changes []applied.Change) {
-	if d.options.Audit != nil && d.level > 0 && len(changes) > 0 {
-		d.options.Audit(ctx, applied.Texts(changes))
+// auditedTexts returns the changes for the audit log, which a cluster that has never run does not have.
+func (d *deployment) auditedTexts(changes ...applied.Change) []string {
+	if d.level == 0 {
+		return nil
 	}
+	return applied.Texts(changes)
 }

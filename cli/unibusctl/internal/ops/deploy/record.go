@@ -113,7 +113,7 @@ func (d *deployment) newRevision(changes []applied.Change) applied.Revision {
 }
 
 // saveRecord gives d.record to each deployed node that answers and lacks it.
-func (d *deployment) saveRecord(ctx context.Context) error {
+func (d *deployment) saveRecord(ctx context.Context, lock remote.Lock) error {
 	data := d.record.Encode()
 	_, err := nodes.MapConcurrently(d.all, func(h *host) (remote.ScriptOutput, error) {
 		hasIt := h.record != nil && slices.Equal(h.record.Encode(), data)
@@ -121,7 +121,7 @@ func (d *deployment) saveRecord(ctx context.Context) error {
 			return nil, nil
 		}
 		h.record = d.record
-		output, err := h.Run(ctx, "applied_save", base64.StdEncoding.EncodeToString(data))
+		output, err := lock.On(h.Host).Change(ctx, "applied_save", base64.StdEncoding.EncodeToString(data))
 		if !slices.Contains(d.hosts, h) { // a sick node must not hold up the repair of another
 			return nil, nil
 		}
@@ -143,10 +143,10 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 
 // amendRecord records a change that does not come from nodes.env or nats.conf. The directory has then seen that change, but no
 // other. A cluster without a record gets none, because nothing says that these files are what it runs.
-func (d *deployment) amendRecord(ctx context.Context, items applied.Items, changes []applied.Change) error {
+func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items applied.Items, changes []applied.Change) error {
 	amended := applied.Diff(d.record.Items, items)
 	d.record = d.record.Next(d.record.Files, items, d.newRevision(changes))
-	err := d.saveRecord(ctx)
+	err := d.saveRecord(ctx, lock)
 	if d.seen != nil {
 		seen := maps.Clone(d.seen)
 		for _, c := range amended {

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -29,76 +30,99 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 	if err != nil {
 		return err
 	}
-	ctx, unlock, err := d.lockIf(ctx, c.Yes)
-	if err != nil {
+	r := &rollback{deployment: d, to: to, uninstall: uninstall}
+	if err := d.operate(ctx, "cluster.rollback", c.Yes, r.plan); err != nil {
 		return err
 	}
-	defer unlock()
-	if err := d.readNodes(ctx); err != nil {
-		return err
+	return r.print()
+}
+
+// rollback is one run of Rollback.
+type rollback struct {
+	*deployment
+	to        string
+	uninstall bool
+
+	reports []nodeReport
+	// refusal is about the first running node that would lose its configuration or an account, or could not read its data.
+	refusal error
+}
+
+func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
+	if err := r.readNodes(ctx); err != nil {
+		return operation.Plan{}, err
 	}
 	actions := map[string]string{"kept": "restore", "absent": "remove"}
-	all := []nodeReport{}
+	r.reports = []nodeReport{}
 	last := []string{}
 	differ := false
-	var configLossErr error     // error for the first running node that would lose its configuration or an account, or could not read its data
-	for _, h := range d.hosts { // query all nodes before changing any
-		response, err := h.Run(ctx, "entries", to)
+	for _, h := range r.hosts { // query all nodes before changing any
+		response, err := h.Run(ctx, "entries", r.to)
 		if err != nil {
-			return err
+			return operation.Plan{}, err
 		}
 		h.backupID = response.Get("backup")
 		last = append(last, h.Name+" "+h.backupID)
-		differ = differ || h.backupID != d.hosts[0].backupID
+		differ = differ || h.backupID != r.hosts[0].backupID
 		changes := []fileChange{}
 		for _, l := range response {
 			if kind, path, _ := strings.Cut(l, " "); actions[kind] != "" {
 				changes = append(changes, fileChange{path, actions[kind]})
 			}
 		}
-		all = append(all, h.newReport(changes, true))
-		if configLossErr == nil && !uninstall {
-			configLossErr = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response))
+		r.reports = append(r.reports, h.newReport(changes, true))
+		if r.refusal == nil && !r.uninstall {
+			r.refusal = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response))
 		}
-		configLossErr = cmp.Or(configLossErr, d.checkRestoredPrograms(ctx, h))
+		r.refusal = cmp.Or(r.refusal, r.checkRestoredPrograms(ctx, h))
 	}
 	// A stage may have reached only some nodes. The last backup of the others is then
 	// that of an older stage, perhaps of the installation. The ids cannot tell which
 	// nodes belong together, because a continued stage has two ids.
-	if differ && len(o.Only) == 0 {
-		return bus.E(bus.Conflict, "the nodes differ in their last stage: %s", strings.Join(last, ", ")).
+	if differ && len(r.options.Only) == 0 {
+		return operation.Plan{}, bus.E(bus.Conflict, "the nodes differ in their last stage: %s", strings.Join(last, ", ")).
 			WithHint("name each node whose last stage you want to undo: --node NODE")
 	}
-	if c.Yes {
-		if configLossErr != nil {
-			return configLossErr
-		}
-		id := remote.BackupID(c.Now())
-		change := d.recordRollback(ctx, id, last)
-		for i, h := range d.hosts {
-			if _, err := h.Run(ctx, "back", h.backupID, id); err != nil {
-				return withResumeHint(err, d.hosts[i:], o, uninstall)
-			}
-			c.Infof("%s: restored %d files from backup %s", h.Name, len(all[i].Changes), h.backupID)
-		}
-		d.audit(ctx, []applied.Change{change})
+	change := applied.Change{Item: applied.Rollback.Item(""), Effect: applied.Alters, Text: "roll back: " + strings.Join(last, ", ")}
+	plan := operation.Plan{
+		Changes: r.auditedTexts(change),
+		Act:     func(ctx context.Context, lock remote.Lock) error { return r.restore(ctx, lock, change) },
 	}
-	if c.JSON {
-		return c.Print(map[string]any{"done": c.Yes, "nodes": all}, nil)
+	if r.Yes {
+		plan.Refusal = r.refusal
 	}
-	if c.Yes {
+	return plan, nil
+}
+
+func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied.Change) error {
+	id := remote.BackupID(r.Now())
+	r.recordRollback(ctx, lock, id, change)
+	for i, h := range r.hosts {
+		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, id); err != nil {
+			return withResumeHint(err, r.hosts[i:], r.options, r.uninstall)
+		}
+		r.Infof("%s: restored %d files from backup %s", h.Name, len(r.reports[i].Changes), h.backupID)
+	}
+	return nil
+}
+
+func (r *rollback) print() error {
+	if r.JSON {
+		return r.Print(map[string]any{"done": r.Yes, "nodes": r.reports}, nil)
+	}
+	if r.Yes {
 		return nil
 	}
-	for _, n := range all {
+	for _, n := range r.reports {
 		for _, change := range n.Changes {
-			c.Printf("%s: %s %s", n.Node, change.Action, change.Path)
+			r.Printf("%s: %s %s", n.Node, change.Action, change.Path)
 		}
 	}
-	if configLossErr != nil {
-		c.Infof("Nothing was changed, and --yes would be refused: %v", configLossErr)
+	if r.refusal != nil {
+		r.Infof("Nothing was changed, and --yes would be refused: %v", r.refusal)
 		return nil
 	}
-	c.Infof("Nothing was changed. Next: the same with --yes")
+	r.Infof("Nothing was changed. Next: the same with --yes")
 	return nil
 }
 
@@ -113,18 +137,16 @@ func (d *deployment) checkRestoredPrograms(ctx context.Context, h *host) error {
 
 // recordRollback adds a rollback to the record, so that no other directory undoes it unawares. The record forgets which programs
 // are outdated, because going back is the purpose. A rollback may be the way out of a full disk, so it goes on without the record.
-func (d *deployment) recordRollback(ctx context.Context, id string, backups []string) applied.Change {
-	change := applied.Change{Item: applied.Rollback.Item(""), Effect: applied.Alters, Text: "roll back: " + strings.Join(backups, ", ")}
+func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id string, change applied.Change) {
 	if d.record == nil {
-		return change
+		return
 	}
 	items := d.record.Items.Without(applied.Program, applied.Templates)
 	items[change.Item] = id
 	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file stays as it is
-	if err := d.amendRecord(ctx, items, []applied.Change{change}); err != nil {
+	if err := d.amendRecord(ctx, lock, items, []applied.Change{change}); err != nil {
 		d.WarnAlways("the rollback is not recorded on all nodes: %v", err)
 	}
-	return change
 }
 
 // checkKeepsConfig returns an error if changes would remove the configuration from a node on which unit is running. The

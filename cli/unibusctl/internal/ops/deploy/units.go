@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -20,17 +21,17 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 	if err != nil {
 		return err
 	}
+	// A cluster that is not started has no audit log.
+	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.startUnits}, nil }
+	if err := d.operate(ctx, "", c.Yes, plan); err != nil {
+		return err
+	}
 	if !c.Yes {
 		for _, h := range d.hosts {
 			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
 		}
 		c.Infof("Nothing was changed. Next: the same with --yes")
 		return nil
-	}
-	for _, h := range d.hosts {
-		if _, err := h.Run(ctx, "start"); err != nil {
-			return err
-		}
 	}
 	isReady := len(d.hosts) == len(d.all) && d.waitUntilServing(ctx) // some nodes alone may have no quorum
 	if err := d.reportUnits(ctx); err != nil {
@@ -40,6 +41,15 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		c.Infof("All %d nodes are ready.", len(d.hosts))
 	} else {
 		c.Infof("The nodes become ready once they have connected to each other. Next: unibusctl cluster wait")
+	}
+	return nil
+}
+
+func (d *deployment) startUnits(ctx context.Context, lock remote.Lock) error {
+	for _, h := range d.hosts {
+		if _, err := lock.On(h.Host).Change(ctx, "start"); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package install
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"syscall"
@@ -14,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -24,8 +26,8 @@ const (
 	startPollInterval = 500 * time.Millisecond
 )
 
-// Cluster is one installation. Call Inspect first, and then Check, MakeKeys, Install and Start. Only the last two need the
-// inventory on the disk.
+// Cluster is one installation. Call Inspect first, and then Check, and within Run MakeKeys, Install and Start. Only the last two
+// need the inventory on the disk.
 type Cluster struct {
 	*term.Console
 	Inventory *inventory.Inventory
@@ -34,6 +36,8 @@ type Cluster struct {
 	Rand      io.Reader
 
 	Machines []*remote.Machine // set by Inspect
+
+	lock remote.Lock // set during Run
 }
 
 // Inspect describes the machines. It returns an error unless each is empty, or has been installed with these secrets.
@@ -159,19 +163,39 @@ func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
 	return slices.Concat(findings...)
 }
 
-// Install copies programs and configuration to the machines, unless a node has started.
-func (c *Cluster) Install(ctx context.Context) error {
+// Run shows a plan, asks, and runs steps under the lock, unless a machine has changed since Inspect. There is no audit log yet.
+func (c *Cluster) Run(ctx context.Context, show func(), question string, steps func(context.Context) error) error {
 	var hosts []*remote.Host
 	for _, m := range c.Machines {
 		hosts = append(hosts, m.Host)
 	}
-	ctx, unlock, err := remote.Lock(ctx, c.Console, hosts)
-	if err != nil {
-		return err
+	inspected := c.describeMachines()
+	act := func(ctx context.Context, lock remote.Lock) error {
+		c.lock = lock
+		defer func() { c.lock = nil }()
+		return steps(ctx)
 	}
-	defer unlock()
-	if err := c.Inspect(ctx); err != nil || c.HasStarted() { // another run may have come first
-		return err
+	plan := func(ctx context.Context) (operation.Plan, error) {
+		err := c.Inspect(ctx)
+		if err == nil && !slices.Equal(c.describeMachines(), inspected) {
+			err = bus.E(bus.Conflict, "the machines have changed since they were checked, so nothing was installed").WithHint("repeat the command")
+		}
+		return operation.Plan{Show: show, Question: question, Act: act}, err
+	}
+	return operation.Run(ctx, c.Console, operation.Operation{Hosts: hosts, Plan: plan})
+}
+
+func (c *Cluster) describeMachines() (states []string) {
+	for _, m := range c.Machines {
+		states = append(states, fmt.Sprint(m.MachineID, m.HasStore))
+	}
+	return states
+}
+
+// Install copies programs and configuration to the machines, unless a node has started.
+func (c *Cluster) Install(ctx context.Context) error {
+	if c.HasStarted() {
+		return nil
 	}
 	return deploy.Stage(ctx, Silent(c.Console), c.Options, c.Sources)
 }
@@ -188,7 +212,7 @@ func Silent(c *term.Console) *term.Console {
 // Start starts the nodes that have never run, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context) error {
 	fresh := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
-	_, err := nodes.MapConcurrently(fresh, func(m *remote.Machine) (remote.ScriptOutput, error) { return m.Host.Run(ctx, "start") })
+	_, err := nodes.MapConcurrently(fresh, func(m *remote.Machine) (remote.ScriptOutput, error) { return c.lock.On(m.Host).Change(ctx, "start") })
 	if err != nil {
 		return err
 	}

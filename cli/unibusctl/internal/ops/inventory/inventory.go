@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -580,3 +581,12 @@ func (p *inventoryParser) checkCollisions() error {
 
 // IsLogin reports whether s has the form [USER@]HOST.
 func IsLogin(s string) bool { return sshPattern.MatchString(s) }
+
+// Heading names the cluster and its hosts, for the first line of a plan.
+func (inv *Inventory) Heading() string {
+	var hosts []string
+	for _, n := range inv.Nodes {
+		hosts = append(hosts, cmp.Or(n.SSH, n.APIAddress()))
+	}
+	return fmt.Sprintf("Cluster %s: %s", inv.Cluster, strings.Join(hosts, ", "))
+}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -29,6 +30,7 @@ type Options struct {
 	Dir  string // empty: see defaultDir
 	Rand io.Reader
 	Live doctor.OpenLiveFunc
+	Log  *operation.Log // the cluster sets its Reach; may be nil
 
 	IsInUse bool // commands find this cluster without flags, as through the profile
 }

@@ -24,6 +24,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
 				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
 		}
+		c.Heading = c.inventory.Heading()
 		c.warnOfEditedShares()
 		d, err := declare.Edit(c.Console, c, c.inventory.Path, edit)
 		if err != nil {
@@ -32,7 +33,11 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 		if err := c.confirmRemovals(ctx, d); err != nil {
 			return err
 		}
-		if err := c.applyDraft(ctx, d); err != nil {
+		changes, err := c.planDraft(ctx, d)
+		if err != nil {
+			return err
+		}
+		if err := c.audit(ctx, changes, func() error { return c.applyDraft(ctx, d) }); err != nil {
 			return err
 		}
 		c.warnOfDeletions(ctx, d.AddedShares())

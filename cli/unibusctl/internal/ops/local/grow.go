@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -65,17 +67,18 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	if err != nil {
 		return result, err
 	}
+	c.Heading = g.target.Heading()
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
 		return result, err
 	}
-	if err := g.checkMachines(ctx); err != nil {
+	// The audit log is on this machine at first, and on the three in the end.
+	reach := c.opsReach()
+	reach.NATS = append(reach.NATS, nodes.Reach{}.ForInventory(g.target).NATS...)
+	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(reach), OnlyPlans: !c.Yes, Plan: g.plan}
+	if err := operation.Run(ctx, c.Console, op); err != nil {
 		return result, err
 	}
-	g.warnAboutLeftovers()
 	if c.Yes {
-		if err := g.moveAll(ctx); err != nil {
-			return result, err
-		}
 		if result.Profile, err = g.saveOperatorProfile(); err != nil {
 			return result, err
 		}
@@ -84,6 +87,16 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
 	}
 	return result, nil
+}
+
+func (g *growth) plan(ctx context.Context) (operation.Plan, error) {
+	plan := operation.Plan{Show: g.warnAboutLeftovers, Act: g.moveAll}
+	for _, h := range g.hosts {
+		if !g.hasMoved(h) {
+			plan.Changes = append(plan.Changes, fmt.Sprintf("move %s to %s", h.Name, h.SSH))
+		}
+	}
+	return plan, g.checkMachines(ctx)
 }
 
 func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
@@ -244,13 +257,13 @@ func (g *growth) warnAboutLeftovers() {
 	}
 }
 
-func (g *growth) moveAll(ctx context.Context) error {
+func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 	if err := g.stage(ctx); err != nil {
 		return err
 	}
 	for _, h := range g.hosts { // an earlier run may have ended in the middle of a move
 		if n, _ := g.inventory.Node(h.Name); !isLocal(n) {
-			if err := g.switchOver(ctx, h); err != nil {
+			if err := g.switchOver(ctx, lock, h); err != nil {
 				return g.withResumeHint(err, h)
 			}
 		}
@@ -268,7 +281,7 @@ func (g *growth) moveAll(ctx context.Context) error {
 		}
 		began := g.Now()
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
-		err := g.switchOver(ctx, h)
+		err := g.switchOver(ctx, lock, h)
 		if err == nil {
 			err = g.waitForGate(ctx, rollout.NewNodeTimeout)
 		}
@@ -306,7 +319,7 @@ func (g *growth) stage(ctx context.Context) error {
 }
 
 // switchOver stops the local node, and only then starts its successor: two servers must never have the same name.
-func (g *growth) switchOver(ctx context.Context, h *remote.Host) error {
+func (g *growth) switchOver(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	row := h.Node
 	row.Private = g.target.RouteHost(h.Node) // the local inventory routes over private addresses
 	if err := g.retireAsOwner(row); err != nil {
@@ -315,7 +328,7 @@ func (g *growth) switchOver(ctx context.Context, h *remote.Host) error {
 	if err := g.loadInventory(); err != nil {
 		return err
 	}
-	_, err := h.Run(ctx, "start")
+	_, err := lock.On(h).Change(ctx, "start")
 	return err
 }
 

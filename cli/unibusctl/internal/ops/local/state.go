@@ -38,6 +38,7 @@ type state struct {
 	Pending    pendingStart       `json:"pending,omitzero"`
 
 	ChangedAccounts []bus.AppAccount `json:"changed_accounts,omitempty"` // see noteChangedAccounts
+	Unaudited       []string         `json:"unaudited,omitempty"`        // see auditLater
 }
 
 // pendingStart describes a process that may already run, although its pid is not saved yet.

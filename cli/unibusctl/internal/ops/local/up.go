@@ -116,8 +116,10 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 	}
 	if err == nil {
 		err = c.withLock(ctx, func() error {
-			started, err = c.finishStart(ctx, o)
-			return err
+			if started, err = c.finishStart(ctx, o); err != nil {
+				return err
+			}
+			return c.auditStart(ctx)
 		})
 	}
 	if ctx.Err() != nil && len(keys) > 0 {
@@ -156,11 +158,12 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 	}
+	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that cannot be read
 	rendered := c.renderedAccounts()
 	if err := c.configure(); err != nil {
 		return err
 	}
-	return c.noteChangedAccounts(rendered)
+	return cmp.Or(c.auditLater(changes), c.noteChangedAccounts(rendered))
 }
 
 // checkPortsFree checks all ports before anything is changed, so that a conflict cannot leave half a cluster.

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -41,6 +42,7 @@ func (d Dir) ApplySecret(ctx context.Context, cluster declare.Cluster, change Se
 	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *declare.Draft) (err error) {
 		inventoryPath = draft.File.Path
+		draft.AskFor(applied.Setting, inventory.MetricsHashesKey)
 		s, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
 		if err != nil || !s.IsNew {
 			return err

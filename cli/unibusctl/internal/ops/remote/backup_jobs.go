@@ -35,9 +35,10 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) e
 	return err
 }
 
-// RunBackupJob runs a job on the node, and waits for its end. It also starts timers that were stopped.
+// RunBackupJob runs a job on the node, and waits for its end. It also starts timers that were stopped. It needs no lock: the
+// timers start the same job at any time, and a backup of hours must not hold up a repair.
 func (h *Host) RunBackupJob(ctx context.Context, job string) error {
-	output, err := h.Run(ctx, "backup_start", job)
+	output, err := h.call(ctx, "backup_start", job)
 	for err == nil && output.Get("result") == "" {
 		output, err = h.Run(ctx, "backup_wait", job)
 	}

@@ -14,12 +14,3 @@ func (h *Host) DescribeDisk(ctx context.Context) ([]string, error) {
 	output, err := h.Run(ctx, "disk_show")
 	return output.All("disk"), err
 }
-
-// AcceptDisk lets the node's server start on the files that it finds. It starts the server, unless the whole node is stopped.
-func (h *Host) AcceptDisk(ctx context.Context) error {
-	if h.IsLocal() {
-		return h.runLocal(ctx, "accept-disk")
-	}
-	_, err := h.Run(ctx, "disk_accept")
-	return err
-}

@@ -15,7 +15,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/storefault"
 )
 
 // Access says how to reach the nodes of an inventory: over ssh, or in a local directory.
@@ -122,38 +121,6 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 // BackupID returns the id of the backups that one run makes on the nodes. The ids
 // sort by time.
 func BackupID(now time.Time) string { return now.UTC().Format("20060102T150405.000Z") }
-
-// InstallChanges installs the files that Send has transferred, each atomically, and saves the replaced files in the backup
-// named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place" for ordinary files and
-// "renew" for certificates. A rollback restores renewed certificates only if their backup is named explicitly.
-func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
-	if !h.IsLocal() {
-		output, err := h.Run(ctx, verb, id)
-		return output.Get("backup"), err
-	}
-	for _, c := range changes { // all backups first: without space for them nothing changes
-		if c.Action == "create" {
-			continue
-		}
-		data, err := os.ReadFile(c.Target.Path)
-		kept := filepath.Join(filepath.Dir(h.EtcDir), "backups", id, c.Name)
-		if err == nil {
-			err = os.MkdirAll(filepath.Dir(kept), 0o700)
-		}
-		if err == nil {
-			err = term.WriteFile(kept, data, 0o600, true)
-		}
-		if err != nil {
-			return "", fmt.Errorf("back up the replaced files of %s: %w", h.Name, err)
-		}
-	}
-	for _, c := range changes {
-		if err := c.write(h.EtcDir, c.Target.Path); err != nil {
-			return "", err
-		}
-	}
-	return id, nil
-}
 
 // ScriptOutput holds the lines printed by node.sh, the script that runs on a node. The first word of each line says what kind
 // of line it is.
@@ -320,56 +287,6 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 		}
 	}
 	return nil
-}
-
-// WipeStore stops the services of a node, deletes the data of its nats-server, and
-// starts the services again. It renames the whole store before it deletes it, so
-// a call after an interruption never starts a server with half a store.
-func (h *Host) WipeStore(ctx context.Context) error {
-	if !h.IsLocal() {
-		_, err := h.Run(ctx, "empty")
-		return err
-	}
-	return h.runLocal(ctx, "empty")
-}
-
-// ReplaceReplica restarts the node with its replica of the stream moved aside. The node then rebuilds the replica from the
-// other nodes.
-func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
-	if h.IsLocal() {
-		return h.runLocal(ctx, "replace", stream)
-	}
-	_, err := h.Run(ctx, "replace", stream)
-	return err
-}
-
-// ClearDamage clears the node's warning about a damaged replica of the stream, and deletes the files that were moved aside. If
-// the server still uses the damaged files, it changes nothing and returns true.
-func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
-	if h.IsLocal() {
-		err = h.runLocal(ctx, "clear", stream)
-	} else {
-		_, err = h.Run(ctx, "store", "clear", stream)
-	}
-	if storefault.InUse.Matches(err) {
-		return true, nil
-	}
-	return false, err
-}
-
-// OverrideWait tells the node to stop waiting for a missing node, and to recover the stream without it.
-func (h *Host) OverrideWait(ctx context.Context, stream string) error {
-	if h.IsLocal() {
-		return h.runLocal(ctx, "recover", stream)
-	}
-	_, err := h.Run(ctx, "store", "recover", stream)
-	return err
-}
-
-// runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
-func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
-	_, err := h.outputOfLocal(ctx, verb, args...)
-	return err
 }
 
 func (h *Host) outputOfLocal(ctx context.Context, verb string, args ...string) (string, error) {

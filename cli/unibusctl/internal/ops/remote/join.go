@@ -33,18 +33,6 @@ func (h *Host) StoreInUseError() error {
 		WithHint("name an empty machine. To repair that node instead: unibusctl cluster status")
 }
 
-// BeginJoin marks the machine as the new one, so that an interrupted run can go on.
-func (h *Host) BeginJoin(ctx context.Context, replaces string) error {
-	_, err := h.Run(ctx, "join_begin", replaces)
-	return err
-}
-
-// EndJoin makes the machine a node like the others.
-func (h *Host) EndJoin(ctx context.Context) error {
-	_, err := h.Run(ctx, "join_end")
-	return err
-}
-
 // ListedFile is a file on a node.
 type ListedFile struct {
 	Path, SHA256 string

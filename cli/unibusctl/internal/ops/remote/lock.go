@@ -48,12 +48,18 @@ func Operator() string {
 	return term.OneLine(name + "@" + machine)
 }
 
-// Lock keeps other runs of unibusctl from changing the nodes until unlock is called. Use the returned context for all calls of the
-// nodes: with it they fail once another run has taken over, and Lock does not lock the same node again.
+// Lock is the permission to change nodes. Commands get it from operation.Run.
+type Lock func(*Host) Locked
+
+// On returns a host with the methods that change it.
+func (l Lock) On(h *Host) Locked { return l(h) }
+
+// TakeLock keeps other runs of unibusctl from changing the nodes until unlock is called. Use the returned context for all calls of the
+// nodes: with it they fail once another run has taken over, and TakeLock does not lock the same node again.
 //
 // It skips a node that does not answer, which the caller finds out by itself. It returns a bus.Unavailable error if another run is at
 // work, and waits for the lock of a killed one to expire.
-func Lock(ctx context.Context, c *term.Console, hosts []*Host) (locked context.Context, unlock func(), err error) {
+func TakeLock(ctx context.Context, c *term.Console, hosts []*Host) (locked context.Context, lock Lock, unlock func(), err error) {
 	tokens := lockTokens{}
 	maps.Copy(tokens, tokensOf(ctx))
 	holder := fmt.Sprintf("%s runs %s since %s", Operator(), cmp.Or(c.Command, term.Program), c.Now().UTC().Format("15:04:05 UTC"))
@@ -71,14 +77,14 @@ func Lock(ctx context.Context, c *term.Console, hosts []*Host) (locked context.C
 		token, err := h.takeLock(ctx, c, holder)
 		if err != nil {
 			unlock()
-			return ctx, nil, err
+			return ctx, nil, nil, err
 		}
 		tokens[h.SSH] = token
 		if token != "" {
 			keepers.Go(func() { h.keepLock(context.WithValue(holding, lockTokensKey{}, lockTokens{h.SSH: token})) })
 		}
 	}
-	return context.WithValue(ctx, lockTokensKey{}, tokens), unlock, nil
+	return context.WithValue(ctx, lockTokensKey{}, tokens), func(h *Host) Locked { return Locked{h} }, unlock, nil
 }
 
 // IsLocked reports whether the run of ctx has taken the lock of this node.
@@ -90,7 +96,7 @@ func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (st
 	deadline := c.Now().Add(lockWaitTimeout)
 	firstRenewal := ""
 	for {
-		output, err := h.Run(ctx, "lock_take", token, strconv.Itoa(int(lockLease.Seconds())), holder)
+		output, err := h.call(ctx, "lock_take", token, strconv.Itoa(int(lockLease.Seconds())), holder)
 		if err != nil {
 			return "", ctx.Err()
 		}
@@ -113,9 +119,9 @@ func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (st
 // keepLock renews the node's lock until ctx ends, and then releases it.
 func (h *Host) keepLock(ctx context.Context) {
 	for stream.Pause(ctx, lockRenewInterval) == nil {
-		_, _ = h.Run(ctx, "lock_renew") // if the lock is lost, the run's next call says so
+		_, _ = h.call(ctx, "lock_renew") // if the lock is lost, the run's next call says so
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockReleaseTimeout)
 	defer cancel()
-	_, _ = h.Run(ctx, "lock_release") // or else it expires
+	_, _ = h.call(ctx, "lock_release") // or else it expires
 }

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"embed"
+	"slices"
 	"strings"
 )
 
@@ -20,4 +21,13 @@ func joinScripts() string {
 		all.Write(text)
 	}
 	return all.String()
+}
+
+// IsReadOnly reports whether a function of the script leaves the node as it is.
+func IsReadOnly(function string) bool {
+	return slices.Contains([]string{
+		"applied_record", "applied_state", "backup_newest", "backup_units", "backup_wait", "contents", "digest", "disk_show", "due",
+		"entries", "join_list", "join_state", "machine_facts", "machine_reach", "probe", "program_marks", "report", "statuses",
+		"stored", "streams", "trial", "violations",
+	}, function)
 }

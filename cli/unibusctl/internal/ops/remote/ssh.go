@@ -54,7 +54,16 @@ func (h *Host) sshOptions() []string {
 // reach it as they are. The script first checks that the machine has the node name from the inventory,
 // because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
 // returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
+//
+// Run refuses a function that changes the node: that is for Locked.Change.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
+	if !IsReadOnly(words[0]) {
+		return nil, bus.E(bus.Internal, "%s would change %s without the lock", words[0], h.Name)
+	}
+	return h.call(ctx, words...)
+}
+
+func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
 		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
 	}
@@ -189,7 +198,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 // Send copies the changed files into the node's incoming directory, which no
 // program reads. After an interruption a new call continues the transfer. For a
 // directory of this machine Send does nothing.
-func (h *Host) Send(ctx context.Context, changes []Change) error {
+func (h Locked) Send(ctx context.Context, changes []Change) error {
 	if h.IsLocal() {
 		return nil
 	}
@@ -212,7 +221,7 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 	if err := os.WriteFile(filepath.Join(dir, "manifest"), []byte(manifest.String()), 0o600); err != nil {
 		return fmt.Errorf("prepare the files to send: %w", err)
 	}
-	output, err := h.Run(ctx, "prepare")
+	output, err := h.Change(ctx, "prepare")
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -14,32 +16,36 @@ type acceptDiskResult struct {
 	Done    bool     `json:"done"`    // false: there was nothing to accept
 }
 
-// AcceptDisk shows why a node refuses its store, and after a confirmation lets its server start on the files that it finds. It uses
+// AcceptDisk shows why a node refuses its store, and after a confirmation lets its server start on the files that it finds. It needs
 // neither the API nor NATS, because no node may be serving.
 func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) error {
-	g, err := newHealthGate(c, o)
+	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
 	}
-	h, err := g.host(node)
-	if err != nil {
-		return err
-	}
-	details, err := h.DescribeDisk(ctx)
+	var details []string
+	err = r.operate(ctx, "cluster.disk", func(ctx context.Context) (plan operation.Plan, err error) {
+		if details, err = r.host.DescribeDisk(ctx); err != nil || len(details) == 0 {
+			return plan, err
+		}
+		change := fmt.Sprintf("let %s go on with the files that it finds now", node)
+		return operation.Plan{
+			Show: func() {
+				for _, line := range details {
+					c.Infof("%s", line)
+				}
+			},
+			Question: change + "?",
+			Terms:    details,
+			Changes:  []string{change},
+			Act:      func(ctx context.Context, lock remote.Lock) error { return lock.On(r.host).AcceptDisk(ctx) },
+		}, nil
+	})
 	if err != nil {
 		return err
 	}
 	if len(details) == 0 {
 		return c.PrintResult(acceptDiskResult{Node: node, Details: []string{}}, "%s has its disk: nothing was changed", node)
-	}
-	for _, line := range details {
-		c.Infof("%s", line)
-	}
-	if err := c.Confirm(fmt.Sprintf("let %s go on with the files that it finds now?", node)); err != nil {
-		return err
-	}
-	if err := h.AcceptDisk(ctx); err != nil {
-		return err
 	}
 	c.Infof("Next, when %s serves again: unibusctl cluster check --deep", node)
 	return c.PrintResult(acceptDiskResult{node, details, true}, "%s goes on with the files that it finds now", node)

@@ -215,29 +215,25 @@ func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, fa
 
 // checkLastCopies returns an error if emptying a node would destroy the last copy of a stream, unless the operator has asked for
 // that.
-func (g *healthGate) checkLastCopies(ctx context.Context, h *remote.Host) error {
-	last, err := g.findLastCopies(ctx, h)
-	if err != nil {
-		return err
-	}
-	only, replicated := splitLastCopies(h.Name, last)
+func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warnings []string, err error) {
+	only, replicated := splitLastCopies(node, last)
 	switch {
 	case g.DiscardsLastCopies:
 		if len(only) > 0 {
-			g.Infof("WARNING: %s has the only copy of %s: those messages will be lost", h.Name, nodes.NameStreams(only))
+			warnings = append(warnings, fmt.Sprintf("%s has the only copy of %s: those messages will be lost", node, nodes.NameStreams(only)))
 		}
 		if len(replicated) > 0 {
-			g.Infof("WARNING: no other replica of %s works: what only %s has of it will be lost", nodes.NameStreams(replicated), h.Name)
+			warnings = append(warnings, fmt.Sprintf("no other replica of %s works: what only %s has of it will be lost", nodes.NameStreams(replicated), node))
 		}
 	case len(replicated) > 0:
-		return bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
-			nodes.NameStreams(replicated), h.Name).
+		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
+			nodes.NameStreams(replicated), node).
 			WithHint("unibusctl account show %s; or give up this node's replica with --discard-last-copies", replicated[0].Account)
 	case len(only) > 0:
-		return bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", h.Name, nodes.NameStreams(only)).
+		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
 			WithHint("in that account: nats stream edit STREAM --replicas 3; or give them up with --discard-last-copies")
 	}
-	return nil
+	return warnings, nil
 }
 
 // splitLastCopies separates the streams that no other node holds from those whose other replicas do not work. A stream may occur

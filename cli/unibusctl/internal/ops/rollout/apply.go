@@ -36,8 +36,7 @@ type Application struct {
 	facts   clusterFacts
 }
 
-// PlanApply compares the cluster with the files, and changes no node. To carry out the plan, the caller must have held remote.Lock
-// since before this call. Call Close afterwards.
+// PlanApply compares the cluster with the files, and changes no node. Call Close afterwards.
 func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Application, error) {
 	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
 	if err != nil {
@@ -61,6 +60,14 @@ func (a *Application) Close() { a.staging.Close() }
 // Record returns the newest record, or nil.
 func (a *Application) Record() *applied.Record { return a.staging.Record() }
 
+// IsOnlyEdit reports whether the plan holds nothing but an edit, or the rest of that edit's interrupted run.
+func (a *Application) IsOnlyEdit(edit applied.Edit) bool {
+	return len(a.Plan.Drift) == 0 && len(edit.Others(a.Plan.Changes)) == 0
+}
+
+// Terms returns what consent to the plan covers, beyond its changes, whose texts leave out secrets and commands.
+func (a *Application) Terms() []string { return append(a.Plan.Terms(), a.staging.Digest()) }
+
 // Versions returns the releases that the nodes have on their disks.
 func (a *Application) Versions() (versions []string) {
 	for _, n := range a.facts.nodes {
@@ -73,14 +80,6 @@ func (a *Application) Versions() (versions []string) {
 
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
 func (a *Application) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
-
-// CheckSamePlan returns an error if the plan is not the one that the operator has confirmed.
-func (a *Application) CheckSamePlan(confirmed Plan) error {
-	if a.Plan.isSameAs(confirmed) {
-		return nil
-	}
-	return bus.E(bus.Conflict, "the cluster or the files have changed since that plan, so nothing was applied").WithHint("repeat the command")
-}
 
 // WarnOfAccess says what added and removed accounts inherit and leave, and what new shares allow beyond their rows.
 func (a *Application) WarnOfAccess(ctx context.Context) {
@@ -104,11 +103,8 @@ func (a *Application) WaitForGate(ctx context.Context) error {
 }
 
 // Run carries out the plan. It stops at the first node that fails.
-func (a *Application) Run(ctx context.Context) error {
-	if a.Refusal != nil {
-		return a.Refusal
-	}
-	if err := a.prepareJoin(ctx); err != nil {
+func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
+	if err := a.prepareJoin(ctx, lock); err != nil {
 		return err
 	}
 	hasTwoRounds := len(a.Plan.lateShares) > 0
@@ -117,25 +113,27 @@ func (a *Application) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := a.runRound(ctx, a.Plan.Steps); err != nil {
+	if err := a.runRound(ctx, lock, a.Plan.Steps); err != nil {
 		return err
 	}
 	if hasTwoRounds {
 		a.Infof("Every node has the new accounts. Their shares follow.")
-		if err := a.loadLateShares(ctx); err != nil {
+		if err := a.loadLateShares(ctx, lock); err != nil {
 			return err
 		}
 	}
 	a.reportAccounts(ctx)
-	return a.finishJoin(ctx)
+	if err := a.finishJoin(ctx, lock); err != nil {
+		return err
+	}
+	// Until this mark, the next run takes up the changes of this one.
+	if err := a.staging.MarkCurrent(ctx, lock, a.Plan.Behind()...); err != nil {
+		return &term.OutcomeError{Err: err}
+	}
+	return nil
 }
 
-// Finish marks the end of the run on the nodes. Until then, the next run takes up its changes.
-func (a *Application) Finish(ctx context.Context) error {
-	return a.staging.MarkCurrent(ctx, a.Plan.Behind()...)
-}
-
-func (a *Application) loadLateShares(ctx context.Context) error {
+func (a *Application) loadLateShares(ctx context.Context, lock remote.Lock) error {
 	if err := a.staging.Withhold(ctx, nil); err != nil {
 		return err
 	}
@@ -143,31 +141,31 @@ func (a *Application) loadLateShares(ctx context.Context) error {
 	for _, s := range a.Plan.Steps {
 		reloads = append(reloads, Step{Node: s.Node, Reload: true})
 	}
-	return a.runRound(ctx, reloads)
+	return a.runRound(ctx, lock, reloads)
 }
 
-func (a *Application) runRound(ctx context.Context, steps []Step) error {
-	if err := a.staging.Install(ctx, a.Plan.Changes); err != nil {
+func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []Step) error {
+	if err := a.staging.Install(ctx, lock, a.Plan.Changes); err != nil {
 		return err
 	}
 	// Reloads come first: they take seconds, so that the servers differ only briefly.
 	for _, s := range steps {
 		if s.Reload {
-			if err := a.reload(ctx, s); err != nil {
+			if err := a.reload(ctx, lock, s); err != nil {
 				return stoppedAt(s.Node, err)
 			}
 		}
 	}
 	for _, s := range steps {
 		if s.Joins {
-			if err := a.join(ctx, a.factsOf(s).Host); err != nil {
+			if err := a.join(ctx, lock, a.factsOf(s).Host); err != nil {
 				return stoppedAt(s.Node, err)
 			}
 		}
 	}
 	for _, s := range steps {
 		if s.restarts() {
-			if err := a.rollNode(ctx, a.factsOf(s).Host, "restart", s.Restart); err != nil {
+			if err := a.rollNode(ctx, lock, a.factsOf(s).Host, "restart", s.Restart); err != nil {
 				return stoppedAt(s.Node, err)
 			}
 		}
@@ -205,7 +203,7 @@ func stoppedAt(node string, err error) error {
 }
 
 // reload makes a server load its files, and waits until its node serves with them. A reload takes no node away, so it needs no gate.
-func (a *Application) reload(ctx context.Context, s Step) error {
+func (a *Application) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	h := a.factsOf(s).Host
 	if a.changes(applied.Account, applied.Ends) { // programs may have created streams since the plan
 		if _, err := a.checkConfigOf(ctx, h, "reload"); err != nil {
@@ -213,7 +211,7 @@ func (a *Application) reload(ctx context.Context, s Step) error {
 		}
 	}
 	a.Infof("%s: reload", h.Name)
-	if err := a.loadFiles(ctx, h); err != nil || s.isDown {
+	if err := a.loadFiles(ctx, lock, h); err != nil || s.isDown {
 		return err
 	}
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
@@ -239,7 +237,7 @@ func (a *Application) changes(kind applied.Kind, effect applied.Effect) bool {
 }
 
 // loadFiles reloads a server, and waits until it reports the configuration on its disk.
-func (a *Application) loadFiles(ctx context.Context, h *remote.Host) error {
+func (a *Application) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	reach := a.endpoints
 	reach.NATS = []string{h.NATSURL()}
 	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
@@ -257,7 +255,7 @@ func (a *Application) loadFiles(ctx context.Context, h *remote.Host) error {
 		defer cancel()
 		return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
 	}
-	output, err := h.Run(ctx, "reload")
+	output, err := lock.On(h).Change(ctx, "reload")
 	if err != nil {
 		return err
 	}
@@ -270,7 +268,7 @@ func (a *Application) loadFiles(ctx context.Context, h *remote.Host) error {
 		case err != nil:
 			return err
 		default:
-			return refusedReload(ctx, h)
+			return refusedReload(ctx, lock, h)
 		}
 		if err := stream.Pause(ctx, recoveryPollInterval); err != nil {
 			return err
@@ -280,8 +278,8 @@ func (a *Application) loadFiles(ctx context.Context, h *remote.Host) error {
 
 // refusedReload makes the next plan restart the server. This plan could not foresee that, because the setting was on the disk
 // already, and nobody has agreed to a restart yet.
-func refusedReload(ctx context.Context, h *remote.Host) error {
-	if _, err := h.Run(ctx, "mark_due", deploy.ConfigMark); err != nil {
+func refusedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error {
+	if _, err := lock.On(h).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
 	}
 	return bus.E(bus.Conflict, "its server has refused the reload, perhaps for a setting in its local.conf, so the next plan restarts it").

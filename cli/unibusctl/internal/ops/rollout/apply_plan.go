@@ -53,6 +53,7 @@ type Plan struct {
 	Warnings []string         `json:"warnings"` // who is disconnected, and what is lost
 	Drift    []string         `json:"drift"`    // what has changed on the nodes without a record
 
+	lostCopies []string       // the streams that only a replaced node had
 	lateShares []bus.AppShare // they are loaded once every server has their accounts
 }
 
@@ -116,11 +117,13 @@ func (p Plan) CheckDone() error {
 	return nil
 }
 
-// isSameAs reports whether consent to one plan covers the other. Numbers of clients may differ.
-func (p Plan) isSameAs(other Plan) bool {
-	return slices.Equal(p.Changes, other.Changes) && slices.EqualFunc(p.Steps, other.Steps, func(a, b Step) bool {
-		return a.Node == b.Node && a.Behind == b.Behind && slices.Equal(a.Files, b.Files) && slices.Equal(a.Restart, b.Restart)
-	})
+// Terms returns what consent to the plan covers, beyond its changes. Numbers of clients are not among that.
+func (p Plan) Terms() []string {
+	terms := slices.Clone(p.lostCopies)
+	for _, s := range p.Steps {
+		terms = append(terms, fmt.Sprint(s.Node, s.Behind, s.Files, s.Restart))
+	}
+	return terms
 }
 
 // makePlan chooses the mildest action for each node. If it returns an error, the plan says what was refused.
@@ -134,6 +137,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
 	if f.join != nil && len(f.join.lostCopies) > 0 {
 		p.Warnings = append(p.Warnings, f.join.describeLosses())
+		p.lostCopies = slices.Sorted(slices.Values(f.join.lostCopies))
 	}
 	var refusal error
 	for _, n := range f.nodes {

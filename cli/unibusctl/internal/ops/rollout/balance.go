@@ -16,6 +16,8 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
@@ -56,23 +58,33 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 		return Balanced{}, err
 	}
 	slices.Sort(names)
-	streams, err := listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: names})
-	if err != nil {
-		return Balanced{}, err
+	var streams []*ledStream
+	result := Balanced{DryRun: dryRun}
+	var failure error
+	plan := func(ctx context.Context) (plan operation.Plan, err error) {
+		if streams, err = listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: names}); err != nil {
+			return plan, err
+		}
+		planLeaders(streams, names)
+		moves := slices.DeleteFunc(slices.Clone(streams), func(s *ledStream) bool { return s.target == s.leader })
+		if result.Moves = len(moves); len(moves) == 0 {
+			return plan, nil
+		}
+		plan.Question = fmt.Sprintf("move the leaders of %s?", term.Pluralize(len(moves), "stream"))
+		plan.Act = func(ctx context.Context, _ remote.Lock) error {
+			m := &leaderMover{reach: reach, busSeed: busSeed, ops: ops}
+			failed := m.moveAll(ctx, c, moves)
+			if result.Moves -= failed; failed > 0 {
+				failure = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", term.Pluralize(failed, "leader")).
+					WithHint("unibusctl cluster status")))
+			}
+			return nil
+		}
+		return plan, nil
 	}
-	planLeaders(streams, names)
-	moves := slices.DeleteFunc(slices.Clone(streams), func(s *ledStream) bool { return s.target == s.leader })
-	result := Balanced{Moves: len(moves), DryRun: dryRun}
-	if len(moves) > 0 && !dryRun {
-		if err := c.Confirm(fmt.Sprintf("move the leaders of %s?", term.Pluralize(len(moves), "stream"))); err != nil {
-			return Balanced{}, err
-		}
-		m := &leaderMover{reach: reach, busSeed: busSeed, ops: ops}
-		failed := m.moveAll(ctx, c, moves)
-		if result.Moves -= failed; failed > 0 {
-			err = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", term.Pluralize(failed, "leader")).
-				WithHint("unibusctl cluster status")))
-		}
+	// Leaders also move by themselves, so the audit log gets no entry.
+	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: plan}); err != nil {
+		return Balanced{}, err
 	}
 	before := map[string]int{}
 	for _, s := range streams {
@@ -82,7 +94,7 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 	for _, node := range names {
 		result.Nodes = append(result.Nodes, NodeLeads{node, before[node], after[node]})
 	}
-	return result, err
+	return result, failure
 }
 
 type leadersJsz struct {

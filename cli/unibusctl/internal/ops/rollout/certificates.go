@@ -15,8 +15,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -42,6 +44,8 @@ type certDeployer struct {
 	dir    pki.Dir
 	issuer pki.Issuer
 	hosts  []*remote.Host
+
+	planned certRunResult
 }
 
 func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
@@ -51,7 +55,7 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 	}
 	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
 	hosts, err := remote.Hosts(g.inventory, o.Access)
-	return &certDeployer{g, o.Dir, pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts}, err
+	return &certDeployer{healthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts}, err
 }
 
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
@@ -67,22 +71,42 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 			return err
 		}
 	}
+	return d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planRenewal(ctx, only, all) })
+}
+
+// operate runs the plan of makePlan. Without --yes it only lists the files.
+func (d *certDeployer) operate(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
+	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Yes, Plan: makePlan}
+	if d.Access.Local == "" { // only deployed nodes keep a record
+		op.Plan = func(ctx context.Context) (operation.Plan, error) {
+			files := deploy.Options{Inventory: d.Inventory, SSHConfig: d.Access.SSHConfig, Operator: op.Log.Operator(ctx)}
+			return deploy.PlanCertificates(ctx, d.Console, files, d.dir, makePlan)
+		}
+	}
+	if err := operation.Run(ctx, d.Console, op); err != nil || d.Yes {
+		return err
+	}
+	d.Infof("Nothing was changed. Next: the same with --yes")
+	return d.print(d.planned)
+}
+
+func (d *certDeployer) planRenewal(ctx context.Context, only []string, all bool) (operation.Plan, error) {
 	cas, err := d.dir.Signers(d.Now())
 	if err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	states, err := d.readStates(ctx)
 	if err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	for _, role := range pki.CAs() {
 		rotation, err := d.dir.Rotation(role)
 		if err != nil {
-			return err
+			return operation.Plan{}, err
 		}
 		bundle, signer := rotation.TrustAfter("")
 		if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
-			return err
+			return operation.Plan{}, err
 		}
 	}
 	due := func(n inventory.Node, role pki.LeafRole, cert *x509.Certificate) bool {
@@ -91,43 +115,49 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 		}
 		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, cas)
 	}
-	return d.applyChange(ctx, certRunResult{}, states,
+	return d.planChange(ctx, certRunResult{}, states,
 		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], due) }, func() error {
 			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, cas, due)
 		})
 }
 
-// applyChange calls change to update the PKI directory, and then copies the directory to the nodes. Without --yes it
-// only lists the files; renewed returns those that would be reissued for one node.
-func (d *certDeployer) applyChange(
+// planChange returns the plan that calls change to update the PKI directory, and then copies the directory to the nodes. renewed
+// returns the files that would be reissued for one node.
+func (d *certDeployer) planChange(
 	ctx context.Context, run certRunResult, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error,
-) error {
-	if !d.Yes {
-		run.Nodes = d.planNodes(states, renewed)
-		d.Infof("Nothing was changed. Next: the same with --yes")
-		return d.print(run)
+) (plan operation.Plan, err error) {
+	d.planned = run
+	d.planned.Nodes = d.planNodes(states, renewed)
+	for _, n := range d.planned.Nodes {
+		if len(n.Files) > 0 {
+			plan.Changes = append(plan.Changes, "replace the certificates of "+n.Node)
+		}
+	}
+	if run.Stage != "" && len(plan.Changes) > 0 {
+		plan.Changes = append(plan.Changes, fmt.Sprintf("change the %s CA: stage %s", run.Authority, run.Stage))
 	}
 	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
-	if !expired {
-		if err := d.endpoints.AllReady(ctx); err != nil {
+	if d.Yes && !expired {
+		plan.Refusal = d.endpoints.AllReady(ctx)
+	}
+	plan.Act = func(ctx context.Context, lock remote.Lock) error {
+		if err := change(); err != nil {
 			return err
 		}
-	}
-	if err := change(); err != nil {
-		return err
-	}
-	if expired {
-		if err := d.replaceExpired(ctx, states); err != nil {
-			return err
+		if expired {
+			if err := d.replaceExpired(ctx, lock, states); err != nil {
+				return err
+			}
 		}
+		return d.deployAndReport(ctx, lock, run)
 	}
-	return d.deployAndReport(ctx, run)
+	return plan, nil
 }
 
 // replaceExpired installs new certificates on all nodes after the old ones have expired. Since no client trusts these nodes,
 // it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
 // either.
-func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
+func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, states []*pki.State) error {
 	id := remote.BackupID(d.Now())
 	for i, h := range d.hosts {
 		changes, err := d.diffFiles(ctx, h)
@@ -135,8 +165,8 @@ func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 			continue
 		}
 		if err == nil && len(changes) > 0 {
-			if err = h.Send(ctx, changes); err == nil {
-				_, err = h.InstallChanges(ctx, "renew", changes, id)
+			if err = lock.On(h).Send(ctx, changes); err == nil {
+				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, id)
 			}
 		}
 		if err != nil {
@@ -147,7 +177,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 			continue
 		}
 		d.Infof("%s: its certificates have expired: reload with new ones", h.Name)
-		if _, err := h.Run(ctx, "reload"); err != nil {
+		if _, err := lock.On(h).Change(ctx, "reload"); err != nil {
 			return err
 		}
 	}
@@ -168,37 +198,12 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	if err != nil {
 		return err
 	}
-	cas, err := d.dir.Signers(d.Now()) // fails if verify finds an error in one of the CAs
-	if err != nil {
-		return err
-	}
-	rotation, err := d.dir.Rotation(role)
-	if err != nil {
-		return err
-	}
-	if err := rotation.CheckOrder(stage); err != nil {
-		return err
-	}
-	if rotation, err = rotation.WithSuccessor(o.Successor, stage, d.issuer, d.inventory.Nodes, cas); err != nil {
-		return err
-	}
-	states, err := d.readStates(ctx)
-	if err != nil {
-		return err
-	}
-	bundle, signer := rotation.TrustAfter(stage)
-	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
-		return err
-	}
-	run := certRunResult{Authority: role.Name(), Stage: stage}
-	err = d.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, cas)
-	})
+	err = d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planStage(ctx, role, stage, o.Successor) })
 	if err != nil || !d.Yes {
 		return err
 	}
 	switch {
-	case stage == pki.StageTrust && rotation.Role == pki.ClientCA:
+	case stage == pki.StageTrust && role == pki.ClientCA:
 		d.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
 	case stage == pki.StageTrust:
 		d.Infof("Every node trusts both. Next: --stage issue")
@@ -208,6 +213,35 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 		d.Infof("No node trusts the old CA any more.")
 	}
 	return nil
+}
+
+func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string, successor *pki.KeyPair) (operation.Plan, error) {
+	cas, err := d.dir.Signers(d.Now()) // fails if verify finds an error in one of the CAs
+	if err != nil {
+		return operation.Plan{}, err
+	}
+	rotation, err := d.dir.Rotation(role)
+	if err != nil {
+		return operation.Plan{}, err
+	}
+	if err := rotation.CheckOrder(stage); err != nil {
+		return operation.Plan{}, err
+	}
+	if rotation, err = rotation.WithSuccessor(successor, stage, d.issuer, d.inventory.Nodes, cas); err != nil {
+		return operation.Plan{}, err
+	}
+	states, err := d.readStates(ctx)
+	if err != nil {
+		return operation.Plan{}, err
+	}
+	bundle, signer := rotation.TrustAfter(stage)
+	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
+		return operation.Plan{}, err
+	}
+	run := certRunResult{Authority: role.Name(), Stage: stage}
+	return d.planChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
+		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, cas)
+	})
 }
 
 // readStates reads the certificates that each node stores and serves. It returns an error if any node does not respond,
@@ -319,13 +353,13 @@ func (d *certDeployer) print(run certRunResult) error {
 }
 
 // deployAndReport copies the PKI directory to the nodes and prints the result.
-func (d *certDeployer) deployAndReport(ctx context.Context, run certRunResult) error {
+func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, run certRunResult) error {
 	before, err := d.routes(ctx)
 	if err != nil {
 		return err
 	}
 	run.Routes = len(before)
-	run.Nodes, err = d.updateNodes(ctx)
+	run.Nodes, err = d.updateNodes(ctx, lock)
 	if err == nil {
 		var after map[sys.Route]bool
 		if after, err = d.routes(ctx); err == nil {
@@ -358,11 +392,11 @@ func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
 // updateNodes updates one node after the other, and waits until each uses the files of
 // the PKI directory. It stops at the first node that fails. A new run continues
 // there, because it compares the nodes with the PKI directory again.
-func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
+func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock) ([]nodeCertResult, error) {
 	id := remote.BackupID(d.Now())
 	var out []nodeCertResult
 	for _, h := range d.hosts {
-		result, err := d.updateNode(ctx, h, id)
+		result, err := d.updateNode(ctx, lock, h, id)
 		out = append(out, result)
 		if err != nil {
 			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
@@ -372,7 +406,7 @@ func (d *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error
 	return out, nil
 }
 
-func (d *certDeployer) updateNode(ctx context.Context, h *remote.Host, id string) (nodeCertResult, error) {
+func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remote.Host, id string) (nodeCertResult, error) {
 	result := nodeCertResult{Node: h.Name, Files: []string{}}
 	changes, err := d.diffFiles(ctx, h)
 	if err != nil {
@@ -383,10 +417,10 @@ func (d *certDeployer) updateNode(ctx context.Context, h *remote.Host, id string
 		if err := d.endpoints.AllReady(ctx); err != nil {
 			return result, err
 		}
-		if err := h.Send(ctx, changes); err != nil {
+		if err := lock.On(h).Send(ctx, changes); err != nil {
 			return result, err
 		}
-		if _, err := h.InstallChanges(ctx, "renew", changes, id); err != nil {
+		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, id); err != nil {
 			return result, err
 		}
 	}

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -18,53 +21,69 @@ const forgetTimeout = 20 * time.Second
 
 // RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
 // running.
-func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
+func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, log *operation.Log, node string) error {
+	plan := func(ctx context.Context) (operation.Plan, error) { return planRemoval(ctx, c, reach, node) }
+	return operation.Run(ctx, c, operation.Operation{Action: "cluster.forget", Log: log, Plan: plan})
+}
+
+func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (operation.Plan, error) {
 	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	defer nc.Close()
 	answering, err := sys.Servers(ctx, nc, 0)
 	if err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	running := serverNames(answering)
 	if slices.Contains(running, node) {
-		return bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
+		return operation.Plan{}, bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
 			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
 	}
 	if len(running) < 2 {
-		return bus.E(bus.Unavailable, "only %s answers, and removing a node needs a quorum of two",
+		return operation.Plan{}, bus.E(bus.Unavailable, "only %s answers, and removing a node needs a quorum of two",
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
-	if accounts, _ := (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}).Run(ctx); len(accounts.Accounts) > 0 {
-		c.Infof("WARNING: streams of application accounts whose only replica is on %s are lost with it; unibusctl cluster status names them", node)
-	}
-	if err := c.Confirm(fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node)); err != nil {
-		return err
-	}
-	if err := sys.RemovePeer(ctx, nc, node); err != nil {
-		return err
-	}
-	if !c.JSON {
-		defer c.Infof("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
-	}
-	return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
+	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx) // only for a warning
+	return operation.Plan{
+		Show: func() {
+			if len(accounts.Accounts) > 0 {
+				c.Infof("WARNING: streams of application accounts whose only replica is on %s are lost with it; unibusctl cluster status names them", node)
+			}
+		},
+		Question: fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node),
+		Terms:    running,
+		Changes:  []string{"forget " + node},
+		Act: func(ctx context.Context, _ remote.Lock) error {
+			if err := removePeer(ctx, reach, node, cmp.Or(c.Timeout, forgetTimeout)); err != nil {
+				return err
+			}
+			if !c.JSON {
+				defer c.Infof("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
+			}
+			return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
+		},
+	}, nil
 }
 
 // forgetNode removes a node that is known to be dead from the JetStream cluster, unless that has been done.
 func forgetNode(ctx context.Context, reach nodes.Reach, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
+	if err := removePeer(ctx, reach, node, forgetTimeout); bus.CodeOf(err) != bus.NotFound {
+		return err
+	}
+	return nil
+}
+
+func removePeer(ctx context.Context, reach nodes.Reach, node string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	if err := sys.RemovePeer(ctx, nc, node); bus.CodeOf(err) != bus.NotFound {
-		return err
-	}
-	return nil
+	return sys.RemovePeer(ctx, nc, node)
 }

@@ -162,12 +162,12 @@ func (g *healthGate) findLostCopies(ctx context.Context, joining string) (lost [
 }
 
 // prepareJoin does what must come before the nodes get their new files.
-func (a *Application) prepareJoin(ctx context.Context) error {
+func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
 		return a.staging.SaveFiles() // the row of a forgotten node may be gone
 	}
-	if err := a.staging.CopyPrograms(ctx, j.programs, j.host); err != nil {
+	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
 		return err
 	}
 	switch sign, err := a.findSignOfLife(ctx, j); { // the copy may have taken minutes
@@ -176,7 +176,7 @@ func (a *Application) prepareJoin(ctx context.Context) error {
 	case sign != "":
 		return stillAnswersError(j.predecessor(), sign)
 	}
-	if err := j.host.BeginJoin(ctx, j.predecessor()); err != nil {
+	if err := lock.On(j.host).BeginJoin(ctx, j.predecessor()); err != nil {
 		return err
 	}
 	if err := a.staging.SaveFiles(); err != nil {
@@ -190,9 +190,9 @@ func (a *Application) prepareJoin(ctx context.Context) error {
 }
 
 // join starts the new node, and waits until it has copied the data of the others.
-func (a *Application) join(ctx context.Context, h *remote.Host) error {
+func (a *Application) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	a.Infof("%s: start, and copy the data. Restart no other node meanwhile", h.Name)
-	if _, err := h.Run(ctx, "start"); err != nil {
+	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
 		return err
 	}
 	patient := *a.healthGate
@@ -200,7 +200,7 @@ func (a *Application) join(ctx context.Context, h *remote.Host) error {
 	return patient.waitUntilHealthy(ctx, "")
 }
 
-func (a *Application) finishJoin(ctx context.Context) error {
+func (a *Application) finishJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
 		return nil
@@ -208,5 +208,5 @@ func (a *Application) finishJoin(ctx context.Context) error {
 	if len(a.inventory.MetricsHashes) > 0 {
 		a.Infof("If %s has a new address or name, tell Prometheus: unibusctl monitoring config", j.host.Name)
 	}
-	return j.host.EndJoin(ctx)
+	return lock.On(j.host).EndJoin(ctx)
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/storefault"
 )
@@ -16,24 +18,34 @@ type recoverResult struct {
 }
 
 // RecoverStream tells a node that its stream need not wait for the node that does not respond. The two others then choose
-// the better of their copies. It uses neither the API nor NATS, because no node may be serving.
+// the better of their copies. It needs neither the API nor NATS, because no node may be serving.
 func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Options) error {
-	g, err := newHealthGate(c, o)
+	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
 	}
-	h, err := g.host(node)
-	if err != nil {
-		return err
-	}
-	question := fmt.Sprintf("recover %s from two nodes? Data that only the third one has are lost, and the bus stops for a restart", name)
-	if err := c.Confirm(question); err != nil {
-		return err
-	}
-	if err := h.OverrideWait(ctx, name); err != nil {
+	override := func(ctx context.Context, lock remote.Lock) error {
+		err := lock.On(r.host).OverrideWait(ctx, name)
 		if storefault.NotWaiting.Matches(err) {
 			return bus.E(bus.Conflict, "%s does not wait for another node to recover %s", node, name).WithHint("unibusctl cluster status")
 		}
+		return err
+	}
+	err = r.operate(ctx, "cluster.recover", func(ctx context.Context) (operation.Plan, error) {
+		var reached []string // the missing machine may return while the question is open
+		for _, h := range r.all {
+			if h.IsLocked(ctx) {
+				reached = append(reached, h.Name)
+			}
+		}
+		return operation.Plan{
+			Question: fmt.Sprintf("recover %s from two nodes? Data that only the third one has are lost, and the bus stops for a restart", name),
+			Terms:    reached,
+			Changes:  []string{fmt.Sprintf("let %s recover %s from two nodes", node, name)},
+			Act:      override,
+		}, nil
+	})
+	if err != nil {
 		return err
 	}
 	return c.PrintResult(recoverResult{node, name}, "the nodes recover %s within a minute; unibusctl cluster status shows the result", name)

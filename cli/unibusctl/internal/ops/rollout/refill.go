@@ -14,9 +14,12 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
+
+const refillAction = "cluster.refill"
 
 // refillResult is the JSON output of Refill and RefillStream, which rebuild a node's replicas from the other nodes.
 type refillResult struct {
@@ -44,86 +47,33 @@ type refillResult struct {
 // and the server never starts with a half-deleted store.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
 	o.StallTimeout = NewNodeTimeout
-	g, err := newHealthGate(c, o)
+	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return false, err
 	}
-	g.isRepair = true
-	h, err := g.host(node)
+	r.isRepair = true
+	var result refillResult
+	err = r.operate(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
+		if result, err = r.findDamage(ctx, node, busSeed); err != nil {
+			return plan, err
+		}
+		if anyway || result.differs() {
+			return r.planWipe(ctx, &result, busSeed)
+		}
+		if !o.DiscardsLastCopies {
+			err = requireAllRead(node, result.Unjudged)
+		}
+		return plan, err
+	})
+	if err == nil && !result.Done { // an earlier run may have been interrupted
+		err = r.waitUntilHealthy(ctx, "")
+	}
 	if err != nil {
 		return false, err
 	}
-	started := c.Now()
-	result, err := g.findDamage(ctx, node, busSeed)
-	if err != nil {
-		return false, err
-	}
-	wipes := anyway || result.differs()
-	acceptsUnread := o.DiscardsLastCopies
-	if !wipes && !acceptsUnread {
-		if err := requireAllRead(node, result.Unjudged); err != nil {
-			return false, err
-		}
-	}
-	if wipes {
-		for _, d := range result.Differences {
-			c.Infof("%s: %s", d.Stream, d.Found)
-		}
-		for _, name := range result.Missing {
-			c.Infof("%s: %s has no replica that can be read", name, node)
-		}
-		if err := g.requireOthersWhole(ctx, node); err != nil {
-			return false, err
-		}
-		if err := g.checkLastCopies(ctx, h); err != nil {
-			return false, err
-		}
-		accounts, _ := g.surveyAccounts(ctx) // only for a warning
-		g.warnOfLosses(ctx, accounts, result)
-		if leftOut := compare.DescribeUnjudged(result.Unjudged); leftOut != "" {
-			c.Infof("%s", leftOut)
-		}
-		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
-			return false, err
-		}
-		hosts, err := remote.Hosts(g.inventory, g.Access)
-		if err != nil {
-			return false, err
-		}
-		var unlock func()
-		if ctx, unlock, err = remote.Lock(ctx, c, hosts); err != nil {
-			return false, err
-		}
-		defer unlock()
-		if err := cmp.Or(g.requireOthersReady(ctx, node), g.requireOthersWhole(ctx, node), g.checkLastCopies(ctx, h)); err != nil {
-			return false, err
-		}
-		if err := h.WipeStore(ctx); err != nil {
-			return false, err
-		}
-		c.Infof("%s is empty now; it starts, and copies the data of the other nodes", node)
-	}
-	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
-		return false, err
-	}
-	if wipes {
-		g.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
-		left, err := g.findDamage(ctx, node, busSeed)
-		if err == nil && left.differs() {
-			err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
-		}
-		if err == nil && !acceptsUnread {
-			err = requireAllRead(node, left.Unjudged)
-		}
-		if err != nil {
-			return false, err
-		}
-		result.Done = true
-		result.Unjudged = left.Unjudged
-	}
-	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
+	result.ElapsedMS = r.elapsedMS()
 	if !result.Done {
-		if health, err := g.endpoints.Health(ctx); err == nil &&
+		if health, err := r.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
@@ -132,23 +82,89 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
 }
 
+// planWipe returns the plan that empties the node, and completes result.
+func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed string) (operation.Plan, error) {
+	node := r.host.Name
+	// The comparison may have taken hours.
+	if err := cmp.Or(r.requireOthersReady(ctx, node), r.requireOthersWhole(ctx, node)); err != nil {
+		return operation.Plan{}, err
+	}
+	last, err := r.findLastCopies(ctx, r.host)
+	if err != nil {
+		return operation.Plan{}, err
+	}
+	warnings, refusal := r.checkLastCopies(node, last)
+	lost := result.streamsWithLosses()
+	for _, s := range last {
+		lost = append(lost, s.FullName())
+	}
+	slices.Sort(lost)
+	change := fmt.Sprintf("empty the store of %s, and fill it from the other nodes", node)
+	return operation.Plan{
+		Show: func() {
+			r.printDamage(*result)
+			if refusal == nil {
+				r.warnOfWipe(ctx, *result, warnings)
+			}
+		},
+		Refusal:  refusal,
+		Question: change + "?",
+		Terms:    slices.Compact(lost),
+		Changes:  []string{change},
+		Act:      func(ctx context.Context, lock remote.Lock) error { return r.wipe(ctx, lock, result, busSeed) },
+	}, nil
+}
+
+func (r *nodeRepair) printDamage(result refillResult) {
+	for _, d := range result.Differences {
+		r.Infof("%s: %s", d.Stream, d.Found)
+	}
+	for _, name := range result.Missing {
+		r.Infof("%s: %s has no replica that can be read", name, result.Node)
+	}
+}
+
+func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCopies []string) {
+	for _, warning := range lastCopies {
+		r.Infof("WARNING: %s", warning)
+	}
+	accounts, _ := r.surveyAccounts(ctx) // only for a warning
+	r.warnOfLosses(ctx, accounts, result)
+	if leftOut := compare.DescribeUnjudged(result.Unjudged); leftOut != "" {
+		r.Infof("%s", leftOut)
+	}
+}
+
+// wipe empties the node, waits until it has copied the data of the others, and compares them.
+func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillResult, busSeed string) error {
+	node := r.host.Name
+	if err := lock.On(r.host).WipeStore(ctx); err != nil {
+		return err
+	}
+	r.Infof("%s is empty now; it starts, and copies the data of the other nodes", node)
+	if err := r.waitUntilHealthy(ctx, ""); err != nil {
+		return err
+	}
+	acceptsUnread := r.DiscardsLastCopies
+	r.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
+	left, err := r.findDamage(ctx, node, busSeed)
+	if err == nil && left.differs() {
+		err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
+	}
+	if err == nil && !acceptsUnread {
+		err = requireAllRead(node, left.Unjudged)
+	}
+	result.Done = err == nil
+	result.Unjudged = left.Unjudged
+	return err
+}
+
 // caveat returns the end of a line that says that replicas have the same data. It is "" if all were compared in full.
 func (r refillResult) caveat() string {
 	if len(r.Unjudged) == 0 {
 		return ""
 	}
 	return "; " + compare.DescribeUnjudged(r.Unjudged)
-}
-
-func (g *healthGate) host(node string) (*remote.Host, error) {
-	if _, err := g.inventory.Node(node); err != nil {
-		return nil, err
-	}
-	hosts, err := remote.Hosts(g.inventory, g.Access)
-	if err != nil {
-		return nil, err
-	}
-	return hosts[slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == node })], nil
 }
 
 // requireOthersReady returns an error unless every node other than the named one is ready.

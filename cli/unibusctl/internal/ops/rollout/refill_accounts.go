@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/copying"
 )
@@ -180,13 +181,21 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID
 	}
 }
 
-// acceptLoss ends a node's warning about a stream that has too few replicas for a repair.
-func (g *healthGate) acceptLoss(ctx context.Context, h *remote.Host, result refillResult) error {
-	g.Infof("%s has fewer than three replicas, so the nodes cannot repair it. Only a restore brings back what it has lost", result.Stream)
-	if err := g.Confirm(fmt.Sprintf("keep %s as it is, and end the warning of %s about it?", result.Stream, h.Name)); err != nil {
-		return err
+func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
+	change := fmt.Sprintf("keep %s as it is, and end the warning of %s about it", result.Stream, s.host.Name)
+	return operation.Plan{
+		Show: func() {
+			s.Infof("%s has fewer than three replicas, so the nodes cannot repair it. Only a restore brings back what it has lost", result.Stream)
+		},
+		Question: change + "?",
+		Changes:  []string{change},
+		Act:      func(ctx context.Context, lock remote.Lock) error { return s.acceptLoss(ctx, lock, s.host, result) },
 	}
-	inUse, err := h.ClearDamage(ctx, result.Stream)
+}
+
+// acceptLoss ends a node's warning about a stream that has too few replicas for a repair.
+func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote.Host, result refillResult) error {
+	inUse, err := lock.On(h).ClearDamage(ctx, result.Stream)
 	if err != nil {
 		return err
 	}

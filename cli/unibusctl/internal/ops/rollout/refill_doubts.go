@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
@@ -20,21 +21,21 @@ const (
 	interestStreams = "_interest_"
 )
 
-// refillDoubted makes a node copy again, in one restart, all replicas that it cannot show to be whole. The node itself compares them,
+// planDoubted plans that a node copies again, in one restart, all replicas that it cannot show to be whole. The node itself compares them,
 // and refuses if that would lose messages. With no such replica, it ends the node's warnings about consumers that may have skipped
 // messages. name is streamsInDoubt or interestStreams.
-func (g *healthGate) refillDoubted(ctx context.Context, h *remote.Host, name string) error {
-	started := g.Now()
-	if err := g.requireOthersReady(ctx, h.Name); err != nil {
-		return err
+func (r *nodeRepair) planDoubted(ctx context.Context, name string) (operation.Plan, error) {
+	h := r.host
+	if err := r.requireOthersReady(ctx, h.Name); err != nil {
+		return operation.Plan{}, err
 	}
-	before, err := g.healthOf(ctx, h.Name)
+	before, err := r.healthOf(ctx, h.Name)
 	if err != nil {
-		return err
+		return operation.Plan{}, err
 	}
 	result := refillResult{Node: h.Name, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
 	if !before.Ready {
-		return bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, before.Error).WithHint("unibusctl cluster wait")
+		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, before.Error).WithHint("unibusctl cluster wait")
 	}
 	unchanged := "%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds"
 	done := "%s has copied its replicas that were in doubt from the other nodes"
@@ -42,36 +43,41 @@ func (g *healthGate) refillDoubted(ctx context.Context, h *remote.Host, name str
 		unchanged = "%s reports no interest stream that its empty start has left in doubt: nothing was changed"
 		done = "%s has copied its interest streams from the other nodes"
 	}
+	if before.Doubts == nil && name == interestStreams { // its released text says that nothing was changed
+		return operation.Plan{Act: func(context.Context, remote.Lock) error { return r.PrintResult(result, unchanged, h.Name) }}, nil
+	}
 	if before.Doubts == nil {
-		if err := endSkipWarnings(ctx, h, name); err != nil {
-			return err
-		}
-		return g.PrintResult(result, unchanged, h.Name)
+		return operation.Plan{
+			Changes: []string{fmt.Sprintf("end the warnings of %s about skipped messages", h.Name)},
+			Act: func(ctx context.Context, lock remote.Lock) error {
+				if _, err := lock.On(h).ClearDamage(ctx, interestStreams); err != nil {
+					return err
+				}
+				return r.PrintResult(result, unchanged, h.Name)
+			},
+		}, nil
 	}
-	accounts, _ := g.surveyAccounts(ctx) // only for a warning
-	warnOfRestart(g.Console, accounts, h.Name)
-	g.warnOfDuplicates(ctx, accounts)
-	if err := g.Confirm(fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes?", h.Name)); err != nil {
-		return err
-	}
-	if err := h.ReplaceReplica(ctx, interestStreams); err != nil {
-		return err
-	}
-	if err := g.waitForEndOfDoubts(ctx, h.Name); err != nil {
-		return err
-	}
-	result.Done = true
-	result.ElapsedMS = g.Now().Sub(started).Milliseconds()
-	return g.PrintResult(result, done, h.Name)
-}
-
-// endSkipWarnings does nothing for the released name, whose command says that it has changed nothing.
-func endSkipWarnings(ctx context.Context, h *remote.Host, name string) error {
-	if name == interestStreams {
-		return nil
-	}
-	_, err := h.ClearDamage(ctx, interestStreams)
-	return err
+	change := fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes", h.Name)
+	return operation.Plan{
+		Show: func() {
+			accounts, _ := r.surveyAccounts(ctx) // only for a warning
+			warnOfRestart(r.Console, accounts, h.Name)
+			r.warnOfDuplicates(ctx, accounts)
+		},
+		Question: change + "?",
+		Changes:  []string{change},
+		Act: func(ctx context.Context, lock remote.Lock) error {
+			if err := lock.On(h).ReplaceReplica(ctx, interestStreams); err != nil {
+				return err
+			}
+			if err := r.waitForEndOfDoubts(ctx, h.Name); err != nil {
+				return err
+			}
+			result.Done = true
+			result.ElapsedMS = r.elapsedMS()
+			return r.PrintResult(result, done, h.Name)
+		},
+	}, nil
 }
 
 func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, error) {

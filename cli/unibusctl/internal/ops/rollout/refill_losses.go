@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -19,7 +20,7 @@ import (
 func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, r refillResult) {
 	g.warnOfDuplicates(ctx, running)
 	for _, d := range r.Differences {
-		if d.Holder == r.Node && !d.Lags {
+		if r.loses(d) {
 			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, compare.DescribeRescue(d))
 		}
 	}
@@ -43,4 +44,16 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 			}
 		}
 	}
+}
+
+// loses reports whether a difference is about messages that only the refilled node has.
+func (r refillResult) loses(d replica.Difference) bool { return d.Holder == r.Node && !d.Lags }
+
+func (r refillResult) streamsWithLosses() (names []string) {
+	for _, d := range r.Differences {
+		if r.loses(d) {
+			names = append(names, d.Stream)
+		}
+	}
+	return slices.Compact(names)
 }

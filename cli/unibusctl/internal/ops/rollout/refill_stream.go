@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -32,87 +33,119 @@ const refillStreamTimeout = time.Hour
 //
 // Repeating the command resumes after an interruption. busSeed is passed to compare.Replicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
-	g, err := newHealthGate(c, o)
-	if err != nil {
-		return err
-	}
-	h, err := g.host(node)
+	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := o.withLimit(ctx, refillStreamTimeout)
 	defer cancel()
 	if name == streamsInDoubt || name == interestStreams {
-		return g.refillDoubted(ctx, h, name)
+		return r.operate(ctx, refillAction, func(ctx context.Context) (operation.Plan, error) { return r.planDoubted(ctx, name) })
 	}
-	if _, isApp := compare.ParseAppStream(name); isApp {
-		if err := g.requireAppNotices(ctx); err != nil {
-			return err
-		}
-	}
-	started := c.Now()
-	result, err := g.findStreamDamage(ctx, node, name, busSeed)
-	if bus.CodeOf(err) == bus.NotFound { // somebody has deleted the stream since, and its files must go too
-		return g.clearDeleted(ctx, h, result)
-	}
-	if errors.Is(err, errFewReplicas) {
-		return g.acceptLoss(ctx, h, result)
-	}
-	if err != nil {
+	s := &streamRefill{nodeRepair: r, name: name, busSeed: busSeed}
+	if err := r.operate(ctx, refillAction, s.plan); err != nil || !s.usesDamagedFiles {
 		return err
 	}
-	replace := result.differs()
-	if !replace {
-		if replace, err = h.ClearDamage(ctx, name); err != nil {
-			return err
+	return r.operate(ctx, refillAction, s.plan)
+}
+
+// streamRefill is one run of RefillStream.
+type streamRefill struct {
+	*nodeRepair
+	name    string
+	busSeed string
+
+	// usesDamagedFiles is set if the node has refused to end its warning. Only the attempt tells that an equal replica needs a restart.
+	usesDamagedFiles bool
+}
+
+func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
+	if _, isApp := compare.ParseAppStream(s.name); isApp {
+		if err := s.requireAppNotices(ctx); err != nil {
+			return operation.Plan{}, err
 		}
 	}
-	if replace {
-		for _, d := range result.Differences {
-			c.Infof("%s: %s", d.Stream, d.Found)
-		}
-		accounts, _ := g.surveyAccounts(ctx) // only for a warning
-		warnOfRestart(c, accounts, node)
-		g.warnOfLosses(ctx, accounts, result)
-		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
-			return err
-		}
-		if err := h.ReplaceReplica(ctx, name); err != nil {
-			return err
-		}
-		if result.Unjudged, err = g.verifyReplaced(ctx, h, name, busSeed); err != nil {
-			return err
-		}
+	result, err := s.findStreamDamage(ctx, s.host.Name, s.name, s.busSeed)
+	switch {
+	case bus.CodeOf(err) == bus.NotFound: // somebody has deleted the stream since, and its files must go too
+		return s.planClearDeleted(result), nil
+	case errors.Is(err, errFewReplicas):
+		return s.planAcceptLoss(result), nil
+	case err != nil:
+		return operation.Plan{}, err
+	case result.differs() || s.usesDamagedFiles:
+		return s.planReplace(ctx, result), s.requireOthersReady(ctx, s.host.Name) // the comparison may have taken hours
 	}
-	result.Done = replace
-	result.ElapsedMS = c.Now().Sub(started).Milliseconds()
-	if name == metaGroup {
-		return c.PrintResult(result, "%s follows the others in the list of streams; its warning ends within seconds", node)
+	return operation.Plan{
+		Changes: []string{fmt.Sprintf("end the warning of %s about %s, unless it uses the damaged files", s.host.Name, s.name)},
+		Act: func(ctx context.Context, lock remote.Lock) (err error) {
+			if s.usesDamagedFiles, err = lock.On(s.host).ClearDamage(ctx, s.name); err != nil || s.usesDamagedFiles {
+				return err
+			}
+			return s.printResult(result)
+		},
+	}, nil
+}
+
+func (s *streamRefill) planReplace(ctx context.Context, result refillResult) operation.Plan {
+	change := fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes", s.host.Name, s.name)
+	return operation.Plan{
+		Show: func() {
+			s.printDamage(result)
+			accounts, _ := s.surveyAccounts(ctx) // only for a warning
+			warnOfRestart(s.Console, accounts, s.host.Name)
+			s.warnOfLosses(ctx, accounts, result)
+		},
+		Question: change + "?",
+		Terms:    result.streamsWithLosses(),
+		Changes:  []string{change},
+		Act: func(ctx context.Context, lock remote.Lock) (err error) {
+			if err := lock.On(s.host).ReplaceReplica(ctx, s.name); err != nil {
+				return err
+			}
+			if result.Unjudged, err = s.verifyReplaced(ctx, lock, s.host, s.name, s.busSeed); err != nil {
+				return err
+			}
+			result.Done = true
+			return s.printResult(result)
+		},
 	}
-	return c.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds%s", node, name, result.caveat())
+}
+
+func (s *streamRefill) printResult(result refillResult) error {
+	result.ElapsedMS = s.elapsedMS()
+	if s.name == metaGroup {
+		return s.PrintResult(result, "%s follows the others in the list of streams; its warning ends within seconds", result.Node)
+	}
+	return s.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds%s",
+		result.Node, s.name, result.caveat())
 }
 
 func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
 
-// clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
-// the stream may have been lost and these files may be its last copy.
-func (g *healthGate) clearDeleted(ctx context.Context, h *remote.Host, result refillResult) error {
-	if !strings.Contains(result.Stream, "/") && !strings.HasPrefix(result.Stream, bus.RoomStream("")) {
-		g.Infof("a stream of an application account is named ACCOUNT/STREAM")
+// planClearDeleted returns the plan that removes a node's quarantined files of a stream that no longer exists. It asks for
+// confirmation, because the stream may have been lost and these files may be its last copy.
+func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
+	return operation.Plan{
+		Show: func() {
+			if !strings.Contains(result.Stream, "/") && !strings.HasPrefix(result.Stream, bus.RoomStream("")) {
+				s.Infof("a stream of an application account is named ACCOUNT/STREAM")
+			}
+		},
+		Question: fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", result.Stream, s.host.Name),
+		Changes:  []string{fmt.Sprintf("delete what %s has set aside of %s", s.host.Name, result.Stream)},
+		Act: func(ctx context.Context, lock remote.Lock) error {
+			if _, err := lock.On(s.host).ClearDamage(ctx, result.Stream); err != nil {
+				return err
+			}
+			return s.PrintResult(result, "there is no stream %s, and %s keeps nothing of it", result.Stream, s.host.Name)
+		},
 	}
-	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", result.Stream,
-		h.Name)); err != nil {
-		return err
-	}
-	if _, err := h.ClearDamage(ctx, result.Stream); err != nil {
-		return err
-	}
-	return g.PrintResult(result, "there is no stream %s, and %s keeps nothing of it", result.Stream, h.Name)
 }
 
 // verifyReplaced waits until the restarted node h is ready and its replica of the named stream matches the others. It then
 // clears the node's damage warning, and returns the stream if only its counts were compared.
-func (g *healthGate) verifyReplaced(ctx context.Context, h *remote.Host, name, busSeed string) ([]compare.AppComparison, error) {
+func (g *healthGate) verifyReplaced(ctx context.Context, lock remote.Lock, h *remote.Host, name, busSeed string) ([]compare.AppComparison, error) {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, gatePollInterval) != nil {
 			return nil, bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
@@ -125,7 +158,7 @@ func (g *healthGate) verifyReplaced(ctx context.Context, h *remote.Host, name, b
 	}
 	inUse := false
 	if !left.differs() {
-		inUse, err = h.ClearDamage(ctx, name)
+		inUse, err = lock.On(h).ClearDamage(ctx, name)
 	}
 	if left.differs() || inUse {
 		return nil, bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name,

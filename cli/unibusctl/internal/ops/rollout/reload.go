@@ -14,6 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -38,29 +40,45 @@ type reloadResult struct {
 
 // Reload makes servers reload their configuration, one at a time: the nodes in only, in that order, or all. It stops at
 // the first node after which the cluster does not recover within a minute.
-func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, only []string, dryRun bool) error {
+func Reload(ctx context.Context, c *term.Console, o Options, only []string, dryRun bool) error {
+	var change string
+	plan := func(ctx context.Context) (operation.Plan, error) {
+		running, err := listServers(ctx, o.Endpoints)
+		if err != nil {
+			return operation.Plan{}, err
+		}
+		want, err := selectServers(only, running)
+		if err != nil {
+			return operation.Plan{}, err
+		}
+		change = "reload " + strings.Join(want, ", ") + ", one after the other"
+		return operation.Plan{
+			Refusal:  o.Endpoints.AllReady(ctx),
+			Question: change + "?",
+			Terms:    serverNames(running),
+			Changes:  []string{change},
+			Act: func(ctx context.Context, _ remote.Lock) error {
+				return reloadEach(ctx, c, o.Endpoints, o.Live, want, running)
+			},
+		}, nil
+	}
+	err := operation.Run(ctx, c, operation.Operation{Action: "cluster.reload", Log: o.Log, OnlyPlans: dryRun, Plan: plan})
+	if err == nil && dryRun {
+		return c.PrintPlan(change)
+	}
+	return err
+}
+
+func listServers(ctx context.Context, reach nodes.Reach) ([]sys.Server, error) {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer nc.Close()
-	running, err := sys.Servers(ctx, nc, 0)
-	if err != nil {
-		return err
-	}
-	want, err := selectServers(only, running)
-	if err != nil {
-		return err
-	}
-	if err := reach.AllReady(ctx); err != nil {
-		return err
-	}
-	if dryRun {
-		return c.PrintPlan("reload " + strings.Join(want, ", ") + ", one after the other")
-	}
-	if err := c.Confirm(fmt.Sprintf("reload %s, one after the other?", strings.Join(want, ", "))); err != nil {
-		return err
-	}
+	return sys.Servers(ctx, nc, 0)
+}
+
+func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, want []string, running []sys.Server) error {
 	before, err := surveyAccounts(ctx, reach, serverNames(running))
 	if err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -38,6 +39,7 @@ type Options struct {
 	GateTimeout  time.Duration // if set, it limits each wait for a healthy cluster, also while a copy advances
 	StallTimeout time.Duration // limits such a wait otherwise, and begins anew whenever a copy advances; 0 means 120 s
 	Live         doctor.OpenLiveFunc
+	Log          *operation.Log
 
 	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
 	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
@@ -86,13 +88,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	if err != nil {
 		return err
 	}
-	if c.Yes {
-		var unlock func()
-		if ctx, unlock, err = remote.Lock(ctx, c, hosts); err != nil {
-			return err
-		}
-		defer unlock()
-	}
+	op := operation.Operation{Action: "cluster.rollout", Hosts: hosts, Log: o.Log, OnlyPlans: !c.Yes}
 	if o.From != "" {
 		if _, err := g.inventory.Node(o.From); err != nil {
 			return err
@@ -100,36 +96,43 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 		hosts = hosts[slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == o.From }):]
 	}
 	rolled := make([]nodeRolloutResult, len(hosts))
-	for i, h := range hosts { // query all nodes before changing any
-		rolled[i].Node = h.Name
-		if rolled[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
-			return err
-		}
-	}
-	before, err := g.checkPlan(ctx, hosts, rolled, verb)
-	if err != nil {
+	op.Plan = func(ctx context.Context) (operation.Plan, error) { return g.planRollout(ctx, hosts, rolled, verb) }
+	if err := operation.Run(ctx, c, op); err != nil {
 		return err
 	}
-	if c.Yes {
-		err := rollSequentially(rolled, func(i int) error {
-			started := c.Now()
-			if err := g.rollNode(ctx, hosts[i], verb, rolled[i].Units); err != nil {
-				return withResumeHint(err, rolled[i].Node, verb, o)
-			}
-			rolled[i].ElapsedMS = c.Now().Sub(started).Milliseconds()
-			c.Infof("%s: done, the cluster is healthy again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
-			return nil
-		})
-		if len(before.Accounts) > 0 {
-			reportSharesSince(ctx, c, g.endpoints, g.nodeNames(), before)
-		}
-		if err != nil {
-			return err
-		}
-	} else {
+	if !c.Yes {
 		c.Infof("Nothing was changed. Next: the same with --yes")
 	}
 	return printRolled(c, verb, rolled)
+}
+
+// planRollout fills in rolled, which has an element for each host.
+func (g *healthGate) planRollout(ctx context.Context, hosts []*remote.Host, rolled []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
+	for i, h := range hosts {
+		rolled[i].Node = h.Name
+		if rolled[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
+			return plan, err
+		}
+		if len(rolled[i].Units) > 0 {
+			plan.Changes = append(plan.Changes, fmt.Sprintf("%s %s on %s", verb, strings.Join(rolled[i].Units, ", "), h.Name))
+		}
+	}
+	before, err := g.checkPlan(ctx, hosts, rolled, verb)
+	plan.Act = func(ctx context.Context, lock remote.Lock) error {
+		if len(before.Accounts) > 0 {
+			defer reportSharesSince(ctx, g.Console, g.endpoints, g.nodeNames(), before)
+		}
+		return rollSequentially(rolled, func(i int) error {
+			started := g.Now()
+			if err := g.rollNode(ctx, lock, hosts[i], verb, rolled[i].Units); err != nil {
+				return withResumeHint(err, rolled[i].Node, verb, g.Options)
+			}
+			rolled[i].ElapsedMS = g.Now().Sub(started).Milliseconds()
+			g.Infof("%s: done, the cluster is healthy again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
+			return nil
+		})
+	}
+	return plan, err
 }
 
 func printRolled(c *term.Console, verb string, rolled []nodeRolloutResult) error {
@@ -305,7 +308,7 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 
 // rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
 // nodes are.
-func (g *healthGate) rollNode(ctx context.Context, h *remote.Host, verb string, units []string) error {
+func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
@@ -331,7 +334,7 @@ func (g *healthGate) rollNode(ctx context.Context, h *remote.Host, verb string, 
 			return err
 		}
 	}
-	output, err := h.Run(ctx, words...)
+	output, err := lock.On(h).Change(ctx, words...)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,111 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"slices"
+
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// applyAction is the action under which three machines audit the same changes.
+const applyAction = "cluster.apply"
+
+// unrenderedChanges returns how the accounts and shares of inv, and nats.conf, differ from the configuration of the nodes.
+func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change, error) {
+	hasNeverRun := !term.Exists(c.path(stateFile))
+	if hasNeverRun || len(c.localNodes()) == 0 {
+		return nil, nil
+	}
+	files, err := applied.ReadFiles(inv.Path)
+	if err != nil {
+		return nil, err
+	}
+	read := func(name string) []byte {
+		text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", name)) // a missing file declares nothing
+		return text
+	}
+	wanted := files.Items(inv)
+	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(read(nodeconf.NodeConf))).WithNATSConf(string(read(nodeconf.CommonConf)))
+	return applied.Diff(rendered, wanted), nil
+}
+
+// planDraft returns all that a draft changes on the nodes. It asks if that is more than the command's own edit.
+func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Change, error) {
+	inv, err := d.File.Parse()
+	if err != nil {
+		return nil, err
+	}
+	changes, err := c.unrenderedChanges(inv)
+	if err != nil {
+		return nil, err
+	}
+	if len(d.Edit.Others(changes)) > 0 {
+		if err := c.confirmChanges(ctx, inv, changes); err != nil {
+			return nil, err
+		}
+	}
+	for _, own := range d.Edit.Changes {
+		if own.Item.Kind() == applied.Setting {
+			changes = append(changes, own)
+		}
+	}
+	return changes, nil
+}
+
+func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {
+	// Nobody should confirm what is then refused.
+	if err := cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx)); err != nil {
+		return err
+	}
+	c.PrintHeading()
+	c.Infof("The files have other changes that were never applied. Together:")
+	for _, change := range changes {
+		c.Infof("- %s", change.Text)
+	}
+	if err := c.Confirm("apply this?"); err != nil {
+		return err
+	}
+	now, err := c.unrenderedChanges(inv)
+	if err == nil && !slices.Equal(now, changes) {
+		return operation.OutdatedPlanError()
+	}
+	return err
+}
+
+// audit makes changes by calling apply, and writes them to the audit log. Without a quorum, the next Up writes them.
+func (c *Cluster) audit(ctx context.Context, changes []applied.Change, apply func() error) error {
+	if hasQuorum := len(c.runningServers()) > len(c.inventory.Nodes)/2; hasQuorum {
+		return c.Log.At(c.opsReach()).Record(ctx, applyAction, operation.Plan{Changes: applied.Texts(changes)}, apply)
+	}
+	if err := apply(); err != nil {
+		return err
+	}
+	return c.auditLater(changes)
+}
+
+// auditLater keeps changes until the cluster has started with them.
+func (c *Cluster) auditLater(changes []applied.Change) error {
+	if len(changes) == 0 || !term.Exists(c.path(stateFile)) {
+		return nil
+	}
+	c.state.Unaudited = append(c.state.Unaudited, applied.Texts(changes)...)
+	return c.saveState()
+}
+
+// auditStart writes the changes of auditLater. The cluster must be running.
+func (c *Cluster) auditStart(ctx context.Context) error {
+	if len(c.state.Unaudited) == 0 {
+		return nil
+	}
+	return c.Log.At(c.opsReach()).Record(ctx, applyAction, operation.Plan{Changes: c.state.Unaudited}, func() error {
+		c.state.Unaudited = nil
+		return c.saveState()
+	})
+}

@@ -1,0 +1,105 @@
+package target
+
+import (
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Heading names the cluster of the settings and its hosts, for the plans and questions of commands that read no inventory.
+func (s Settings) Heading() string {
+	if s.Profile.Dir != "" && slices.Equal(s.Reach.API, s.Profile.APIURLs) {
+		return fmt.Sprintf("Cluster of profile %s: %s", s.Profile.Name, hostsOf(s.Reach.API))
+	}
+	if len(s.Reach.API) == 0 {
+		return "Cluster: " + hostsOf(s.Reach.NATS)
+	}
+	return "Cluster: " + hostsOf(s.Reach.API)
+}
+
+func hostsOf(urls []string) string {
+	var hosts []string
+	for _, u := range urls {
+		hosts = append(hosts, remote.HostPort(nodes.WithoutUserinfo(u)))
+	}
+	return strings.Join(hosts, ", ")
+}
+
+// LocalInUse returns the local cluster whose addresses the settings have, or nil. It looks in the profile's directory, and then
+// in UNIBUS_LOCAL, which the file env of a local cluster sets.
+func LocalInUse(console *term.Console, s Settings) *local.Cluster {
+	if slices.Equal(s.Reach.API, s.Profile.APIURLs) {
+		if cluster := local.Find(console, s.Profile.Dir); cluster != nil {
+			return cluster
+		}
+	}
+	if !slices.Equal(s.Reach.API, nodes.SplitURLs(console.Getenv("UNIBUS_API_URL"))) {
+		return nil
+	}
+	return local.Find(console, console.Getenv("UNIBUS_LOCAL"))
+}
+
+// InventoryInUse returns an inventory that lists an address of the settings, or nil. It is for commands that follow the
+// profile wherever they run, and only know more with an inventory.
+func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
+	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), InventoryName, s.inventoryPath(console)} {
+		if inv, err := inventory.Read(path); err == nil && listsAny(inv, s.Reach.API) {
+			return inv
+		}
+	}
+	return nil
+}
+
+// inventoryPath returns the inventory to which the settings lead, so that a profile works from anywhere, or "".
+func (s Settings) inventoryPath(console *term.Console) string {
+	if inUse := LocalInUse(console, s); inUse != nil {
+		return inUse.InventoryFile()
+	}
+	return inventoryBeside(s.Reach.OpsSeed)
+}
+
+// inventoryBeside returns the inventory of the cluster directory that holds an ops seed, or "".
+func inventoryBeside(opsSeed string) string {
+	path := filepath.Join(filepath.Dir(opsSeed), "..", InventoryName)
+	if opsSeed == "" || !term.Exists(path) {
+		return ""
+	}
+	return path
+}
+
+// isForeign reports whether a profile is for another cluster than c. Names and keys cannot tell: most clusters are called unibus,
+// two may share a company's CA, and a restored copy has all keys of its original.
+func isForeign(p client.Profile, c *Cluster) bool {
+	if c.Parsed == nil || len(p.APIURLs) == 0 {
+		return false
+	}
+	return !isSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
+}
+
+// listsAny reports whether one of the URLs of an API leads to a node of inv, or to its load balancer.
+func listsAny(inv *inventory.Inventory, apiURLs []string) bool {
+	own := slices.Clone(inv.APIAuthorities)
+	for _, n := range inv.Nodes {
+		hosts := n.Addresses()
+		if inventory.IsLoopback(n.Public) {
+			hosts = append(hosts, "localhost")
+		}
+		for _, host := range hosts {
+			own = append(own, net.JoinHostPort(host, strconv.Itoa(n.Ports.API)))
+		}
+	}
+	normalize := func(address string) string { return strings.ToLower(strings.TrimSuffix(address, ":443")) }
+	return slices.ContainsFunc(apiURLs, func(url string) bool {
+		return slices.ContainsFunc(own, func(address string) bool { return normalize(address) == normalize(remote.HostPort(url)) })
+	})
+}
