@@ -125,6 +125,7 @@ declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sor
 # These unit tests try thousands of inputs in one goroutine, which is a third of the time of all. The race detector
 # could find nothing in them. make test ALL=1 runs them, and so .ci/run.
 EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
+	CommandsPickTheSameCluster \
 	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
 	GrantSequences HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
 	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport

@@ -140,7 +140,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"opscmd/config.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
-	{"deploy stage", "opscmd/cluster_apply.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "operation/log.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
 	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
 	{"deploy stage, deploy start", "opscmd/cluster_init.go", "it continues an installation that was begun by hand"},
 	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},

@@ -79,6 +79,7 @@ var operatorCommands = map[string]operatorCommand{
 	"doctor":                  {"", takesNamed, changesNoNode},
 	"local grow":              {"", onlyReadsFile, locksAfterChecks},
 	"monitoring config":       {"", findsIt, locks},
+	"monitoring off":          {"", findsIt, locks},
 	"pki init":                {"", onlyReadsFile, changesNoNode},
 	"pki issue":               {"", onlyReadsFile, changesNoNode},
 	"pki renew":               {"", findsIt, locks},
@@ -237,11 +238,16 @@ func TestCommandsPickTheSameCluster(t *testing.T) {
 }
 
 // While another run holds the lock, each command that changes nodes names its cluster, refuses, and has only read from the nodes.
+// A scenario on booted systems tries each of them against a cluster that changes while the question is open.
 func TestCommandsRespectTheLock(t *testing.T) {
+	scenario := string(must(os.ReadFile("../../test/fleet/lock.sh"))(t))
 	l := newLaptop(t, `tail -n 1 | cut -d"'" -f4 >>"$CALLS"; printf 'renewed %s\nholder bob runs a rollout\nend\n' $$`)
 	t.Chdir(l.path("staging"))
 	var runs sync.WaitGroup // each waits to see whether the other run is alive
 	eachOperatorCommand(t, func(name string, c operatorCommand) {
+		if c.lock != changesNoNode && !strings.Contains(scenario, name) {
+			t.Errorf("test/fleet/lock.sh lacks %s", name)
+		}
 		if c.lock == locksAfterChecks || c.inventory != findsIt {
 			return
 		}

@@ -21,3 +21,8 @@ func TestFleetUpgradesByApply(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-upgrade")
 }
+
+func TestFleetChecksAgainUnderTheLock(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=lock")
+}

@@ -41,7 +41,8 @@ var amendments = map[string][]amendment{
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing")),
-	cluster.Release10: slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
+	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
+	cluster.Release10b: unconfirmedEdits,
 }
 
 func longerAnswer(file string) []amendment {
@@ -277,9 +278,14 @@ var separateMachines = []amendment{{
 var fixedConnectionLimit = []amendment{{
 	"test/accounts/servers_declare_test.go", `ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")`,
 	`noError(t, os.WriteFile(filepath.Join(l.dir, "nats.conf"), []byte("max_connections: 10000"), 0o600))
-	ctl(1, "local account add ci --connections 4600", "they could lock out the rooms")
+	ctl(1, "local account add ci --connections 4600 --yes", "they could lock out the rooms")
 	noError(t, os.Remove(filepath.Join(l.dir, "nats.conf")))`,
 	"max_connections did not follow the accounts",
+}}
+
+var unconfirmedEdits = []amendment{{
+	"test/accounts/servers_declare_test.go", `add ci --connections 4600"`, `add ci --connections 4600 --yes"`,
+	"a command that edits the inventory applied other edits of the files without a question",
 }}
 
 var silentPlan = []amendment{{

@@ -106,6 +106,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.Invites = b
 			o.Queues = queuesOf(b)
 			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }
+			a.PrintHeading()
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
 	}
