@@ -322,14 +322,13 @@ site: ## The manual with navigation and search in bin/site/; it needs no web ser
 	@mkdir -p $(BIN)/site-source
 	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
 
-FLEET_FULL ?= 1
 .PHONY: fleet fleet-base
 fleet-base:
-	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone)
+	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone age jq script)
 	@test/fleet/fleet.sh --base
 
-fleet: package fleet-base ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)
-	@FLEET_BIN=$(BIN) FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
+fleet: package fleet-base ## The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
+	@FLEET_BIN=$(BIN) test/fleet/fleet.sh
 
 .PHONY: grow
 grow: package fleet-base ## A cluster on one booted system grows to three while users send, and the first one dies (root)

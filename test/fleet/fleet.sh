@@ -7,15 +7,14 @@
 #
 # It needs root, network namespaces and, the first time, a Debian mirror
 # (mmdebstrap). If something is missing, it prints SKIP with the reason and exits
-# with 0.
-# FLEET_FULL   not empty: also restart everything, and replace every certificate,
-#              both CAs and the issuer under load; .ci/run does not set it
+# with 0. cluster init wants 16 GiB free in TMPDIR (default: /var/tmp), of which it uses little.
+# FLEET_SCENARIO  NAME: run the function scenario of NAME.sh on empty machines. The default, pages,
+#              follows the five operator pages; life has the steps by hand; hold keeps the machines for you
 # FLEET_FROM   a commit: upgrade from its packages by docs/operate/upgrade.md, under load,
-#              go back, finish and remove, instead of everything else
+#              go back, finish and remove, instead of a scenario
 # FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,
-#              instead of everything else
-# FLEET_SCENARIO  NAME: run the function scenario of NAME.sh on empty machines, instead of
-#              everything else; hold keeps the machines for commands by hand
+#              instead of a scenario
+# FLEET_VERBOSE  not empty: pages and the scenarios about cluster apply print their commands' output
 # FLEET_BIN    directory with the programs and their packages (default: bin)
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
@@ -33,6 +32,7 @@ id=uf$$
 work=
 pids=()
 began=$SECONDS
+[[ -n ${FLEET_FROM:-}${FLEET_GROW:-} ]] || FLEET_SCENARIO=${FLEET_SCENARIO:-pages}
 
 skip() { echo "SKIP fleet: $*"; exit 0; }
 step() { printf '%4d s  %s\n' $((SECONDS - began)) "$*"; }
@@ -60,7 +60,8 @@ for program in unibusctl unibus-membership unibus-authcallout unibus-load nats-s
 done
 
 package=$(find "$bin/package" -name 'unibus_*.deb' 2>/dev/null | head -n 1) || true
-[[ -n $package || -n ${FLEET_SCENARIO:-} ]] || fail "bin/package has no .deb: make package"
+needs_package() { [[ -n $package ]] || fail "bin/package has no .deb: make package"; }
+[[ -n ${FLEET_SCENARIO:-} ]] || needs_package
 
 cleanup() {
 	local status=$?
@@ -229,6 +230,15 @@ power_off() {
 	unset "pids[$1]"
 }
 
+# anew N: replaces a powered-off system by an empty one of the same name.
+anew() {
+	umount "$work/n$1/root" 2>/dev/null || true
+	rm -rf --one-file-system "$work/n$1"
+	sed -i "/^10\.77\.0\.$1 /d" "$work/known_hosts"
+	machine "$1"
+	boot "$1"
+}
+
 healthy() { on "$1" "curl -sf --cacert /etc/unibus/tls/client-ca.crt https://10.77.0.$1:8470/healthz"; }
 unhealthy() { ! healthy "$1"; }
 unit_says() { on "$1" "systemctl show -P StatusText unibus-membership" | grep -F -- "$2" >/dev/null; }
@@ -236,6 +246,29 @@ units_active() { on "$1" "systemctl is-active unibus-nats unibus-authcallout uni
 # started N UNIT: prints the start time of the unit's process, which changes at a
 # restart.
 started() { on "$1" "systemctl show -P ExecMainStartTimestampMonotonic $2"; }
+# began_all UNIT: prints the start time of the unit's process on each node.
+began_all() { for n in 1 2 3; do started "$n" "$1"; done; }
+began_everything() { for unit in unibus-nats unibus-authcallout unibus-membership; do began_all "$unit"; done; }
+
+# another_build DIR: copies the programs of a node to DIR, with other bytes in the auth service.
+another_build() {
+	mkdir "$1"
+	cp "$bin"/{unibusctl,unibus-authcallout,unibus-membership,nats-server} "$1"
+	echo another build >>"$1/unibus-authcallout"
+}
+
+# files_by_hand: makes the inventory and the keys that ctl and deploy use.
+files_by_hand() {
+	cat >"$work/nodes.env" <<-END
+		UNIBUS_CLUSTER=fleet
+		ROUTE_NETWORK=private
+		NODE_1="n1 ssh=root@10.77.0.1 public=10.77.0.1 private=10.77.0.1"
+		NODE_2="n2 ssh=root@10.77.0.2 public=10.77.0.2 private=10.77.0.2"
+		NODE_3="n3 ssh=deploy@10.77.0.3 public=10.77.0.3 private=10.77.0.3"
+	END
+	timed ctl config init --dir "$work/secrets" >/dev/null 2>&1
+	timed ctl pki init --dir "$work/pki" --inventory "$work/nodes.env" >/dev/null
+}
 
 main() {
 	[[ ${1:-} != --keep ]] || keep=yes
@@ -283,27 +316,16 @@ main() {
 		source "$repo/test/fleet/$FLEET_SCENARIO.sh"
 		scenario
 		step "done"
-		return
-	fi
-	if [[ -n ${FLEET_GROW:-} ]]; then
+	elif [[ -n ${FLEET_GROW:-} ]]; then
 		grow
-		return
+	else
+		files_by_hand
+		upgrade
 	fi
-
-	cat >"$work/nodes.env" <<-END
-		UNIBUS_CLUSTER=fleet
-		ROUTE_NETWORK=private
-		NODE_1="n1 ssh=root@10.77.0.1 public=10.77.0.1 private=10.77.0.1"
-		NODE_2="n2 ssh=root@10.77.0.2 public=10.77.0.2 private=10.77.0.2"
-		NODE_3="n3 ssh=deploy@10.77.0.3 public=10.77.0.3 private=10.77.0.3"
-	END
-	timed ctl config init --dir "$work/secrets" >/dev/null 2>&1
-	timed ctl pki init --dir "$work/pki" --inventory "$work/nodes.env" >/dev/null
-	if [[ -n ${FLEET_FROM:-} ]]; then upgrade; else life; fi
 }
 
 # shellcheck source=/dev/null
-source "$(dirname "${BASH_SOURCE[0]}")/life.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/load.sh"
 # shellcheck source=/dev/null
 source "$(dirname "${BASH_SOURCE[0]}")/upgrade.sh"
 # shellcheck source=/dev/null

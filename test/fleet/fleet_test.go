@@ -10,7 +10,12 @@ import (
 
 func TestFleet(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "fleet")
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=life")
+}
+
+func TestFleetFollowsThePages(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=pages")
 }
 
 func TestFleetGrowsFromOneMachine(t *testing.T) {

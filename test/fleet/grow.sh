@@ -2,7 +2,7 @@
 # shellcheck disable=SC2154 # fleet.sh and upgrade.sh have the variables
 # A cluster on one machine grows to three by the commands of docs/operate/one-machine.md, while
 # users who joined at the start keep sending. Then the first machine dies. fleet.sh sources this
-# file, and runs it instead of life if FLEET_GROW is set.
+# file, and runs it instead of a scenario if FLEET_GROW is set.
 
 guide=docs/operate/one-machine.md
 

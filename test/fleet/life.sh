@@ -1,14 +1,16 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2016 # what stands in single quotes expands on the node
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# The operations on a cluster, step by step. fleet.sh sources this file and has
-# the functions that it uses.
+# The life of a cluster by the single steps of docs/reference, from the installation by hand to the
+# loss of all disks, with faults and under load. fleet.sh sources this file.
 
 # The beginning of an nkey seed, or all its 58 characters anywhere. The middle
 # of a public key, which has 56, can look like such a beginning.
 seed_pattern='(^|[^A-Z2-7])S[AUX]A[A-Z2-7]{19}|S[AUX]A[A-Z2-7]{55}'
 
-life() {
+scenario() {
+	needs_package
+	files_by_hand
 	planted_before
 	deploy plan >"$work/plan"
 	grep -q '^n3: create /etc/unibus/creds/issuer.nk (0600 root:root, secret)' "$work/plan" || fail "the plan does not show a seed as secret"
@@ -91,18 +93,17 @@ life() {
 	staging_leaves_alone
 	load_begins
 	rollouts
-	[[ -z ${FLEET_FULL:-} ]] || certificates
+	certificates
 	load_ends
-	[[ -z ${FLEET_FULL:-} ]] || crowd
+	crowd
 	stops
-	[[ -z ${FLEET_FULL:-} ]] || wrong_verdict
+	wrong_verdict
 	partition
 	replacement
 	planted_after
 	package_leaves_alone
 	disaster
 	for n in 1 2 3; do on "$n" 'systemctl is-active nats-server' >/dev/null || fail "the older nats-server of n$n was disturbed"; done
-	step "done"
 }
 
 # The first node gets its programs and units from the package, the others by
@@ -133,57 +134,8 @@ package_leaves_alone() {
 	step "an upgrade beside a running node restarted nothing, and a removal was refused"
 }
 
-# Start the load: stock clients on all nodes, which reconnect by themselves.
-load_begins() {
-	ctl identity new --out "$work/load.nk" >/dev/null 2>&1
-	ctl user add --handle load --sign-pub "$(ctl identity show "$work/load.nk" --json | grep -o 'U[A-Z2-7]\{55\}')" --role member >/dev/null
-	ctl room add ops load --role writer >/dev/null
-	ip netns exec "$id-op" "$bin/unibus-load" --nats-url "$nats" --ca "$work/pki/client-ca.crt" --identity "$work/load.nk" --room ops \
-		--clients 30 >"$work/load.json" 2>"$work/load.err" &
-	loader=$!
-	within 20 grep -q 'clients talk' "$work/load.err"
-	# Start the check too: a program that publishes into a durable room, waits for
-	# the answers, and subscribes on each node.
-	ctl room create log --durable >/dev/null
-	ctl room add log load --role writer >/dev/null
-	ctl room add log alice --role reader >/dev/null
-	ip netns exec "$id-op" env -i HOME="$work" UNIBUS_CA="$work/pki/client-ca.crt" UNIBUS_API_URL="$api" UNIBUS_NATS_URL="$nats" \
-		"${checking:-$bin}/unibusctl" --identity "$work/load.nk" check --room log --duration 2h --rate 20 --max-gap 2h --json >"$work/check.json" 2>"$work/check.err" &
-	checker=$!
-	within 20 as_alice room history log --limit 1 --json
-	within 20 said_more 20
-}
-as_alice() { ctl --identity "$work/alice.nk" "$@"; }
-said_more() { (($(as_alice room history log --from "$1" --limit 1 --json | grep -c '"seq"') > 0)); }
-
-# checked FIELD VALUE: prints how many of the three subscribers report this value.
-checked() { grep -c "\"$1\": $2,\?\$" "$work/check.json" || true; }
-
-# Every client is connected again at the end, and none was refused. No
-# acknowledged message of the durable room was lost, duplicated or out of order on
-# any node.
-load_ends() {
-	kill -INT "$checker"
-	wait "$checker" || true # it was interrupted, so only its report counts
-	grep -q '"status": "ok"' "$work/check.json" || fail "the durable room: $(cat "$work/check.json" "$work/check.err")"
-	for field in lost duplicated reordered; do [[ $(checked $field 0) == 3 ]] || fail "$field in a durable room: $(<"$work/check.json")"; done
-	[[ $(checked reached true) == 3 ]] || fail "a node had no listener: $(<"$work/check.json")"
-	step "a durable room: $(grep -oE '"(sent|stored|ack_p50_ms|ack_max_ms)": [0-9.]+' "$work/check.json" | tr -d '"' | paste -sd' '), nothing lost, doubled or out of order on three nodes"
-	kill -TERM "$loader"
-	wait "$loader" || fail "clients were lost: $(cat "$work/load.json" "$work/load.err")"
-	grep -q '"denials":0,' "$work/load.json" || fail "clients were denied: $(<"$work/load.json")"
-	step "the load: $(<"$work/load.json")"
-}
-
 all_stopped() { [[ $(on "$1" 'systemctl is-active unibus-nats unibus-authcallout unibus-membership' | sort -u) == inactive ]]; }
 
-# alice_talks N: a stock client, connected only to that node, may publish into one
-# room and not into another.
-alice_talks() {
-	local to=(operator env -i XDG_CONFIG_HOME="$work/.config" "$bin/nats" --server "tls://10.77.0.$1:4250" --tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" --inbox-prefix "_INBOX_$alice")
-	"${to[@]}" pub "room.ops.$alice.hello" hello >/dev/null 2>&1 || return 1
-	! "${to[@]}" pub "room.other.$alice.hello" hello >/dev/null 2>&1
-}
 alice_is_left_alone() { ! alice_talks "$1"; }
 
 # Each of these faults must stop a stage before it changes any node.
@@ -239,9 +191,6 @@ rollout() {
 	ctl cluster rollout "$verb" --inventory "$work/nodes.env" --sys-seed "$work/secrets/sys.nk" --ssh-config "$work/ssh_config" "$@"
 }
 
-# began_all UNIT: prints the start time of the unit's process on each node.
-began_all() { for n in 1 2 3; do started "$n" "$1"; done; }
-
 # A rollout changes one node at a time, behind the gate. A client stays connected
 # all the time.
 rollouts() {
@@ -290,10 +239,8 @@ rollouts() {
 	on 1 'mv /etc/unibus/keep /etc/unibus/nats/conf.d/local.conf'
 	step "rolling reload: proven on every server; a wrong and a refused one named"
 
-	if [[ -n ${FLEET_FULL:-} ]]; then
-		rollout restart --yes 2>&1 | sed 's/^/        /'
-		step "rolling restart of everything"
-	fi
+	rollout restart --yes 2>&1 | sed 's/^/        /'
+	step "rolling restart of everything"
 	within 30 alice_talks 2
 	kill -0 "$listener" || fail "the listening client is gone: $(tail -n 3 "$work/heard")"
 	lines=$(grep -c Received "$work/heard" || true)
@@ -314,7 +261,6 @@ pki() {
 	shift
 	ctl pki "$verb" --dir "$work/pki" --inventory "$work/nodes.env" --sys-seed "$work/secrets/sys.nk" --ssh-config "$work/ssh_config" "$@"
 }
-began_everything() { for unit in unibus-nats unibus-authcallout unibus-membership; do began_all "$unit"; done; }
 
 # Replace every certificate, both CAs and then the issuer, over ssh and under
 # load. The clients of the load read the CA file of the PKI directory.
@@ -407,7 +353,6 @@ stops() {
 	within 60 healthy 1
 	within 30 units_active 1
 	step "killed services are back"
-	[[ -n ${FLEET_FULL:-} ]] || return 0
 	# Membership has a faulty server stopped at once. An orderly stop takes 35 s. The
 	# server starts again also if its clock was ahead.
 	local before
@@ -489,15 +434,6 @@ partition() {
 	step "healed: n3 serves after $((SECONDS - cut)) s, and bob's session there is gone"
 	kill "$listener" 2>/dev/null || true
 	within 30 alice_talks 3
-}
-
-# anew N: replaces a powered-off system by an empty one of the same name.
-anew() {
-	umount "$work/n$1/root" 2>/dev/null || true
-	rm -rf --one-file-system "$work/n$1"
-	sed -i "/^10\.77\.0\.$1 /d" "$work/known_hosts"
-	machine "$1"
-	boot "$1"
 }
 
 # An empty machine of the same name replaces a node that has lost its disk.

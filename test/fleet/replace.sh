@@ -39,9 +39,7 @@ empty_machine() {
 
 install_cluster() {
 	# The nodes get a program that the operator does not have.
-	mkdir "$work/release"
-	cp "$bin"/{unibusctl,unibus-authcallout,unibus-membership,nats-server} "$work/release"
-	echo another build >>"$work/release/unibus-authcallout"
+	another_build "$work/release"
 	(umask 077 && echo 'a passphrase for this test' >"$work/passphrase")
 	does cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --yes --recovery-passphrase-file "$work/passphrase" \
 		--bin "$work/release" --units "$repo/deploy/systemd"

@@ -2,7 +2,7 @@
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # An upgrade from the packages of an earlier commit, back, to its end, and the removal, under
 # load. Every command comes from docs/operate/upgrade.md, uninstall.md or docs/reference/rollouts.md,
-# and runs on the machine that the page names. fleet.sh sources this file, and runs it instead of life if
+# and runs on the machine that the page names. fleet.sh sources this file, and runs it instead of a scenario if
 # FLEET_FROM names the commit.
 
 # older COMMIT: builds the programs and the package of a commit, once, and prints their

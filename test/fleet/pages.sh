@@ -1,0 +1,254 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # fleet.sh has the variables
+# An operator follows the five pages from docs/operate/install.md to recover.md. The commands come from the pages, and get these
+# machines, and flags for their questions. fleet.sh sources this file.
+#
+# .ci/run runs this beside other tests, so it has only the main path, and waits for all that it reads.
+# A command that changes the cluster gets one try.
+
+for part in operators safe offsite; do
+	# shellcheck source=/dev/null
+	source "$repo/test/fleet/$part.sh"
+done
+
+for program in age jq script; do
+	command -v "$program" >/dev/null || skip "there is no $program: make fleet installs it"
+done
+
+directory=$work/alice/cluster/bus
+confirmed=(--yes --timeout 3m)
+
+# follow PAGE: runs the function PAGE_page, which must take each command of that page in its turn.
+follow() {
+	local page=$1.md commands line here=.
+	mapfile -t commands < <(awk '
+		{ sub(/^ +/, "") }
+		/^```/ { fence = fence ? "" : $0; next }
+		fence == "```console" && sub(/^\$ /, "") { print }
+		fence ~ /^```(sh)?$/ && NF { print }' "$repo/docs/operate/$page")
+	"$1_page"
+	((${#commands[@]} == 0)) || fail "pages.sh does not run this command of $page: ${commands[0]}"
+}
+
+# take WORDS: puts the page's next command, which must contain WORDS, into line.
+take() {
+	line=${commands[0]:-}
+	[[ $line == *"$1"* ]] || fail "pages.sh expects '$1' as the next command of $page, which has '$line'"
+	commands=("${commands[@]:1}")
+	line=${line//root@bus3/deploy@10.77.0.3}
+	line=$(sed -E 's/\b(bus|host)([1-4])\b/10.77.0.\2/g' <<<"$line")
+}
+
+# enter LINE [ARGUMENT...]: Alice's shell runs the line with further arguments, in her directory $here.
+enter() {
+	laptop alice env -C "$here" bash -ec "$1 \"\$@\"" bash "${@:2}" >"$work/said" 2>&1 </dev/null || fail "$*: $(<"$work/said")"
+	[[ -z ${FLEET_VERBOSE:-} ]] || { step "\$ $*"; cat "$work/said"; }
+}
+
+# run_next WORDS [ARGUMENT...]
+run_next() {
+	take "$1"
+	enter "$line" "${@:2}"
+}
+
+# program NAME MACHINE ARGUMENT...: the stock nats CLI, with the token and the CA that the program NAME was first given.
+program() {
+	laptop programs nats --no-context -s "tls://10.77.0.$2:4250" --tlsca client-ca.crt --timeout 20s \
+		--token "$(<"$work/programs/cluster/$1.token")" "${@:3}"
+}
+
+# serves_data MACHINE
+serves_data() {
+	within 30 prints 'two apples' program billing "$1" kv get carts ann
+	within 30 prints 'order 20' program billing "$1" stream get ORDERS 20
+}
+
+nodes_match_files() { within 30 ends 0 alice cluster apply --check; }
+certificate_of() { operator curl -sS --noproxy '*' -m 20 -o /dev/null -w '%{certs}' --cacert "$directory/pki/client-ca.crt" "https://10.77.0.$1:8470/"; }
+
+install_page() {
+	take 'ssh-keygen -Y verify' # these two need a signed release: make elsewhere
+	take 'apt-get install'
+	run_next 'cluster init' "${confirmed[@]}" --handle alice --recovery-passphrase-file "$safe/passphrase" \
+		--backup-command "${offsite_command/offsite:/offsite:unibus/}" --backup-secret "$work/rclone.conf"
+	compgen -G "$work/offsite/unibus/*.backup" >/dev/null || fail "no backup has left the site"
+	mv "$directory/recovery.age" "$safe"
+	take 'unibusctl status'
+	within 30 enter "$line"
+	step "install: three nodes serve, and a backup is off the site"
+}
+
+connect_page() {
+	run_next 'account add shop' "${confirmed[@]}"
+	run_next 'token create billing' "${confirmed[@]}"
+	take 'kv add'
+	within 30 enter "$line" --timeout 20s
+	take 'kv put'
+	within 30 enter "$line" --timeout 20s
+	laptop programs cp "$directory/pki/client-ca.crt" "$work/alice/cluster/billing.token" .
+	within 30 program billing 2 stream add ORDERS --subjects orders.new --replicas 3 --defaults
+	within 30 program billing 2 pub --jetstream orders.new 'order {{Count}}' --count 20 --header 'Nats-Msg-Id:{{Count}}'
+	serves_data 3
+	step "connect: a program has stored messages"
+}
+
+change_page() {
+	local here=bus
+	limits_and_shares
+	settings
+	new_programs
+	new_certificates
+	within 30 is_shared 'after the changes'
+}
+
+# is_shared TEXT: a message of the account shop reaches the subscriber in stats.
+is_shared() { program billing 1 pub orders.seen "$1" && grep -F "$1" "$work/heard"; }
+
+limits_and_shares() {
+	enter 'unibusctl account add stats' "${confirmed[@]}"
+	enter 'unibusctl token create charts --account stats' --out "$work/programs/cluster/charts.token" "${confirmed[@]}"
+	run_next 'account set shop' "${confirmed[@]}"
+	all_have_loaded shop:3072:128:50
+	run_next 'share add shop stats' "${confirmed[@]}"
+	within 30 program charts 2 rtt 1
+	program charts 2 sub 'orders.>' >"$work/heard" 2>&1 & # it ends with the machines
+	within 30 is_shared 'before the changes'
+	step "change: a limit and a share"
+}
+
+settings() {
+	local before
+	before=$(began_all unibus-nats)
+	echo 'max_payload: 2MB' >"$directory/nats.conf"
+	ends 1 alice cluster apply --check
+	run_next 'cluster apply' "${confirmed[@]}"
+	all_have_loaded '"max_payload": 2097152'
+	as_root 3 'echo "max_connections: 9000" >>/etc/unibus/nats/conf.d/local.conf'
+	enter 'unibusctl cluster rollout reload' "${confirmed[@]}"
+	has_loaded 3 '"max_connections": 9000' || fail "n3 has not loaded its own setting"
+	[[ $(began_all unibus-nats) == "$before" ]] || fail "a reload restarted nats-server"
+	step "change: settings of nats-server, by reloads"
+}
+
+# runs_new_program MACHINE
+runs_new_program() {
+	# shellcheck disable=SC2016 # for the node
+	prints 'another build' as_root "$1" 'tail -c 14 /proc/$(systemctl show -P MainPID unibus-authcallout)/exe'
+}
+
+new_programs() {
+	local n
+	another_build "$work/release"
+	run_next 'cluster apply --programs' --bin "$work/release" "${confirmed[@]}"
+	for n in 1 2 3; do runs_new_program "$n"; done
+	step "change: every node runs a new program"
+}
+
+new_certificates() {
+	local before after starts
+	before=$(certificate_of 3)
+	starts=$(began_all 'unibus-nats unibus-authcallout unibus-membership')
+	run_next 'pki renew --yes' --all --timeout 3m # none expires yet
+	after=$(certificate_of 3)
+	[[ $after != "$before" ]] || fail "n3 still shows its old certificate"
+	[[ $(began_all 'unibus-nats unibus-authcallout unibus-membership') == "$starts" ]] || fail "the renewal restarted something"
+	step "change: new certificates, without a restart"
+}
+
+watch_page() {
+	local n
+	take 'unibusctl status'
+	within 30 enter "$line"
+	take 'unibusctl ui' # it needs a browser: make ui
+	run_next 'monitoring config' "${confirmed[@]}"
+	for n in 1 2 3; do
+		within 30 prints 'unibus_ready 1' operator curl -sSf --noproxy '*' -m 20 --cacert "$directory/pki/client-ca.crt" \
+			-H "Authorization: Bearer $(<"$work/alice/cluster/monitoring/unibus.secret")" "https://10.77.0.$n:8470/metrics/membership"
+	done
+	step "watch: the secret for Prometheus opens the metrics of each node"
+}
+
+recover_page() {
+	take 'unibusctl doctor'
+	within 60 enter "$line" --timeout 2m
+	lost_node
+	deleted_stream
+	new_laptop
+	lost_machines
+}
+
+lost_node() {
+	local here=bus
+	power_off 3
+	anew 4
+	comes_up 4 || fail "machine 4 does not boot"
+	install_rclone 4
+	serves_data 1
+	take 'cluster replace n3'
+	within 60 enter "$line" --dry-run # until the two others have noticed the loss
+	enter "$line" "${confirmed[@]}"
+	prints '"messages": 20,' on 4 "curl -s 'http://127.0.0.1:8222/jsz?acc=APP_shop&streams=true'"
+	runs_new_program 4
+	serves_data 4
+	step "recover: an empty machine has replaced n3, and has its messages"
+}
+
+deleted_stream() {
+	local here=bus backups export_signer
+	enter 'unibusctl room create ops --durable' "${confirmed[@]}"
+	enter "unibusctl pub ops 'before the loss'" --timeout 1m
+	enter 'unibusctl backup now --node n3'
+	backups=("$work"/offsite/unibus/*-n3.backup)
+	cp "${backups[-1]}" "$directory/today.backup"
+	program billing 1 stream rm ORDERS --force
+	take 'export signer='
+	export_signer=$line
+	take 'restore today.backup'
+	enter "$export_signer; $line" "${confirmed[@]}"
+	serves_data 2
+	step "recover: a deleted stream is back, from a backup of the new node"
+}
+
+new_laptop() {
+	mv "$work/alice" "$work/lost"
+	laptop alice cp "$safe/recovery.age" .
+	run_next 'recovery use' --passphrase-file "$safe/passphrase" "${confirmed[@]}"
+	cmp "$work/lost/cluster/bus/nodes.env" "$work/alice/cluster/nodes.env" || fail "the new laptop has another inventory"
+	nodes_match_files
+	step "recover: a new laptop has taken over"
+}
+
+lost_machines() {
+	local n
+	within 30 ends 0 alice user revoke charts --yes
+	# The first call may only wait for a run that the timer has begun.
+	within 30 on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
+	for n in 1 2 4; do power_off "$n"; done
+	for n in 1 2 3; do anew "$n"; done
+	rm -r "$work/alice" "$work/lost"
+	laptop alice cp "$safe/recovery.age" .
+	take 'age -d'
+	# age takes a passphrase only from a terminal.
+	laptop alice script -qec "$line" /dev/null <"$safe/passphrase" >"$work/said" || fail "$line: $(<"$work/said")"
+	run_next 'rclone --config'
+	for n in 1 2 3; do comes_up "$n" || fail "machine $n does not boot"; done
+	install_rclone 1 2 3
+	run_next 'recovery restore' --revive-tokens all --passphrase-file "$safe/passphrase" "${confirmed[@]}"
+	serves_data 3
+	within 30 prints 'before the loss' alice history ops
+	within 30 prints '"status": "revoked"' alice user show charts --json
+	within 30 refuses 'Authorization Violation' program charts 3 pub hello again
+	all_have_loaded '"max_payload": 2097152'
+	nodes_match_files
+	step "recover: all machines were lost; messages and settings are back, and who was revoked after the full backup stays out"
+}
+
+scenario() {
+	other_site
+	install_rclone 1 2 3
+	follow install
+	follow connect
+	follow change
+	follow watch
+	follow recover
+}
