@@ -42,12 +42,22 @@ need = @test/tools.sh install $(1)
 # $(call want,PROGRAM...): the same, but go on without: what needs it says SKIP.
 want = $(call need,$(1)) || true
 
+# $(call group,TAG,HEADING): lists the targets whose description begins with [TAG].
+group = @printf '\n%s\n' '$(2)'; sed -nE 's/^([a-z-]+):.*\#\# \[$(1)\] (.*)/\1|\2/p' $(MAKEFILE_LIST) | \
+	awk -F'|' '{ printf "  make %-15s %s\n", $$1, $$2 }'
+
 .PHONY: help
-help: ## Show this list
-	@sed -nE 's/^([a-z-]+):.*## (.*)/\1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
+help: ## [run] Show this list
+	$(call group,run,Build and run)
+	$(call group,commit,Test a change)
+	$(call group,long,Long tests)
+	$(call group,area,Long tests of one area)
+	$(call group,measure,Measure)
+	$(call group,manual,The manual)
+	$(call group,release,Release)
 
 .PHONY: build certificates binaries ours
-build: certificates binaries ## Build our programs, the pinned nats-server and nats into bin/
+build: certificates binaries ## [run] Build our programs, the pinned nats-server and nats into bin/
 
 certificates:
 	$(call want,certificates)
@@ -74,7 +84,7 @@ ours:
 	cd test && $(GO_BUILD) -o $(BIN)/ ./cmd/unibus-local ./cmd/unibus-load
 
 .PHONY: up down status demo
-up: offset build ## Start the local three-node cluster in .run/ (does nothing if it runs)
+up: offset build ## [run] Start the local three-node cluster in .run/ (does nothing if it runs)
 	@$(BIN)/unibus-local up
 
 # What unibus-local would refuse after the build.
@@ -82,14 +92,14 @@ up: offset build ## Start the local three-node cluster in .run/ (does nothing if
 offset:
 	@[[ $${UNIBUS_PORT_OFFSET:-0} =~ ^0*([1-9]00)?$$ ]] || { echo "UNIBUS_PORT_OFFSET=$$UNIBUS_PORT_OFFSET is not one of 0, 100, 200, ... 900" >&2; exit 2; }
 
-down: ## Stop the local cluster; its data stays in .run/
+down: ## [run] Stop the local cluster; its data stays in .run/
 	@[[ ! -x $(BIN)/unibus-local ]] || $(BIN)/unibus-local down
 
-status: ## Show the processes of the local cluster; fails unless all are healthy
+status: ## [run] Show the processes of the local cluster; fails unless all are healthy
 	@[[ -x $(BIN)/unibus-local ]] || { echo "nothing is built: make up" >&2; exit 3; }
 	@$(BIN)/unibus-local status
 
-demo: up ## Walk through the system on the local cluster
+demo: up ## [run] Walk through the system on the local cluster
 	@test/demo.sh
 
 # Behind go test -json: prints failures, and one line for each reason to skip.
@@ -98,7 +108,7 @@ REPORT := $(BIN)/testreport
 .PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh upgrade convert bench fuzz
 # The clusters mostly wait, and that is time for the unit tests. These yield, because a server that gets no
 # processor for a second loses its lease. For the same reason no cluster starts before its test is compiled.
-test: binaries report ## Unit tests whose code has changed, and the main paths on real clusters; needs only Go (ALL=1: more, and no cache)
+test: binaries report ## [commit] Unit tests whose code has changed, and the main paths on real clusters; needs only Go (ALL=1: more, and no cache)
 	@rm -f $(BIN)/test-{units,clusters,short}.log; $(MAKE) --no-print-directory -kj2 -o binaries -o report test-clusters test-units || \
 		{ echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' -s $(BIN)/test-{units,clusters,short}.log; exit 1; }
 
@@ -148,14 +158,14 @@ QUICK_TEST = UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off
 test-short: binaries report
 	$(call clusters,$(QUICK_TEST),-p 2 -parallel 4 $$(go list ./... | grep -vE '/test/(style$$|cmd/)' | grep -vxFf <(go list $(QUICK))))
 
-test-slow: tools report slow-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
+test-slow: tools report slow-programs ## [commit] What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
 	$(call clusters,UNIBUS_TIER=slow go test -vet=off,-run "$$(go run ./cmd/verify -pattern slow)" $(call declaring,tier\.Slow))
 
 # Three releases, and the programs with controls.Points.
 slow-programs: binaries
 	@cd test && $(CLEAN_ENV) UNIBUS_TEST_SERVER='$(TESTED_SERVER)' go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
 
-test-race: race-units race-clusters ## The race detector: in the unit tests, and in the services and unibusctl of some clusters
+test-race: race-units race-clusters ## [commit] The race detector: in the unit tests, and in the services and unibusctl of some clusters
 
 # Only compiles, so that .ci/run can do that while other tests wait.
 .PHONY: race-compile
@@ -179,14 +189,14 @@ race-run:
 	@cd test && $(CLEAN_ENV) $(RACE_CLUSTERS) -count=1 -timeout 30m -run '^TestProgramsHaveTheRaceDetector$$' ./cluster
 	$(call clusters,$(RACE_CLUSTERS),$(RACING))
 
-fresh: ## make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
+fresh: ## [commit] make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
 	@test/fresh.sh
 
 TESTS ?= .
-upgrade: tools ## All tests of the releases, with the programs of today (TESTS=TestCLI for one)
+upgrade: tools ## [long] All tests of the releases, with the programs of today (TESTS=TestCLI for one)
 	cd test && $(CLEAN_ENV) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 140m -parallel 1 -run 'TestFormer' ./promises
 
-convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
+convert: build tools ## [long] The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
 
 # Debian and conda-forge have no Dex, nats.py, nats-pure or jnats. DEX is the path of a dex binary. NATS_PY lists
@@ -209,24 +219,24 @@ RUNNER = $(BIN)/verify-runner -results '$(abspath $(RESULTS))' -area '$(AREA)' -
 BEFORE_JOBS = $(if $(SERVER),,shipped-server) $(if $(AREA)$(value ONLY),binaries,slow-programs) TESTED_SERVER='$(or $(abspath $(SERVER)),$(SHIPPED))'
 
 .PHONY: verify soak clients controls monitoring programs sso ui upstream
-verify: ## The release gate: the jobs of test/gate.txt, within 90 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
-soak: ## Every test on clusters and every control, the least recently passed first, with a new seed (FOR=8h, and the options of verify)
+verify: ## [release] The release gate: the jobs of test/gate.txt, within 90 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
+soak: ## [long] Every test on clusters and every control, the least recently passed first, with a new seed (FOR=8h, and the options of verify)
 soak: SEED ?= $$(date +%s)
 verify soak:
 	@cd test && go build -o $(BIN)/verify-runner ./cmd/verify
 	@$(if $(LIST),,areas=$$(cd test && $(RUNNER) -areas); $(MAKE) --no-print-directory tools $(BEFORE_JOBS) $$(printf 'needs-%s ' $$areas))
 	@cd test && exec $(CLEAN_ENV) $(TOOLS_ENV) $(RUNNER) $(if $(SEED),-seed $(SEED))
 
-clients: ## The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
-controls: ## Prove that the tests notice: take one protection away at a time
-monitoring: ## Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
-programs: ## Programs that were written for plain NATS, unmodified, in an account and beside bare servers (NATS_PY, NATS_RB, NATS_JAVA add libraries)
-sso: ## Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
-upstream: ## What unibus relies on in nats-server, on bare servers; run it for each new version
+clients: ## [area] The manual's examples and every JetStream call of stock clients, through failures (NATS_PY=DIR:DIR adds nats.py)
+controls: ## [area] Prove that the tests notice: take one protection away at a time
+monitoring: ## [area] Each fault of deploy/monitoring on a live cluster, the alert that a real Prometheus raises, and a night of paging
+programs: ## [area] Programs that were written for plain NATS, unmodified, in an account and beside bare servers (NATS_PY, NATS_RB, NATS_JAVA add libraries)
+sso: ## [area] Single sign-on at two real providers, in a real Chromium (DEX=FILE adds Dex)
+upstream: ## [area] What unibus relies on in nats-server, on bare servers; run it for each new version
 clients controls monitoring programs sso upstream:
 	@$(MAKE) --no-print-directory soak AREA=$@
 
-ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
+ui: ## [area] The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
 	@$(MAKE) --no-print-directory soak AREA=$@
 	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/use/
 
@@ -271,7 +281,7 @@ needs-ui needs-network:
 OLDER ?= 94523d4f
 ROUNDS ?= 3
 SMALL ?=
-bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)
+bench: ## [measure] Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)
 	@mkdir -p $(BIN)
 	@test/tools.sh conda $(TOOLS) rabbitmq-server $(RABBITMQ_VERSION)
 	$(CLEAN_ENV) UNIBUS_BENCH_SMALL=$(SMALL) test/bench/run.sh $(BIN) $(OLDER) $(ROUNDS)
@@ -280,11 +290,11 @@ bench: ## Measure a real cluster beside bare servers, RabbitMQ and an older buil
 DAYS ?= 250
 OF ?=
 .PHONY: year
-year: ## A year of a team of 50 in half an hour, and what follows for five years (DAYS=20, OF=COMMIT)
+year: ## [measure] A year of a team of 50 in half an hour, and what follows for five years (DAYS=20, OF=COMMIT)
 	$(IN_TEST) UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
 
 .PHONY: package
-package: build ## The packages for nodes and for clients, as .deb and .rpm, in bin/package/
+package: build ## [release] The packages for nodes and for clients, as .deb and .rpm, in bin/package/
 	$(call need,git)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	@rm -rf $(BIN)/package
@@ -293,31 +303,31 @@ package: build ## The packages for nodes and for clients, as .deb and .rpm, in b
 KEY ?= FILE
 PARTS ?=
 .PHONY: release
-release: ## All files of a release in bin/release/, signed: VERSION=v1.0.0 KEY=FILE RPM_KEY=ID
+release: ## [release] All files of a release in bin/release/, signed: VERSION=v1.0.0 KEY=FILE RPM_KEY=ID
 	$(call need,gpg rpmsign ssh mkdocs-material jq)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	$(call install,$(TOOLS),cyclonedx-gomod,github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod,github.com/CycloneDX/cyclonedx-gomod,$(CYCLONEDX_VERSION))
 	@deploy/package/release.sh $(VERSION) $(KEY) $(BIN)/release $(TOOLS)
 
 .PHONY: elsewhere
-elsewhere: build fleet-base ## Install bin/release as its users do, with no checkout, and use it (after make release; root)
+elsewhere: build fleet-base ## [release] Install bin/release as its users do, with no checkout, and use it (after make release; root)
 	$(call need,python3 curl jq openssl ssh)
 	$(call want,rpm podman runc iptables)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
 	@test/elsewhere.sh $(BIN)/release $(BIN) $(PARTS)
 
 .PHONY: tools
-tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
+tools: ## [commit] Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
 	$(call need,gcc)
 	$(call want,git certificates ip mkfs.ext4 ssh rsync sqlite3 jq curl tinyproxy aiosmtpd)
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
 .PHONY: docs site
-docs: tools needs-manual ## Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
+docs: tools needs-manual ## [manual] Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
 	$(IN_TEST) $(TOOLS_ENV) go test -count=1 -v -parallel 4 -timeout 30m ./manual
 
-site: ## The manual with navigation and search in bin/site/; it needs no web server and no network
+site: ## [manual] The manual with navigation and search in bin/site/; it needs no web server and no network
 	$(call need,mkdocs-material)
 	@mkdir -p $(BIN)/site-source
 	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
@@ -327,22 +337,22 @@ fleet-base:
 	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone age jq script)
 	@test/fleet/fleet.sh --base
 
-fleet: package fleet-base ## The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
+fleet: package fleet-base ## [long] The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
 	@FLEET_BIN=$(BIN) test/fleet/fleet.sh
 
 .PHONY: grow
-grow: package fleet-base ## A cluster on one booted system grows to three while users send, and the first one dies (root)
+grow: package fleet-base ## [long] A cluster on one booted system grows to three while users send, and the first one dies (root)
 	@FLEET_BIN=$(BIN) FLEET_GROW=1 test/fleet/fleet.sh
 
 FUZZTIME ?= 20s
-fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI document
+fuzz: ## [long] Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI document
 	@for m in $(UNITS); do (cd $$m && for p in $$(go list ./...); do \
 		for f in $$(go test -list '^Fuzz' $$p | grep '^Fuzz' || true); do \
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
 	$(IN_TEST) UNIBUS_SEED=$(or $(SEED),$$(date +%s)) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
 .PHONY: check check-needs check-tools check-format check-style check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript check-echo
-check: check-tree check-docs check-format check-style check-lint check-modules check-shell check-javascript check-echo check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
+check: check-tree check-docs check-format check-style check-lint check-modules check-shell check-javascript check-echo check-units check-monitoring check-package check-config ## [commit] Everything that must be clean before a commit, except the tests
 	@echo "check: all clean"
 
 # .ci/run gives make check only the processor time that the clusters leave, so Go's ten minutes can pass before its tests get any.
@@ -407,7 +417,7 @@ check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }
 
 .PHONY: vulnerabilities
-vulnerabilities: shipped-server ## Look up the known vulnerabilities of the programs, built as for a release; it needs the internet
+vulnerabilities: shipped-server ## [release] Look up the known vulnerabilities of the programs, built as for a release; it needs the internet
 	@rm -rf $(BIN)/scanned
 	GOTOOLCHAIN=$(GO_VERSION) $(MAKE) --no-print-directory build BIN=$(BIN)/scanned WITH_SERVER=$(SHIPPED)
 	$(call install,$(TOOLS),govulncheck,golang.org/x/vuln/cmd/govulncheck,golang.org/x/vuln,$(GOVULNCHECK_VERSION))
@@ -416,5 +426,5 @@ vulnerabilities: shipped-server ## Look up the known vulnerabilities of the prog
 		[[ -z $$bad ]] || { echo "vulnerable, or not scanned:$$bad"; exit 1; }
 
 .PHONY: clean
-clean: down ## Stop the local cluster and remove it with everything built
+clean: down ## [run] Stop the local cluster and remove it with everything built
 	rm -rf $(BIN) .run
