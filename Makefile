@@ -332,13 +332,14 @@ site: ## [manual] The manual with navigation and search in bin/site/; it needs n
 	@mkdir -p $(BIN)/site-source
 	PYTHONDONTWRITEBYTECODE=1 mkdocs build --quiet --config-file docs/site/mkdocs.yml
 
+FLEET_FULL ?= 1
 .PHONY: fleet fleet-base
 fleet-base:
 	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone age jq script)
 	@test/fleet/fleet.sh --base
 
 fleet: package fleet-base ## [long] The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
-	@FLEET_BIN=$(BIN) test/fleet/fleet.sh
+	@FLEET_BIN=$(BIN) FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
 
 .PHONY: grow
 grow: package fleet-base ## [long] A cluster on one booted system grows to three while users send, and the first one dies (root)

@@ -10,6 +10,7 @@
 # with 0. cluster init wants 16 GiB free in TMPDIR (default: /var/tmp), of which it uses little.
 # FLEET_SCENARIO  NAME: run the function scenario of NAME.sh on empty machines. The default, pages,
 #              follows the five operator pages; life has the steps by hand; hold keeps the machines for you
+# FLEET_FULL   not empty: pages also runs the commands for which .ci/run has no time
 # FLEET_FROM   a commit: upgrade from its packages by docs/operate/upgrade.md, under load,
 #              go back, finish and remove, instead of a scenario
 # FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,

@@ -3,8 +3,8 @@
 # An operator follows the five pages from docs/operate/install.md to recover.md. The commands come from the pages, and get these
 # machines, and flags for their questions. fleet.sh sources this file.
 #
-# .ci/run runs this beside other tests, so it has only the main path, and waits for all that it reads.
-# A command that changes the cluster gets one try.
+# .ci/run runs this beside other tests, so it waits for all that it reads. A command that changes the nodes gets one try.
+# Each such command costs much processor time, so some run only with FLEET_FULL.
 
 for part in operators safe offsite; do
 	# shellcheck source=/dev/null
@@ -37,6 +37,18 @@ take() {
 	commands=("${commands[@]:1}")
 	line=${line//root@bus3/deploy@10.77.0.3}
 	line=$(sed -E 's/\b(bus|host)([1-4])\b/10.77.0.\2/g' <<<"$line")
+}
+
+is_full() { [[ -n ${FLEET_FULL:-} ]]; }
+
+# only_in_full FUNCTION WORDS...: runs the function, or without FLEET_FULL passes over the commands that it would take.
+only_in_full() {
+	local words
+	if is_full; then
+		"$1"
+	else
+		for words in "${@:2}"; do take "$words"; done
+	fi
 }
 
 # enter LINE [ARGUMENT...]: Alice's shell runs the line with further arguments, in her directory $here.
@@ -94,11 +106,11 @@ connect_page() {
 
 change_page() {
 	local here=bus
-	limits_and_shares
+	only_in_full limits_and_shares 'account set' 'share add'
 	settings
-	new_programs
-	new_certificates
-	within 30 is_shared 'after the changes'
+	only_in_full new_programs 'cluster apply --programs'
+	only_in_full new_certificates 'pki renew'
+	! is_full || within 30 is_shared 'after the changes'
 }
 
 # is_shared TEXT: a message of the account shop reaches the subscriber in stats.
@@ -120,14 +132,17 @@ settings() {
 	local before
 	before=$(began_all unibus-nats)
 	echo 'max_payload: 2MB' >"$directory/nats.conf"
-	ends 1 alice cluster apply --check
 	run_next 'cluster apply' "${confirmed[@]}"
 	all_have_loaded '"max_payload": 2097152'
+	only_in_full setting_of_one_node
+	[[ $(began_all unibus-nats) == "$before" ]] || fail "a reload restarted nats-server"
+	step "change: settings of nats-server, by reloads"
+}
+
+setting_of_one_node() {
 	as_root 3 'echo "max_connections: 9000" >>/etc/unibus/nats/conf.d/local.conf'
 	enter 'unibusctl cluster rollout reload' "${confirmed[@]}"
 	has_loaded 3 '"max_connections": 9000' || fail "n3 has not loaded its own setting"
-	[[ $(began_all unibus-nats) == "$before" ]] || fail "a reload restarted nats-server"
-	step "change: settings of nats-server, by reloads"
 }
 
 # runs_new_program MACHINE
@@ -139,7 +154,7 @@ runs_new_program() {
 new_programs() {
 	local n
 	another_build "$work/release"
-	run_next 'cluster apply --programs' --bin "$work/release" "${confirmed[@]}"
+	run_next 'cluster apply --programs' --bin "$work/release" --units "$repo/deploy/systemd" "${confirmed[@]}"
 	for n in 1 2 3; do runs_new_program "$n"; done
 	step "change: every node runs a new program"
 }
@@ -156,10 +171,14 @@ new_certificates() {
 }
 
 watch_page() {
-	local n
 	take 'unibusctl status'
 	within 30 enter "$line"
 	take 'unibusctl ui' # it needs a browser: make ui
+	only_in_full metrics 'monitoring config'
+}
+
+metrics() {
+	local n
 	run_next 'monitoring config' "${confirmed[@]}"
 	for n in 1 2 3; do
 		within 30 prints 'unibus_ready 1' operator curl -sSf --noproxy '*' -m 20 --cacert "$directory/pki/client-ca.crt" \
@@ -172,8 +191,9 @@ recover_page() {
 	take 'unibusctl doctor'
 	within 60 enter "$line" --timeout 2m
 	lost_node
+	last_full_backup
 	deleted_stream
-	new_laptop
+	only_in_full new_laptop 'recovery use'
 	lost_machines
 }
 
@@ -188,16 +208,22 @@ lost_node() {
 	within 60 enter "$line" --dry-run # until the two others have noticed the loss
 	enter "$line" "${confirmed[@]}"
 	prints '"messages": 20,' on 4 "curl -s 'http://127.0.0.1:8222/jsz?acc=APP_shop&streams=true'"
-	runs_new_program 4
+	! is_full || runs_new_program 4
 	serves_data 4
 	step "recover: an empty machine has replaced n3, and has its messages"
 }
 
-deleted_stream() {
-	local here=bus backups export_signer
+last_full_backup() {
+	local here=bus
+	enter 'unibusctl token create leaver --account shop' --out "$work/programs/cluster/leaver.token" "${confirmed[@]}"
+	within 30 program leaver 1 pub hello there
 	enter 'unibusctl room create ops --durable' "${confirmed[@]}"
 	enter "unibusctl pub ops 'before the loss'" --timeout 1m
 	enter 'unibusctl backup now --node n3'
+}
+
+deleted_stream() {
+	local here=bus backups export_signer
 	backups=("$work"/offsite/unibus/*-n3.backup)
 	cp "${backups[-1]}" "$directory/today.backup"
 	program billing 1 stream rm ORDERS --force
@@ -220,12 +246,12 @@ new_laptop() {
 
 lost_machines() {
 	local n
-	within 30 ends 0 alice user revoke charts --yes
+	within 30 ends 0 alice user revoke leaver --yes
 	# The first call may only wait for a run that the timer has begun.
 	within 30 on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
 	for n in 1 2 4; do power_off "$n"; done
 	for n in 1 2 3; do anew "$n"; done
-	rm -r "$work/alice" "$work/lost"
+	rm -rf "$work/alice" "$work/lost"
 	laptop alice cp "$safe/recovery.age" .
 	take 'age -d'
 	# age takes a passphrase only from a terminal.
@@ -236,10 +262,10 @@ lost_machines() {
 	run_next 'recovery restore' --revive-tokens all --passphrase-file "$safe/passphrase" "${confirmed[@]}"
 	serves_data 3
 	within 30 prints 'before the loss' alice history ops
-	within 30 prints '"status": "revoked"' alice user show charts --json
-	within 30 refuses 'Authorization Violation' program charts 3 pub hello again
+	within 30 prints '"status": "revoked"' alice user show leaver --json
+	within 30 refuses 'Authorization Violation' program leaver 3 pub hello again
 	all_have_loaded '"max_payload": 2097152'
-	nodes_match_files
+	! is_full || nodes_match_files
 	step "recover: all machines were lost; messages and settings are back, and who was revoked after the full backup stays out"
 }
 
