@@ -189,6 +189,7 @@ linters:
           list-mode: lax
           allow:
             - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health
+            - unibus.internal/internal/applimit
             - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard
           deny:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -19,13 +20,51 @@ const AppAccountsKey = "unibus_accounts"
 // AppAccounts are the application accounts of one server's configuration.
 type AppAccounts map[bus.AppAccount]bus.AppAccountLimits
 
+// listedLimits returns the fields of l in the order of the metadata: an *int64 for a size, and an *int for a count. A new limit
+// comes last, where earlier releases ignore it.
+func listedLimits(l *bus.AppAccountLimits) []any {
+	return []any{&l.Disk, &l.Memory, &l.Streams, &l.Consumers, &l.Connections}
+}
+
+// minListedLimits is how many limits each entry of the metadata has. Later ones are left out while they are not set.
+const minListedLimits = 5
+
+func formatLimits(l bus.AppAccountLimits) string {
+	var numbers []string
+	for _, field := range listedLimits(&l) {
+		switch field := field.(type) {
+		case *int64:
+			numbers = append(numbers, strconv.FormatInt(*field>>20, 10))
+		case *int:
+			numbers = append(numbers, strconv.Itoa(*field))
+		}
+	}
+	for len(numbers) > minListedLimits && numbers[len(numbers)-1] == "0" {
+		numbers = numbers[:len(numbers)-1]
+	}
+	return strings.Join(numbers, ":")
+}
+
+func parseLimits(text string) (l bus.AppAccountLimits, ok bool) {
+	numbers := strings.Split(text, ":")
+	fields := listedLimits(&l)
+	for i := range min(len(numbers), len(fields)) {
+		if _, err := fmt.Sscanf(numbers[i], "%d", fields[i]); err != nil {
+			return l, false
+		}
+		if size, isSize := fields[i].(*int64); isSize {
+			*size <<= 20
+		}
+	}
+	return l, len(numbers) >= minListedLimits
+}
+
 // String returns the value of [AppAccountsKey]: NAME:DISK:MEMORY:STREAMS:CONSUMERS:CONNECTIONS for each account, with sizes in
 // MiB. It is short because the server repeats its metadata in every event.
 func (all AppAccounts) String() string {
 	var words []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		l := all[name]
-		words = append(words, fmt.Sprintf("%s:%d:%d:%d:%d:%d", name, l.Disk>>20, l.Memory>>20, l.Streams, l.Consumers, l.Connections))
+		words = append(words, string(name)+":"+formatLimits(all[name]))
 	}
 	return strings.Join(words, " ")
 }
@@ -44,13 +83,9 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 		if err != nil {
 			continue
 		}
-		var l bus.AppAccountLimits
-		if _, err := fmt.Sscanf(numbers, "%d:%d:%d:%d:%d", &l.Disk, &l.Memory, &l.Streams, &l.Consumers, &l.Connections); err != nil {
-			continue
+		if l, ok := parseLimits(numbers); ok {
+			all[name] = l
 		}
-		l.Disk <<= 20
-		l.Memory <<= 20
-		all[name] = l
 	}
 	return all
 }

@@ -9,7 +9,7 @@ const (
 var connectionLimitControls = []Control{
 	{
 		"limit-backstop", "nats-server counts a dead node's connections, and locks their programs out",
-		[]Edit{{"cli/unibusctl/internal/ops/inventory/connection_backstop.go", "return (1+crashes)*declared + ownLogins", "return declared"}},
+		[]Edit{{"internal/applimit/connection_backstop.go", "return (1+crashes)*declared + ownLogins", "return declared"}},
 		[]Test{{Dir: "test/accounts", Name: "TestFullAccountSurvivesThreeCrashes", WantMessage: "clients are locked out"}},
 	},
 	{

@@ -13,6 +13,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/bytesize"
 )
 
 // This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
@@ -132,20 +133,11 @@ func parseCount(s string) (int64, error) {
 var sizeUnits = []string{"KiB", "MiB", "GiB"}
 
 func parseSize(s string) (int64, error) {
-	digits := s
-	shift := 0
-	for i, unit := range sizeUnits {
-		if d, ok := strings.CutSuffix(s, unit); ok {
-			digits = strings.TrimSpace(d)
-			shift = 10 * (i + 1)
-		}
-	}
-	const maxBits = 53 // larger numbers lose digits in the JSON parsers of other languages
-	n, err := strconv.ParseInt(digits, 10, maxBits-shift)
+	n, err := bytesize.Parse(s, bytesize.MaxInJSON)
 	if err != nil || n < 1 {
 		return 0, fmt.Errorf("%.40q is not a size such as 64MiB", s)
 	}
-	return n << shift, nil
+	return n, nil
 }
 
 func formatSize(n int64) string {

@@ -73,7 +73,7 @@ func TestPlanOfSettings(t *testing.T) {
 		"rooms: {ops: {durable: true, retention: {max_messages: 10}}}": {
 			steps: []string{"change the retention of room ops: max_messages 10 instead of unlimited; this deletes the messages beyond the new limit"},
 		},
-		"rooms: {ops: {durable: true, retention: {max_bytes: 64MB}}}": {err: `max_bytes: "64MB" is not a size such as 64MiB`},
+		"rooms: {ops: {durable: true, retention: {max_bytes: 64TB}}}": {err: `max_bytes: "64TB" is not a size such as 64MiB`},
 		"rooms: {ops: {durable: true, retention: {max_age: 1s}}}":     {err: "the maximum age of messages must be from 120 seconds"},
 		"rooms: {plain: {retention: {max_age: 1d}}}":                  {err: "write durable: true"},
 

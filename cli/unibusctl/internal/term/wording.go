@@ -88,6 +88,12 @@ func JoinFirst(names []string, limit, total int) string {
 	return text
 }
 
+// JoinWithOr joins two or more words as "a, b or c".
+func JoinWithOr(words []string) string {
+	last := len(words) - 1
+	return strings.Join(words[:last], ", ") + " or " + words[last]
+}
+
 // CountAre returns "1 change is" or "2 changes are".
 func CountAre(n int, noun string) string {
 	if n == 1 {

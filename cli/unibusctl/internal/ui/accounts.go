@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 const (
@@ -44,22 +45,16 @@ func judgeAccount(a bus.AppAccountInfo) finding {
 }
 
 func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
-	consider := func(name string, used, limit int64) {
-		if limit > 0 && 100*used/limit > percent {
-			resource = name
-			percent = 100 * used / limit
+	for _, limit := range applimit.Of(a.Limits) {
+		allowed := limit.Get(a.Limits)
+		if r, ok := limit.Reservation(a.Reservations); ok && r.IsBounded(allowed) {
+			continue // streams that discard their old messages are meant to be full
+		}
+		if used := limit.Get(a.Usage); allowed > 0 && 100*used/allowed > percent {
+			resource = limit.Key
+			percent = 100 * used / allowed
 		}
 	}
-	// Streams that discard their old messages are meant to be full.
-	if a.Reservations == nil || !a.Reservations.Disk.IsBounded(a.Limits.Disk) {
-		consider("disk", a.Usage.Disk, a.Limits.Disk)
-	}
-	if a.Reservations == nil || !a.Reservations.Memory.IsBounded(a.Limits.Memory) {
-		consider("memory", a.Usage.Memory, a.Limits.Memory)
-	}
-	consider("streams", int64(a.Usage.Streams), int64(a.Limits.Streams))
-	consider("consumers", int64(a.Usage.Consumers), int64(a.Limits.Consumers))
-	consider("connections", int64(a.Usage.Connections), int64(a.Limits.Connections))
 	return resource, percent
 }
 

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/applimit"
 )
 
 // Collector is a prometheus.Collector. A scrape gets the result of the last Refresh, because asking the servers takes seconds
@@ -97,11 +98,7 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 	c.isUnread = false
 	for _, a := range c.accounts {
 		name := string(a.Name)
-		for desc, values := range map[*prometheus.Desc]bus.AppAccountLimits{c.usage: a.Usage, c.limit: a.Limits} {
-			for resource, value := range byResource(values) {
-				to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), name, resource)
-			}
-		}
+		c.collectLimits(to, a)
 		singles := 0
 		for _, s := range a.Streams {
 			if s.SingleReplica {
@@ -109,11 +106,20 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 			}
 		}
 		to <- prometheus.MustNewConstMetric(c.singles, prometheus.GaugeValue, float64(singles), name)
-		if r := c.reservations(a.Name); r != nil {
-			to <- prometheus.MustNewConstMetric(c.reserved, prometheus.GaugeValue, float64(r.Disk.Reserved), name, "disk")
-			to <- prometheus.MustNewConstMetric(c.reserved, prometheus.GaugeValue, float64(r.Memory.Reserved), name, "memory")
-			to <- c.boundedMetric(r.Disk.IsBounded(a.Limits.Disk), name, "disk")
-			to <- c.boundedMetric(r.Memory.IsBounded(a.Limits.Memory), name, "memory")
+	}
+}
+
+func (c *Collector) collectLimits(to chan<- prometheus.Metric, a bus.AppAccountInfo) {
+	reservations := c.reservations(a.Name)
+	for _, limit := range applimit.Of(a.Limits) {
+		labels := []string{string(a.Name), limit.Key}
+		to <- prometheus.MustNewConstMetric(c.limit, prometheus.GaugeValue, float64(limit.Get(a.Limits)), labels...)
+		if limit.IsMeasured {
+			to <- prometheus.MustNewConstMetric(c.usage, prometheus.GaugeValue, float64(limit.Get(a.Usage)), labels...)
+		}
+		if r, ok := limit.Reservation(reservations); ok {
+			to <- prometheus.MustNewConstMetric(c.reserved, prometheus.GaugeValue, float64(r.Reserved), labels...)
+			to <- c.boundedMetric(r.IsBounded(limit.Get(a.Limits)), labels...)
 		}
 	}
 }
@@ -124,11 +130,4 @@ func (c *Collector) boundedMetric(isBounded bool, labels ...string) prometheus.M
 		value = 1
 	}
 	return prometheus.MustNewConstMetric(c.bounded, prometheus.GaugeValue, value, labels...)
-}
-
-// byResource names the limits as the inventory does.
-func byResource(l bus.AppAccountLimits) map[string]int64 {
-	return map[string]int64{
-		"disk": l.Disk, "memory": l.Memory, "streams": int64(l.Streams), "consumers": int64(l.Consumers), "connections": int64(l.Connections),
-	}
 }

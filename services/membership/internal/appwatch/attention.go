@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/applimit"
 )
 
 // Attention returns all that is wrong in the accounts that v allows, the worst first. It has one item for each stream and kind of
@@ -183,32 +184,21 @@ func formatMinutes(d time.Duration) string {
 
 // accountItems judges an account as the alerts UnibusAppAccountNearLimit and UnibusAppAccountReserved do. r may be nil.
 func accountItems(name bus.AppAccount, a *accountFigures, r *bus.AppReservations) (items []bus.AttentionItem) {
-	if r == nil {
-		r = &bus.AppReservations{}
-	}
-	for _, resource := range []struct {
-		name        string
-		used, limit int64
-		reservation bus.AppReservation
-	}{
-		{"disk", a.usage.Disk, a.limits.Disk, r.Disk},
-		{"memory", a.usage.Memory, a.limits.Memory, r.Memory},
-		{"streams", int64(a.usage.Streams), int64(a.limits.Streams), bus.AppReservation{}},
-		{"consumers of one stream", int64(a.usage.Consumers), int64(a.limits.Consumers), bus.AppReservation{}},
-		{"connections", int64(a.usage.Connections), int64(a.limits.Connections), bus.AppReservation{}},
-	} {
+	for _, limit := range applimit.Of(a.limits) {
+		allowed := limit.Get(a.limits)
+		reservation, _ := limit.Reservation(r)
 		item := bus.AttentionItem{Account: name, Next: bus.Command("unibusctl account show %s", name)}
-		used := percentOf(float64(resource.used), resource.limit)
-		reserved := percentOf(float64(resource.reservation.Reserved), resource.limit)
-		if used > nearlyFullPercent && !resource.reservation.IsBounded(resource.limit) {
+		used := percentOf(float64(limit.Get(a.usage)), allowed)
+		reserved := percentOf(float64(reservation.Reserved), allowed)
+		if used > nearlyFullPercent && !reservation.IsBounded(allowed) {
 			item.Kind = bus.AttentionAccountNearLimit
-			item.What = fmt.Sprintf("Account %s uses %d%% of its limit of %s.", name, int(used), resource.name)
+			item.What = fmt.Sprintf("Account %s uses %d%% of its limit of %s.", name, int(used), limit.Label())
 			items = append(items, item)
 		}
 		if reserved > nearlyFullPercent {
 			item.Kind = bus.AttentionAccountReserved
 			item.What = fmt.Sprintf("The streams of account %s reserve %d%% of its %s. A new stream that needs more than the rest is refused.",
-				name, int(reserved), resource.name)
+				name, int(reserved), limit.Label())
 			items = append(items, item)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 const declareAccountsHint = "unibusctl help declare-accounts"
@@ -192,21 +193,21 @@ func showAccount(a *cmdutil.App, d accountDetail) (err error) {
 }
 
 func showAccountLimits(a *cmdutil.App, i bus.AppAccountInfo) error {
-	rows := []table.Row{
-		{"disk", term.FormatSize(i.Usage.Disk), term.FormatSize(i.Limits.Disk)},
-		{"memory", term.FormatSize(i.Usage.Memory), term.FormatSize(i.Limits.Memory)},
-		{"streams", fmt.Sprint(i.Usage.Streams), fmt.Sprint(i.Limits.Streams)},
-		{"consumers of one stream", fmt.Sprint(i.Usage.Consumers), fmt.Sprint(i.Limits.Consumers)},
-		{"connections", fmt.Sprint(i.Usage.Connections), fmt.Sprint(i.Limits.Connections)},
-	}
-	for n := range rows {
-		rows[n] = append(rows[n], "")
-	}
-	if r := i.Reservations; r != nil && a.IsPretty() { // a pipe keeps its released columns
-		rows[0][3] = term.FormatSize(r.Disk.Reserved)
-		rows[1][3] = term.FormatSize(r.Memory.Reserved)
-	}
-	return cmdutil.ShowList(a, rows, table.Row{"resource", "used", "limit", "reserved"}, func(r table.Row) table.Row { return r })
+	header := table.Row{"resource", "used", "limit", "reserved"}
+	return cmdutil.ShowList(a, applimit.Of(i.Limits), header, func(limit applimit.Limit) table.Row {
+		format := limit.Format
+		if limit.IsSize() {
+			format = term.FormatSize
+		}
+		used, reserved := "-", ""
+		if limit.IsMeasured {
+			used = format(limit.Get(i.Usage))
+		}
+		if r, ok := limit.Reservation(i.Reservations); ok && a.IsPretty() { // a pipe keeps its released columns
+			reserved = format(r.Reserved)
+		}
+		return table.Row{limit.Label(), used, format(limit.Get(i.Limits)), reserved}
+	})
 }
 
 func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {

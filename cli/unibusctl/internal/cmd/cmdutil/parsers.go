@@ -97,7 +97,7 @@ func ParseIntoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Cont
 func ChoiceParser(what string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, term.Quote(s), what, joinWithOr(words))
+			return "", bus.E(bus.Invalid, "%s %s is refused: a %s must be %s", what, term.Quote(s), what, term.JoinWithOr(words))
 		}
 		return s, nil
 	}
@@ -107,15 +107,10 @@ func ChoiceParser(what string, words ...string) func(string) (string, error) {
 func OneOf(flag string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", term.Usagef("%s must be %s, not %s", flag, joinWithOr(words), term.Quote(s))
+			return "", term.Usagef("%s must be %s, not %s", flag, term.JoinWithOr(words), term.Quote(s))
 		}
 		return s, nil
 	}
-}
-
-func joinWithOr(words []string) string {
-	last := len(words) - 1
-	return strings.Join(words[:last], ", ") + " or " + words[last]
 }
 
 // StringArg returns a parser that stores an argument unchanged.

@@ -1,8 +1,6 @@
 package opscmd
 
 import (
-	"fmt"
-
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
@@ -10,6 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // AccountCommands returns the subcommands of account that change the inventory.
@@ -36,27 +35,29 @@ func localAccountCommand(a *cmdutil.App) *cli.Command {
 }
 
 // limitFlags returns a flag for each limit of an account. It has the name of its key in the inventory.
-func limitFlags(showsDefaults bool) []cli.Flag {
-	defaults := inventory.NewAccountLimits()
-	limit := func(name, usage string, value any) cli.Flag {
-		if showsDefaults {
-			usage += fmt.Sprintf("; default: %v", value)
+func limitFlags(showsDefaults bool) (flags []cli.Flag) {
+	for _, limit := range applimit.All() {
+		usage := limit.Help
+		if showsDefaults && !limit.IsOptional() {
+			usage += "; default: " + limit.Format(limit.Get(applimit.ForNewAccount()))
 		}
-		return &cli.StringFlag{Name: name, Usage: usage}
+		flags = append(flags, &cli.StringFlag{Name: limit.Key, Usage: usage})
 	}
-	return []cli.Flag{
-		limit("disk", "`SIZE` of its file streams, with all replicas", inventory.FormatAccountSize(defaults.Disk)),
-		limit("memory", "`SIZE` of its memory streams, with all replicas", inventory.FormatAccountSize(defaults.Memory)),
-		limit("streams", "`N` streams and buckets", defaults.Streams),
-		limit("consumers", "`N` consumers for each stream", defaults.Consumers),
-		limit("connections", "`N` connections", defaults.Connections),
+	return flags
+}
+
+func missingLimitError() error {
+	var flags []string
+	for _, key := range applimit.Keys() {
+		flags = append(flags, "--"+key)
 	}
+	return term.Usagef("name a limit: %s", term.JoinWithOr(flags))
 }
 
 func givenLimits(c *cli.Context) map[string]string {
 	limits := map[string]string{}
-	for _, f := range limitFlags(false) {
-		if key := f.Names()[0]; c.IsSet(key) {
+	for _, key := range applimit.Keys() {
+		if c.IsSet(key) {
 			limits[key] = c.String(key)
 		}
 	}
@@ -87,7 +88,7 @@ func accountSetCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
 		if len(givenLimits(c)) == 0 {
-			return term.Usagef("name a limit: --disk, --memory, --streams, --consumers or --connections")
+			return missingLimitError()
 		}
 		return runAccountPut(c, a, cluster, name, false)
 	})

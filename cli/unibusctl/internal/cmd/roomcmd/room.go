@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/bytesize"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -167,23 +167,15 @@ func parseAge(s string) (int64, error) {
 	return int64(d / time.Second), err
 }
 
-// parseByteSize parses a number of bytes, KiB, MiB or GiB.
 func parseByteSize(s string) (int64, error) {
-	digits, shift := s, 0
-	for i, unit := range []string{"KiB", "MiB", "GiB"} {
-		if d, ok := strings.CutSuffix(s, unit); ok {
-			digits = strings.TrimSpace(d)
-			shift = 10 * (i + 1)
-		}
-	}
-	n, err := strconv.ParseInt(digits, 10, 53-shift)
-	if err != nil || n < 0 {
+	n, err := bytesize.Parse(s, bytesize.MaxInJSON)
+	if err != nil {
 		return 0, &term.UsageError{
 			Problem: fmt.Sprintf("%s is not a valid size", term.Quote(s)),
 			Next:    "a number of bytes, or of KiB, MiB or GiB: 64MiB",
 		}
 	}
-	return n << shift, nil
+	return n, nil
 }
 
 func roomListCommand(a *cmdutil.App) *cli.Command {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -26,8 +27,9 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 		if _, ok := declared[node][account]; ok {
 			continue
 		}
+		needs := needsOf(streams, jsapi.AccountInfo{})
 		return bus.E(bus.Conflict, "the backup has streams of account %s, which %s does not declare; they need %s%s",
-			account, node, strings.Join(beyond(needsOf(streams, jsapi.AccountInfo{}), jsapi.AccountLimits{}), " "), adviseHeadroom(streams, jsapi.AccountInfo{})).
+			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "), adviseHeadroom(streams, jsapi.AccountInfo{})).
 			WithHint("declare it "+declareHint, account)
 	}
 	return nil
@@ -75,20 +77,6 @@ func adviseHeadroom(streams []*StreamReport, now jsapi.AccountInfo) string {
 		return ""
 	}
 	return fmt.Sprintf("; disk=%dMB leaves the headroom that a full stream needs to discard old messages", (space.Needed()+1<<20-1)>>20)
-}
-
-// beyond returns the values of l that exceed limits, as they are written in the inventory.
-func beyond(l, limits jsapi.AccountLimits) (words []string) {
-	if limits.Disk >= 0 && l.Disk > limits.Disk {
-		words = append(words, fmt.Sprintf("disk=%dMB", (l.Disk+1<<20-1)>>20))
-	}
-	if limits.Streams >= 0 && l.Streams > limits.Streams {
-		words = append(words, fmt.Sprintf("streams=%d", l.Streams))
-	}
-	if limits.Consumers >= 0 && l.Consumers > limits.Consumers {
-		words = append(words, fmt.Sprintf("consumers=%d", l.Consumers))
-	}
-	return words
 }
 
 // checkMaxPayload returns a bus.Conflict error if the servers would refuse a message of the backup, because max_payload was higher

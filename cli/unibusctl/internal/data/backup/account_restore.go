@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -205,7 +206,7 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 		return accountError(account, err)
 	}
 	needs := needsOf(streams, usage)
-	lacking := beyond(needs, usage.Limits)
+	lacking := applimit.Lacking(usage.Limits, needs, needs)
 	if len(lacking) == 0 {
 		return nil
 	}

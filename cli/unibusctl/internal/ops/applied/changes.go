@@ -3,12 +3,13 @@ package applied
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/bytesize"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
@@ -170,14 +171,14 @@ func compareValues(before, after Items) (isRaised bool, text string) {
 	return isRaised, strings.Join(parts, ", ")
 }
 
-var amountPattern = regexp.MustCompile(`^([0-9]{1,9})(KB|MB|GB)?$`)
+// amountPattern matches the values whose growth a plan calls a raise.
+var amountPattern = regexp.MustCompile(`^[0-9]{1,9}(KB|MB|GB)?$`)
 
 // parseAmount returns a count or a size, or 0 if text is neither.
 func parseAmount(text string) int64 {
-	m := amountPattern.FindStringSubmatch(text)
-	if m == nil {
+	n, err := bytesize.Parse(text, math.MaxInt64)
+	if err != nil || !amountPattern.MatchString(text) {
 		return 0
 	}
-	n, _ := strconv.ParseInt(m[1], 10, 64) // the pattern matches only numbers
-	return n << map[string]int{"KB": 10, "MB": 20, "GB": 30}[m[2]]
+	return n
 }

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // Cluster is a cluster whose inventory a command can change.
@@ -101,7 +102,7 @@ func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inven
 	d.AskFor(applied.Account, string(name))
 	account, exists := d.Before.Account(name)
 	if !exists {
-		account = inventory.Account{Name: name, Limits: inventory.NewAccountLimits()}
+		account = inventory.Account{Name: name, Limits: applimit.ForNewAccount()}
 	}
 	for _, key := range slices.Sorted(maps.Keys(limits)) {
 		if err := account.SetLimit(key, limits[key]); err != nil {

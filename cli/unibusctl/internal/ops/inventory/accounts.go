@@ -11,6 +11,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/bytesize"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // Account is an application account of the inventory:
@@ -38,25 +41,7 @@ const (
 	MaxAccounts = 100
 )
 
-// DefaultAccountLimits returns the limits of an account whose row names none. The defaults for disk and memory must never be
-// raised: an inventory that has set aside just enough for its accounts would become invalid. Streams times consumers must fit the
-// smallest node, also if each consumer has three replicas: see BenchmarkFullAccount.
-func DefaultAccountLimits() bus.AppAccountLimits {
-	return bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}
-}
-
-// NewAccountLimits returns the limits for a row that a command writes. They can be higher than the defaults, because the command
-// also sets aside the space for them.
-func NewAccountLimits() bus.AppAccountLimits {
-	limits := DefaultAccountLimits()
-	limits.Memory = 128 << 20
-	return limits
-}
-
-var (
-	accountKeyPattern  = regexp.MustCompile(`^ACCOUNT_([1-9][0-9]{0,8})$`)
-	accountSizePattern = regexp.MustCompile(`^([0-9]{1,7})([MG])i?B$`)
-)
+var accountKeyPattern = regexp.MustCompile(`^ACCOUNT_([1-9][0-9]{0,8})$`)
 
 // Account finds an application account by name.
 func (inv *Inventory) Account(name bus.AppAccount) (Account, bool) {
@@ -80,55 +65,59 @@ func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
 
 // SetLimit sets the limit that a row calls key, such as disk, from its text.
 func (a *Account) SetLimit(key, value string) error {
-	l := &a.Limits
-	switch key {
-	case "disk":
-		return setAccountSize(&l.Disk, key, value)
-	case "memory":
-		return setAccountSize(&l.Memory, key, value)
+	limit, ok := applimit.ByKey(key)
+	if !ok {
+		return fmt.Errorf("unknown key %q: expected %s", key, term.JoinWithOr(applimit.Keys()))
 	}
-	count := map[string]*int{"streams": &l.Streams, "consumers": &l.Consumers, "connections": &l.Connections}[key]
-	if count == nil {
-		return fmt.Errorf("unknown key %q: expected disk, memory, streams, consumers or connections", key)
+	if limit.IsOptional() && value == "0" {
+		limit.Set(&a.Limits, 0)
+		return nil
 	}
-	// To nats-server, 0 streams or consumers means any number.
-	return intSetter(count, 1, maxAccountNumber, fmt.Sprintf("%s must be a number from 1 to %d, not %%q", key, maxAccountNumber))(value)
-}
-
-func setAccountSize(to *int64, key, value string) error {
-	m := accountSizePattern.FindStringSubmatch(value)
-	if m == nil {
-		return fmt.Errorf("%s must be a size such as 500MB or 3GB, not %q", key, value)
+	parse := parseAccountCount
+	if limit.IsSize() {
+		parse = parseAccountSize
 	}
-	n, _ := strconv.ParseInt(m[1], 10, 64)
-	if n < 1 || n > maxAccountNumber {
-		return fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
+	n, err := parse(key, value)
+	if err != nil {
+		return err
 	}
-	*to = n << 20
-	if m[2] == "G" {
-		*to = n << 30
-	}
+	limit.Set(&a.Limits, n)
 	return nil
 }
 
-// FormatAccountSize writes a limit as the inventory and nats-server do, to both of which a GB is 2^30 bytes.
-func FormatAccountSize(bytes int64) string {
-	if bytes%(1<<30) == 0 {
-		return fmt.Sprintf("%dGB", bytes>>30)
+func parseAccountCount(key, value string) (int64, error) {
+	n, err := strconv.ParseInt(value, 10, 64)
+	if err != nil || n < 1 || n > maxAccountNumber { // to nats-server, 0 streams or consumers means any number
+		return 0, fmt.Errorf("%s must be a number from 1 to %d, not %q", key, maxAccountNumber, value)
 	}
-	return fmt.Sprintf("%dMB", bytes>>20)
+	return n, nil
+}
+
+func parseAccountSize(key, value string) (int64, error) {
+	n, err := bytesize.Parse(value, maxAccountNumber<<30)
+	switch {
+	case errors.Is(err, bytesize.ErrSyntax), n%(1<<20) != 0:
+		return 0, fmt.Errorf("%s must be a size such as 500MB or 3GB, in whole MB, not %q", key, value)
+	case err != nil, n == 0:
+		return 0, fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
+	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // earlier releases could not read the row
+		return 0, fmt.Errorf("%s must be in whole GB above %dMB, not %q", key, maxAccountNumber, value)
+	}
+	return n, nil
 }
 
 // Row returns the account as the value of ACCOUNT_<number>.
 func (a Account) Row() string {
-	l := a.Limits
-	return fmt.Sprintf("%s disk=%s memory=%s streams=%d consumers=%d connections=%d",
-		a.Name, FormatAccountSize(l.Disk), FormatAccountSize(l.Memory), l.Streams, l.Consumers, l.Connections)
+	words := []string{string(a.Name)}
+	for _, limit := range applimit.Of(a.Limits) {
+		words = append(words, limit.Key+"="+limit.Format(limit.Get(a.Limits)))
+	}
+	return strings.Join(words, " ")
 }
 
 // parseAccount parses a row "name key=value ...".
 func parseAccount(row string) (Account, error) {
-	a := Account{Limits: DefaultAccountLimits()}
+	a := Account{Limits: applimit.Defaults()}
 	words := strings.Fields(row)
 	if len(words) == 0 {
 		return a, errors.New(`the row is empty; expected "NAME disk=1GB"`)

@@ -82,3 +82,17 @@ func TestInventoryRefusesWrongAccounts(t *testing.T) {
 		}
 	}
 }
+
+// The bounds of a released inventory still hold, so that it and today's can read each other's rows.
+func TestSizesOfAccountsKeepTheirValues(t *testing.T) {
+	const refused = 0
+	for text, want := range map[string]int64{
+		"1MB": 1 << 20, "1MiB": 1 << 20, "0000010GB": 10 << 30, "1000000MB": 1_000_000 << 20, "1000000GiB": 1_000_000 << 30,
+		"2048KB": 2 << 20, "1500KB": refused, "1000001MB": refused, "1000001GB": refused, "0": refused,
+	} {
+		var a Account
+		if err := a.SetLimit("disk", text); a.Limits.Disk != want || (err != nil) != (want == refused) {
+			t.Errorf("%s: %d, %v; want %d", text, a.Limits.Disk, err, want)
+		}
+	}
+}

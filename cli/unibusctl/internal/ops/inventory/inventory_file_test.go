@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/applimit"
 )
 
 const handWritten = `# Zürich
@@ -80,7 +81,7 @@ func TestEditsKeepTheRestOfTheInventory(t *testing.T) {
 			inv, err := f.Parse()
 			noError(t, err)
 			inv.Accounts[0].Limits.Disk = 2 << 30
-			inv.Accounts[2] = Account{Name: "shop", Limits: NewAccountLimits()}
+			inv.Accounts[2] = Account{Name: "shop", Limits: applimit.ForNewAccount()}
 			share := bus.AppShare{From: "shop", To: "ci", Kind: bus.ShareSubjects, Subject: "orders.>"}
 			noError(t, f.Declare(AccountRows{Accounts: inv.Accounts, Shares: []bus.AppShare{share}}))
 			noError(t, f.ReplaceNode(inv.Nodes[0], Node{Name: "n4", SSH: "d", Public: "198.18.0.4"}))

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 const (
@@ -21,9 +22,6 @@ const (
 	// maxConnectionsFraction is the part of a server's connections that application accounts may take together. The rest is for
 	// the users of rooms, the services and the operator.
 	maxConnectionsFraction = 0.5
-
-	diskLimitNames   = "max_store|max_file|max_disk|store|disk"
-	memoryLimitNames = "max_memory|max_mem|mem|memory"
 )
 
 // CheckAppAccounts returns only the findings about the application accounts in a node's directory, and about what accounts share.
@@ -85,31 +83,32 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 // checkAppLimits returns the limits of an account, and whether it has all of them.
 func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits bus.AppAccountLimits, ok bool) {
 	ok = true
-	read := func(path, setting string) int64 {
-		n, isNumber := block.lookup(path).number()
-		if !isNumber || n <= 0 { // to the server, 0 streams or consumers means any number
+	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
+	for _, limit := range applimit.All() {
+		n, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
+		isSet := isNumber && n > 0 // to the server, 0 streams or consumers means any number
+		switch {
+		case isSet:
+			limit.Set(&limits, declaredValue(limit, int64(n), limit.Get(listed)))
+		case !limit.IsOptional():
 			ok = false
 			l.addCritical(block.pos, fmt.Sprintf("account %s has no limit %s: it could take what the rooms and the control plane need",
-				name.NATSAccount(), setting), "give the account a row in nodes.env; "+hintRenderAgain)
+				name.NATSAccount(), limit.Setting), "give the account a row in nodes.env; "+hintRenderAgain)
 		}
-		return int64(n)
 	}
-	limits.Disk = read("jetstream."+diskLimitNames, "max_file")
-	limits.Memory = read("jetstream."+memoryLimitNames, "max_mem")
-	limits.Streams = int(read("jetstream.max_streams|streams", "max_streams"))
-	limits.Consumers = int(read("jetstream.max_consumers|consumers", "max_consumers"))
-	limits.Connections = l.declaredConnections(name, int(read("limits.max_connections|max_conn", "max_connections")))
 	return limits, ok
 }
 
-// declaredConnections returns the limit on connections that an account has declared. That is the limit in the server's metadata if
-// maxConnections is its inventory.ConnectionBackstop. Otherwise it is maxConnections itself, as in the configurations of level 9.
-func (l *linter) declaredConnections(name bus.AppAccount, maxConnections int) int {
-	listed := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
-	if maxConnections == inventory.ConnectionBackstop(listed.Connections) {
-		return listed.Connections
+// settingNames returns the names of a limit as one step of a path for lookup.
+func settingNames(limit applimit.Limit) string { return strings.Join(limit.SettingNames(), "|") }
+
+// declaredValue returns the value that an account has declared for a limit. That is the one listed in the server's metadata if the
+// configured value follows from it. Otherwise it is the configured value itself, as for connections in the configurations of level 9.
+func declaredValue(limit applimit.Limit, configured, listed int64) int64 {
+	if configured == limit.ServerValue(listed) {
+		return listed
 	}
-	return maxConnections
+	return configured
 }
 
 // checkAppEvents checks that the services learn of the connections to an account.

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // requiredSetting describes a nats-server setting whose value unibus restricts more than nats-server itself does.
@@ -346,7 +347,8 @@ func (l *linter) checkStorageLimits() {
 		if js == nil || isOff(js) || strings.EqualFold(js.text, "disabled") {
 			continue
 		}
-		limit := js.lookup(diskLimitNames)
+		disk, _ := applimit.ByKey("disk")
+		limit := js.lookup(settingNames(disk))
 		n, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
 			if ok && n > 0 { // checkAppLimits reports an invalid limit

@@ -2,9 +2,11 @@ package nodeconf
 
 import (
 	"regexp"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/applimit"
 )
 
 // AccountsConf is the file with the accounts of nats-server.
@@ -34,4 +36,15 @@ func RenderAccounts(node string, accounts []bus.AppAccount, shares []bus.AppShar
 		c.Accounts = append(c.Accounts, inventory.Account{Name: name})
 	}
 	return string(renderTemplate(AccountsConf, c))
+}
+
+// limitSettings returns the settings for one block of an account, such as "max_file: 1GB, max_mem: 32MB".
+func limitSettings(block string, limits bus.AppAccountLimits) string {
+	var settings []string
+	for _, limit := range applimit.Of(limits) {
+		if limit.Block == block {
+			settings = append(settings, limit.Setting+": "+limit.Format(limit.ServerValue(limit.Get(limits))))
+		}
+	}
+	return strings.Join(settings, ", ")
 }

@@ -321,7 +321,7 @@ func TemplateNames() (names []string) {
 }
 
 func renderTemplate(name string, c nodeConfig) []byte {
-	funcs := template.FuncMap{"size": inventory.FormatAccountSize, "backstop": inventory.ConnectionBackstop}
+	funcs := template.FuncMap{"limitSettings": limitSettings}
 	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
 	var b bytes.Buffer
 	if err := t.Execute(&b, c); err != nil {

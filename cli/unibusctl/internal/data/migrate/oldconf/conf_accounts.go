@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"math"
 	"strings"
+
+	"unibus.internal/internal/applimit"
 )
 
 const otherAccountJetStreamSettings = `max_bytes_required max_stream_bytes max_bytes mem_max_stream_bytes memory_max_stream_bytes
@@ -72,21 +74,23 @@ func (r *reader) readAccount(a *Account, v value) {
 
 func (r *reader) count(v value) int { return int(min(r.limit(v), math.MaxInt32)) }
 
+// accountLimit returns the value of a limit of an account, or 0 for no limit.
+func (r *reader) accountLimit(limit applimit.Limit, v value) int64 {
+	if limit.IsSize() {
+		return r.limit(v)
+	}
+	return int64(r.count(v))
+}
+
 func (r *reader) readAccountJetStream(a *Account, v value) {
 	if a.HasJetStream = v.isBlock() || r.isOn(v); !v.isBlock() {
 		return
 	}
 	for _, field := range r.fields(v) {
-		switch field.name() {
-		case "max_memory", "max_mem", "mem", "memory":
-			a.Limits.Memory = r.limit(field)
-		case "max_store", "max_file", "max_disk", "store", "disk":
-			a.Limits.Disk = r.limit(field)
-		case "max_streams", "streams":
-			a.Limits.Streams = r.count(field)
-		case "max_consumers", "consumers":
-			a.Limits.Consumers = r.count(field)
-		case "cluster_traffic":
+		switch limit, isLimit := applimit.BySetting(applimit.JetStreamBlock, field.name()); {
+		case isLimit:
+			limit.Set(&a.Limits, r.accountLimit(limit, field))
+		case field.name() == "cluster_traffic":
 			r.note(field, "accounts.cluster_traffic", a.ID)
 		default:
 			r.noteOther(field, "limits.", otherAccountJetStreamSettings, a.ID)
@@ -97,11 +101,14 @@ func (r *reader) readAccountJetStream(a *Account, v value) {
 // readAccountLimits reports whether the account may have no connection at all.
 func (r *reader) readAccountLimits(a *Account, v value) (isClosed bool) {
 	for _, field := range r.fields(v) {
-		if name := field.name(); name == "max_connections" || name == "max_conn" {
-			a.Limits.Connections = r.count(field)
-			isClosed = r.number(field) == 0
-		} else {
+		limit, isLimit := applimit.BySetting(applimit.LimitsBlock, field.name())
+		if !isLimit {
 			r.noteOther(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
+			continue
+		}
+		limit.Set(&a.Limits, r.accountLimit(limit, field))
+		if limit.Key == "connections" {
+			isClosed = r.number(field) == 0
 		}
 	}
 	return isClosed

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -137,23 +138,15 @@ func (r *reader) noteOtherClaim(v value, prefix, known, account string) {
 // nothing, and -1 means no limit.
 func (r *reader) readLimitClaims(a *Account, v value) {
 	for _, field := range r.fields(v) {
+		if limit, ok := applimit.ByClaim(field.key); ok {
+			r.readLimitClaim(a, limit, field)
+			continue
+		}
 		switch field.key {
 		case "tiered_limits":
 			for _, tier := range r.fields(field) {
 				r.readLimitClaims(a, tier)
 			}
-		case "disk_storage":
-			a.HasJetStream = a.HasJetStream || r.number(field) != 0
-			a.Limits.Disk += r.limit(field)
-		case "mem_storage":
-			a.HasJetStream = a.HasJetStream || r.number(field) != 0
-			a.Limits.Memory += r.limit(field)
-		case "streams":
-			a.Limits.Streams += r.count(field)
-		case "consumer":
-			a.Limits.Consumers = max(a.Limits.Consumers, r.count(field))
-		case "conn":
-			a.Limits.Connections = r.count(field)
 		case "imports", "exports", "wildcards", "leaf", "disallow_bearer": // they limit what the JWTs may say
 		case "max_bytes_required":
 			r.note(field, "limits."+field.key, a.ID)
@@ -164,6 +157,18 @@ func (r *reader) readLimitClaims(a *Account, v value) {
 		default:
 			r.noteOther(field, "limits.", "", a.ID)
 		}
+	}
+}
+
+func (r *reader) readLimitClaim(a *Account, limit applimit.Limit, v value) {
+	if limit.IsStorage() && r.number(v) != 0 {
+		a.HasJetStream = true
+	}
+	ofOtherTiers := limit.Get(a.Limits)
+	if n := r.accountLimit(limit, v); limit.TiersAddUp {
+		limit.Set(&a.Limits, ofOtherTiers+n)
+	} else {
+		limit.Set(&a.Limits, max(ofOtherTiers, n))
 	}
 }
 

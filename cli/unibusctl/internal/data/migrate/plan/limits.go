@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/applimit"
 )
 
 const (
@@ -42,11 +42,11 @@ func (p *planner) planLimits(a *Account) {
 		old.Disk = cmp.Or(old.Disk, p.old.Server.Disk)
 		old.Memory = cmp.Or(old.Memory, p.old.Server.Memory)
 	}
-	limits := inventory.NewAccountLimits()
+	limits := applimit.ForNewAccount()
 	switch {
 	case len(a.streams) > 0:
 		limits.Disk = max(limits.Disk, p.spaceFor(a, "file"))
-		limits.Memory = max(inventory.DefaultAccountLimits().Memory, p.spaceFor(a, "memory"))
+		limits.Memory = max(applimit.Defaults().Memory, p.spaceFor(a, "memory"))
 	case !a.old.HasJetStream && a.OldName != oldconf.GlobalAccount: // the global account may have it by the flag -js
 		limits = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
 	case a.Usage == nil:
@@ -58,7 +58,7 @@ func (p *planner) planLimits(a *Account) {
 		consumers = max(consumers, s.State.Consumers)
 	}
 	// All accounts together may have half of a server's connections.
-	connections := min(inventory.DefaultAccountLimits().Connections, defaultMaxConnections/2/len(p.Accounts))
+	connections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))
 	connections = countFor(len(a.programs), 0, connections) // also for those that are not connected now
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
@@ -66,8 +66,22 @@ func (p *planner) planLimits(a *Account) {
 		Consumers:   countFor(consumers, old.Consumers, limits.Consumers),
 		Connections: countFor(len(a.connections), old.Connections, connections),
 	}
+	keepOptionalLimits(a)
 	p.explainLimits(a, limits)
 	p.explainLoweredLimits(a)
+}
+
+// keepOptionalLimits takes over the old limits that an account can also be without, as far as a row of the inventory can hold them.
+func keepOptionalLimits(a *Account) {
+	for _, limit := range applimit.All() {
+		switch old := limit.Get(a.old.Limits); {
+		case !limit.IsOptional():
+		case limit.IsSize():
+			limit.Set(&a.Limits, (min(old, maxAccountCount*megabyte)+megabyte-1)/megabyte*megabyte)
+		default:
+			limit.Set(&a.Limits, min(old, maxAccountCount))
+		}
+	}
 }
 
 // spaceFor returns the account's limit for one kind of storage. It is so large that streams without max_bytes can double and still
@@ -121,7 +135,7 @@ func (p *planner) explainLimits(a *Account, wanted bus.AppAccountLimits) {
 		p.add(Finding{
 			Kind: Note, At: at, Instead: "If the nodes have that much, raise them in accounts.env.",
 			What: fmt.Sprintf("Account %s would need disk=%s memory=%s, and gets lower limits.",
-				a.Name, inventory.FormatAccountSize(wanted.Disk), inventory.FormatAccountSize(wanted.Memory)),
+				a.Name, applimit.FormatSize(wanted.Disk), applimit.FormatSize(wanted.Memory)),
 		})
 	}
 	users := a.handles(func(program *Program) bool { return mayUse(program.Rights, true, "$JS.API.>") })

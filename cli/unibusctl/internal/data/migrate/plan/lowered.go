@@ -5,47 +5,42 @@ import (
 	"fmt"
 	"strings"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // This file names each limit that is lower than before. One that the old servers did not set counts too.
 
 func (p *planner) explainLoweredLimits(a *Account) {
-	own := a.old.Limits
 	server := p.old.Server
+	ofServers := bus.AppAccountLimits{Disk: server.Disk, Memory: server.Memory, Connections: int(server.MaxConnections)}
+	if server.IsCluster {
+		ofServers.Connections *= replicas // the usual number of servers
+	}
+	hadJetStream := a.old.HasJetStream || len(a.streams) > 0 || a.OldName == oldconf.GlobalAccount
 	var lowered []string
-	compareSize := func(name string, now, ofAccount, ofServer int64) {
-		text := name + "=" + inventory.FormatAccountSize(now)
-		switch old := cmp.Or(ofAccount, ofServer); {
+	for _, limit := range applimit.Of(a.Limits) {
+		planned := limit.Get(a.Limits)
+		own := limit.Get(a.old.Limits)
+		text := limit.Key + "=" + limit.Format(planned)
+		switch old := cmp.Or(own, limit.Get(ofServers)); {
+		case limit.Block == applimit.JetStreamBlock && !hadJetStream:
 		case old == 0:
 			lowered = append(lowered, text+" (was not set)")
-		case p.withReplicas(old, ofAccount) > now:
-			lowered = append(lowered, text+" (was "+term.FormatSize(old)+")")
-		}
-	}
-	compareCount := func(name string, now, old int) {
-		switch {
-		case old == 0:
-			lowered = append(lowered, fmt.Sprintf("%s=%d (was not set)", name, now))
-		case old > now:
-			lowered = append(lowered, fmt.Sprintf("%s=%d (was %d)", name, now, old))
+		case limit.IsStorage():
+			if p.withReplicas(old, own) > planned {
+				lowered = append(lowered, text+" (was "+term.FormatSize(old)+")")
+			}
+		case old > planned:
+			lowered = append(lowered, text+" (was "+limit.Format(old)+")")
 		}
 	}
 	instead := "If it will need more, raise them in accounts.env."
-	if a.old.HasJetStream || len(a.streams) > 0 || a.OldName == oldconf.GlobalAccount {
-		compareSize("disk", a.Limits.Disk, own.Disk, server.Disk)
-		compareSize("memory", a.Limits.Memory, own.Memory, server.Memory)
-		compareCount("streams", a.Limits.Streams, own.Streams)
-		compareCount("consumers", a.Limits.Consumers, own.Consumers)
+	if hadJetStream {
 		instead += " Sizes count each replica, so they hold a third of that in messages."
 	}
-	connections := int(server.MaxConnections)
-	if server.IsCluster {
-		connections *= replicas // the usual number of servers
-	}
-	compareCount("connections", a.Limits.Connections, cmp.Or(own.Connections, connections))
 	if len(lowered) > 0 {
 		p.add(Finding{
 			Kind: Change, At: []string{a.old.At}, Instead: instead,

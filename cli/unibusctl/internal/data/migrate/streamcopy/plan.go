@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -236,18 +237,17 @@ func (r *run) checkLimits(ctx context.Context) error {
 		add(j.old, j.replicas())
 		consumers = max(consumers, int64(len(j.old.consumers)))
 	}
-	var needs []string
-	need := func(isShort bool, format string, value int64) {
-		if isShort {
-			needs = append(needs, fmt.Sprintf(format, value))
-		}
+	needed := jsapi.AccountLimits{
+		Disk:      max(disk.stored, disk.Reserved),
+		Memory:    max(memory.stored, memory.Reserved),
+		Streams:   streams,
+		Consumers: consumers,
 	}
-	exceeds := func(value, limit int64) bool { return limit >= 0 && value > limit }
+	advised := needed
+	advised.Disk = disk.Needed()
+	advised.Memory = memory.Needed()
 	limits := account.Limits
-	need(exceeds(max(disk.stored, disk.Reserved), limits.Disk), "disk=%dMB", megabytes(disk.Needed()))
-	need(exceeds(max(memory.stored, memory.Reserved), limits.Memory), "memory=%dMB", megabytes(memory.Needed()))
-	need(exceeds(streams, limits.Streams), "streams=%d", streams)
-	need(exceeds(consumers, limits.Consumers), "consumers=%d", consumers)
+	needs := applimit.Lacking(limits, needed, advised)
 	if len(needs) > 0 && len(copies) > 0 {
 		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(needs, " ")).
 			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(needs, " --")))

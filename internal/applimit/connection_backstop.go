@@ -1,11 +1,11 @@
-package inventory
+package applimit
 
-// ConnectionBackstop returns the max_connections that nats-server gets for an account with this declared limit. The auth service
+// connectionBackstop returns the max_connections that nats-server gets for an account with this declared limit. The auth service
 // enforces the declared limit, and max_connections is only a higher safety net.
 //
 // nats-server counts the connections of a crashed node for up to four minutes, in addition to the connections that replace them.
 // Above its own limit it refuses logins and evicts clients, and some libraries then stop for good.
-func ConnectionBackstop(declared int) int {
+func connectionBackstop(declared int64) int64 {
 	const (
 		// crashes is how many times within these four minutes all connections of a full account may be lost with their node.
 		crashes = 3
