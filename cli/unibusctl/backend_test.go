@@ -119,7 +119,7 @@ func TestCommandsSendNoExtraRequests(t *testing.T) {
 func TestUnconfirmedChangeExits3(t *testing.T) {
 	run := newStaticAPIRunner(t, http.StatusAccepted, "application/json",
 		`{"what":"revoked alice","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`)
-	const wantStderr = "unibusctl: revoked alice: committed, not proven: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to prove it\n"
+	const wantStderr = "unibusctl: revoked alice: committed, not proven: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to confirm it\n"
 	code, out, errw := run("user", "revoke", "alice", "--yes")
 	if code != term.ExitUnavailable || errw != wantStderr || out != "" {
 		t.Errorf("exit %d: %q %q", code, out, errw)
@@ -134,8 +134,8 @@ func TestUnconfirmedChangeExits3(t *testing.T) {
 		t.Errorf("api: exit %d: %q %q", code, out, errw)
 	}
 	for _, tt := range []struct{ command, missing, next string }{
-		{"user revoke alice --yes", "n3", "repeat unibusctl user revoke to prove it; only if the node is switched off permanently: unibusctl cluster forget n3"},
-		{"user revoke alice --yes", bus.UnknownNodes, "repeat unibusctl user revoke to prove it"},
+		{"user revoke alice --yes", "n3", "repeat unibusctl user revoke to confirm it; only if the node is switched off permanently: unibusctl cluster forget n3"},
+		{"user revoke alice --yes", bus.UnknownNodes, "repeat unibusctl user revoke to confirm it"},
 		{"room create ops", "", "repeat unibusctl room create to complete it; if the room exists already, it is complete"},
 	} {
 		body := `{"what":"x","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -124,6 +123,8 @@ type applier struct {
 
 	isOldInvite map[string]bool // by ID: it existed before this run
 	isOwnInvite map[string]bool // by ID: this run has created it
+
+	reworded map[string]string // see Plan
 }
 
 // Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
@@ -270,6 +271,7 @@ func (a *applier) printLeftAlone() {
 }
 
 func (a *applier) recordNotes(p Plan) {
+	a.reworded = p.reworded
 	a.incomplete = p.Incomplete
 	a.result.LeftAlone = append([]string{}, p.LeftAlone...)
 	a.result.Unnamed = append([]string{}, p.Unnamed...)
@@ -286,6 +288,11 @@ func (a *applier) recordNotes(p Plan) {
 	for _, w := range warnings {
 		a.Infof("WARNING: %s", w)
 	}
+}
+
+// forOutput returns a note, or a step that is left alone, in the same wording as the steps on stdout.
+func (a *applier) forOutput(released string) string {
+	return a.ForStdout(term.Text{Released: released, Reworded: a.reworded[released]})
 }
 
 // appendNew appends to list the texts that it does not have yet, and returns only these new texts.
@@ -349,8 +356,8 @@ func (a *applier) printPlan(p Plan) error {
 
 func (a *applier) printNoChanges() error {
 	if a.manualFixes > 0 {
-		line := fmt.Sprintf("nothing to change by apply, but the state differs from the file in %d places", a.manualFixes)
-		return a.printLine("%s", a.forOutput(line))
+		line := term.Textf("nothing to change by apply, but the state differs from the file in %s", term.ReleasedCount(a.manualFixes, "place"))
+		return a.printLine("%s", a.ForStdout(line))
 	}
 	if a.awaitsInvitee {
 		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")
@@ -523,7 +530,7 @@ func (a *applier) reportFailure(err error) error {
 	if len(a.result.Steps) == 0 {
 		return err
 	}
-	a.Infof("%d changes were made; repeat the command to continue", len(a.result.Steps))
+	a.Infof("%s made; repeat the command to continue", term.CountWere(len(a.result.Steps), "change"))
 	a.result.Applied = true
 	return errors.Join(err, a.printJSON())
 }

@@ -97,7 +97,7 @@ func (s Step) wholeForm(more []string) []string {
 	if s.Changes {
 		sign = "~ "
 	}
-	line := sign + term.OneLine(cmp.Or(s.Headline, reword(s.Description)))
+	line := sign + term.OneLine(cmp.Or(s.Headline, s.Description))
 	if s.Widens {
 		line += "  " + wideningMark
 	}

@@ -25,6 +25,7 @@ func (p *planner) leftAlone() (steps []string) {
 		planned[s.Description]--
 		if s.Revokes && planned[s.Description] < 0 {
 			steps = append(steps, s.Description)
+			p.reworded[s.Description] = s.Headline
 		}
 	}
 	return steps

@@ -13,6 +13,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 const (
@@ -159,7 +160,8 @@ type Plan struct {
 	LeftAlone []string // the descriptions of the steps that Options.Prune would add
 	Unnamed   []string // rooms and accounts that the file does not name, and so never changes
 
-	state State // what the plan was made for
+	state    State             // what the plan was made for
+	reworded map[string]string // what a terminal shows in place of some of Notes and LeftAlone
 }
 
 // planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
@@ -183,6 +185,7 @@ type planner struct {
 	steps           []phasedStep
 	losingAccess    []string
 	notes           []string
+	reworded        map[string]string
 	problems        []string
 	awaitsInvitee   bool
 	newStreams      int // number of streams that the plan creates
@@ -272,7 +275,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	p.checkUnnamed(unnamed)
 	out := Plan{
 		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.leftAlone(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s,
+		LeftAlone: p.leftAlone(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
 	}
 	if note, failure := s.DescribeUnreadQueues(); note != "" {
 		out.Notes = append(out.Notes, note)
@@ -290,6 +293,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 // newPlanner returns a planner that has planned nothing yet.
 func newPlanner(f File, s State, o Options) *planner {
 	p := &planner{
+		reworded:          map[string]string{},
 		State:             s,
 		file:              f,
 		opts:              o,
@@ -459,7 +463,9 @@ func (p *planner) checkLevel(need stream.Level, what string) bool {
 }
 
 func (p *planner) addNote(format string, args ...any) {
-	p.notes = append(p.notes, fmt.Sprintf(format, args...))
+	note := term.Textf(format, args...)
+	p.notes = append(p.notes, note.Released)
+	p.reworded[note.Released] = note.Reworded
 }
 
 // addDifference notes a difference between the state and the file that must be fixed by hand.
@@ -486,6 +492,11 @@ func (p *planner) addStep(stepPhase phase, about any, what, confirm string, do f
 }
 
 func (p *planner) lastStep() *phasedStep { return &p.steps[len(p.steps)-1] }
+
+// setHeadline gives the last step the words that a terminal shows in place of its released description.
+func (p *planner) setHeadline(format string, args ...any) {
+	p.lastStep().Headline = fmt.Sprintf(format, args...)
+}
 
 // markIrreversible records that no later file can undo the last step.
 func (p *planner) markIrreversible() { p.lastStep().Irreversible = true }

@@ -252,7 +252,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 	}
 	if have.Account != "" {
 		p.lastStep().Changes = true
-		p.lastStep().Headline = fmt.Sprintf("change the grant of %s for account %s", key.user, key.account)
+		p.setHeadline("change the grant of %s for account %s", key.user, key.account)
 	}
 }
 

@@ -46,7 +46,9 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		case end != nil && !end.After(p.Now):
 			continue // already expired
 		case entry.Reads:
-			p.addDifference("hook %s reads room %s, so an owner of the room makes it: %s", name, id,
+			p.addDifference("%s: %s", term.Reworded(
+				"hook %s is a read token, which an owner of room %s must create",
+				"hook %s reads room %s, so an owner of the room makes it", name, id),
 				bus.Command("unibusctl hook create %s --name %s --read", id, name))
 			continue
 		}
@@ -108,7 +110,9 @@ func (p *planner) compareHook(have bus.HookInfo, entry Hook, want bus.NewHook, e
 		p.addDifference("hook %s of room %s differs in expect, which is fixed when a hook is made: %s", name, id, revoke)
 	}
 	if entry.Expires != "" && !sameExpiry(have.ExpiresAt, end) {
-		p.addDifference("the end of hook %s of room %s changes with its secret: %s", name, id,
+		p.addDifference("%s: %s", term.Reworded(
+			"the expiry of hook %s of room %s changes only with a new secret",
+			"the end of hook %s of room %s changes with its secret", name, id),
 			bus.Command("unibusctl hook renew %s %s --expires %s", id, name, entry.Expires))
 	}
 }
@@ -116,13 +120,14 @@ func (p *planner) compareHook(have bus.HookInfo, entry Hook, want bus.NewHook, e
 // planHookSecret adds the step that creates a webhook. If it exists already, the step only gives it a new secret.
 func (p *planner) planHookSecret(id bus.RoomID, h bus.NewHook, end *time.Time, exists bool) {
 	label := hookLabel(id, h.Name)
-	what := "make " + label
+	what := term.Reworded("create %s", "make %s", label)
 	if end != nil {
-		what += ", until " + end.Format(time.RFC3339)
+		what = term.Textf("%s, until %s", what, end.Format(time.RFC3339))
 	}
 	planned := time.Now()
 	p.steps = append(p.steps, phasedStep{phase: phaseHooks, Step: Step{
-		Description: what, ConflictKey: label, Secret: label, Widens: true,
+		Description: what.Released, Headline: what.Reworded,
+		ConflictKey: label, Secret: label, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			if end != nil { // the steps before this one may have taken minutes
 				h.TTL = hookTTL(*end, p.Now.Add(time.Since(planned)))

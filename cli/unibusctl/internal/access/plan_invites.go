@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // accessAfterJoin returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
@@ -116,18 +117,19 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole(), Topics: m.topics})
 		}
 	}
-	what := fmt.Sprintf("invite %s, %s", h, i.Role)
+	what := term.Reworded("invite %s as %s", "invite %s, %s", h, i.Role)
 	if i.Until != nil {
-		what += " until " + i.Until.Format(time.RFC3339)
+		what = term.Textf("%s until %s", what, i.Until.Format(time.RFC3339))
 	}
 	if i.Access != 0 {
-		what += " for " + want.ExpiresAfter
+		what = term.Textf("%s for %s", what, want.ExpiresAfter)
 	}
 	if err := i.Validate(); err != nil {
 		p.addProblem("%s: %v", h, err)
 	}
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: Step{
-		Description: what, ConflictKey: string(h), Secret: inviteLabel(h), Widens: true, Details: describeInvite(i),
+		Description: what.Released, Headline: what.Reworded,
+		ConflictKey: string(h), Secret: inviteLabel(h), Widens: true, Details: describeInvite(i),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			made, err := a.CreateInvite(ctx, i)
 			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err

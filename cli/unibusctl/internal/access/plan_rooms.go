@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // planRoom plans the changes of a room and its members.
@@ -168,6 +169,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	}
 	p.addStep(phaseRooms, about, fmt.Sprintf("make room %s, owned by %s", id, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, r) })
+	p.setHeadline("create room %s, owned by %s", id, owner)
 	p.predictFor(owner, "room "+string(id), func(u *holdings) { u.setSeat(id, seat{membership: membership{role: bus.Owner}}) })
 	have := bus.RoomDetail{RoomInfo: bus.RoomInfo{
 		Room: id, Status: bus.RoomActive, Durable: want.Durable,
@@ -202,6 +204,7 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, id, patch)
 		})
+	p.setHeadline("make room %s durable", id)
 	p.markIrreversible()
 	have.Durable = true
 	p.rooms[id] = have
@@ -285,8 +288,10 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 	switch {
 	case want.until == nil:
 	case isOutranked:
-		p.addDifference("%s is %s of room %s for good, which an end in the file does not change: %s", h,
-			have.permanentRole(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
+		p.addDifference("%s: %s", term.Reworded(
+			"%s is a permanent %s of room %s, which an expiry in the file does not change",
+			"%s is %s of room %s for good, which an end in the file does not change", h, have.permanentRole(), r.Room),
+			bus.Command("unibusctl room remove %s %s", r.Room, h))
 		if topicsDiffer { // no step changes them, so the file's tests must see the present ones
 			p.topics[membershipKey(r.Room, h)] = have.topics
 			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)

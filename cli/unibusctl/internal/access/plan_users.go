@@ -139,10 +139,12 @@ func (p *planner) planUser(h bus.Handle, want User) {
 			return
 		}
 		p.isAdmin[h] = want.Role == bus.Admin
-		p.addStep(stepPhase, h, describeRoleChange(h, want.Role), bus.Command("unibusctl user set %s --role %s", h, want.Role),
+		what := describeRoleChange(h, want.Role)
+		p.addStep(stepPhase, h, what.Released, bus.Command("unibusctl user set %s --role %s", h, want.Role),
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
 			})
+		p.lastStep().Headline = what.Reworded
 		p.markWidening(!ownRole(have).Includes(want.Role))
 		p.predictFor(h, subjectRole, func(u *holdings) {
 			u.User.Role = want.Role
@@ -209,6 +211,7 @@ func (p *planner) planQuota(have bus.UserInfo, want User) {
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
 		})
+	p.setHeadline("set the quota multiplier of %s to %d", h, budget)
 }
 
 // planMachine plans whether a user is marked as a machine. A person cannot keep the login tokens that an admin has created.
@@ -241,7 +244,9 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	switch err := bus.CheckReservedHandle(h, p.Caller == ""); {
 	case end != nil && !end.After(p.Now):
 		p.noAccess[h] = true // the access expired before the user joined
-		p.addNote("%s is not let in: their access ended at %s", h, end.Format(time.RFC3339))
+		p.addNote("%s", term.Reworded(
+			"%s is not added: their access expired at %s",
+			"%s is not let in: their access ended at %s", h, end.Format(time.RFC3339)))
 	case err != nil:
 		p.addProblem("%v", err)
 	case former >= 0:
@@ -251,12 +256,13 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 		p.addProblem("the key given for %s already belongs to %s (%s)%s", h, other, cmp.Or(p.users[other].Status, bus.Revoked),
 			p.suggestRename(other, h, key))
 	default:
-		what := fmt.Sprintf("add %s, %s", h, want.Role)
+		what := term.Reworded("add user %s as %s", "add %s, %s", h, want.Role)
 		if want.GenerateKey {
-			what += ", with a key that nobody holds"
+			what = term.Textf("%s, with a key that nobody holds", what)
 		}
-		p.addStep(phaseUsers, h, what, "",
+		p.addStep(phaseUsers, h, what.Released, "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
+		p.lastStep().Headline = what.Reworded
 		p.markWidening(true)
 		added := bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
 		if want.Role != bus.Admin {
@@ -324,6 +330,11 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	p.addStep(stepPhase, h, fmt.Sprintf("end the access of %s: %s", h, what), confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
 	})
+	if end == nil {
+		p.setHeadline("remove the expiry of %s", h)
+	} else {
+		p.setHeadline("set the expiry of %s to %s", h, what)
+	}
 	p.markWidening(isLater)
 	p.predictFor(h, subjectLogin, func(u *holdings) { u.User = p.withExpiry(u.User, end) })
 	return true

@@ -2,9 +2,9 @@ package access
 
 import (
 	"cmp"
-	"fmt"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // namesAuditors reports whether f gives the role auditor to anybody.
@@ -43,9 +43,13 @@ func ownRole(u bus.UserInfo) bus.Role {
 	return u.Role
 }
 
-func describeRoleChange(h bus.Handle, role bus.Role) string {
-	if role == bus.Auditor {
-		return fmt.Sprintf("make %s an auditor", h)
+func describeRoleChange(h bus.Handle, role bus.Role) term.Text {
+	switch role {
+	case bus.Auditor:
+		return term.Textf("make %s an auditor", h)
+	case bus.Admin:
+		return term.Reworded("make %s an admin", "make %s a admin", h)
+	default:
+		return term.Textf("make %s a %s", h, role)
 	}
-	return fmt.Sprintf("make %s a %s", h, role) // scripts match these words
 }

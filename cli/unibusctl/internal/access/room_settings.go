@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/bytesize"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
@@ -219,6 +220,7 @@ func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 			p.addProblem("room %s: %v", id, err)
 		}
 		p.patchRoom(phaseRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &description})
+		p.setHeadline("set the description of room %s", id)
 	}
 	p.planRestrictQueues(have, want.RestrictQueues)
 	if have.Retention == nil {
@@ -287,10 +289,12 @@ func (p *planner) planGrantTo() {
 		if have != "" {
 			p.patchRoom(phaseRevoke, id, fmt.Sprintf("stop letting the members of room %s into room %s", have, id),
 				bus.Command("unibusctl room set %s --grant-to ''", id), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
+			p.setHeadline("stop approving requests for room %s from members of %s", id, have)
 		}
 		if want != "" && p.mayGrantTo(room, want) {
 			p.patchRoom(phaseMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
 				"", bus.RoomPatch{GrantTo: &want})
+			p.setHeadline("approve requests for room %s from members of %s", id, want)
 			p.markWidening(true)
 			p.markOpenGift(rules.Delegation{Room: id, Control: true})
 		}
@@ -309,7 +313,9 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && planned:
 		p.awaitsInvitee = true
-		p.addNote("grant_to of room %s waits until room %s is there", room.Room, to)
+		p.addNote("%s", term.Reworded(
+			"grant_to of room %s waits until room %s exists",
+			"grant_to of room %s waits until room %s is there", room.Room, to))
 	case other.Status != bus.RoomActive:
 		p.addProblem("room %s: grant_to names room %.40q, which is archived or does not exist%s", room.Room, to, p.suggestRoom(to))
 	default:

@@ -14,6 +14,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // SSO is the single sign-on (OIDC) section. SSO users are not listed in the file; their groups determine their access.
@@ -216,7 +217,9 @@ func (p *planner) planSSO() {
 			switch {
 			case !exists && planned:
 				p.awaitsInvitee = true
-				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
+				p.addNote("%s", term.Reworded(
+					"single sign-on is unchanged until room %s exists",
+					"the provider of accounts stays as it is until room %s is there", r.Room))
 				return
 			case !exists:
 				p.addProblem("sso: group %s grants room %s, which does not exist%s", g.Group, r.Room, p.suggestRoom(r.Room))
@@ -252,21 +255,31 @@ func (p *planner) planSSO() {
 	if want.Previous == nil && have.Previous != nil {
 		want.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
-	what := "let people in by their accounts at " + want.Issuer
+	what := term.Reworded(
+		"enable single sign-on with %s",
+		"let people in by their accounts at %s", want.Issuer)
 	switch want.Issuer {
 	case "":
-		what = "let nobody in by a company account any more"
+		what = term.Reworded(
+			"disable single sign-on",
+			"let nobody in by a company account any more")
 	case have.Issuer:
-		what = "change what company accounts open, and for how long"
+		what = term.Reworded(
+			"update the single sign-on settings",
+			"change what company accounts open, and for how long")
 		if moved {
-			what = fmt.Sprintf("let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
+			what = term.Reworded(
+				"enable single sign-on with %s, as client %s",
+				"let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
 		}
 	}
 	stepPhase := phaseRevoke // people may lose rooms
 	if have.Issuer == "" || needsNewRoom {
 		stepPhase = phaseMembers
 	}
-	p.addStep(stepPhase, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
+	p.addStep(stepPhase, "sso", what.Released, "",
+		func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
+	p.lastStep().Headline = what.Reworded
 	gains := describeSSOGains(have, want)
 	p.markWidening(len(gains) > 0)
 	p.addDetails(gains...)

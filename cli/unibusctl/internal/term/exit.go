@@ -27,6 +27,10 @@ var exitMeanings = map[int]string{
 	ExitInterrupted: "interrupted",
 }
 
+// ErrNotConfirmed is part of the error about a change that is stored, but that some node may not have applied yet. Scripts look for
+// its released words on stderr.
+var ErrNotConfirmed = Reworded("saved, but not confirmed", "committed, not proven").Err()
+
 // UsageError is a command line that cannot be run as written.
 type UsageError struct {
 	Problem, Next string
@@ -63,9 +67,18 @@ func Usagef(format string, args ...any) error {
 // CheckResult is the result of a check command: a Nagios exit code (0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN) and one line
 // for stdout. With --json the command prints its own object instead of the line.
 type CheckResult struct {
-	Code int
-	Line string
+	Code     int
+	Line     string
+	Reworded string `json:"-"` // if set, a terminal shows it in place of Line
 }
+
+// NewCheckResult returns the result for a line that may have two wordings.
+func NewCheckResult(s Severity, line Text) CheckResult {
+	return CheckResult{Code: int(s), Line: line.Released, Reworded: line.Reworded}
+}
+
+// Text returns the line in both wordings.
+func (r *CheckResult) Text() Text { return Text{Released: r.Line, Reworded: r.Reworded} }
 
 func (r *CheckResult) Error() string { return r.Line }
 

@@ -43,11 +43,18 @@ type Finding struct {
 	Severity Severity `json:"severity"`
 	Problem  string   `json:"problem"`
 	Fix      string   `json:"fix"`
+	Reworded string   `json:"-"` // if set, a terminal shows it in place of Problem
 }
 
-// String returns the finding as one line for a person. The line names the severity,
+// ProblemText returns the problem in both wordings.
+func (f Finding) ProblemText() Text { return Text{Released: f.Problem, Reworded: f.Reworded} }
+
+// String returns the released wording of Text.
+func (f Finding) String() string { return f.Text().Released }
+
+// Text returns the finding as one line for a person. The line names the severity,
 // unless that is critical.
-func (f Finding) String() string {
+func (f Finding) Text() Text {
 	where := f.File
 	if f.Line > 0 {
 		where = fmt.Sprintf("%s:%d", f.File, f.Line)
@@ -55,7 +62,7 @@ func (f Finding) String() string {
 	if f.Severity != Critical {
 		where += ": " + f.Severity.String()
 	}
-	return fmt.Sprintf("%s: %s; fix: %s", where, f.Problem, f.Fix)
+	return Textf("%s: %s; fix: %s", where, f.ProblemText(), f.Fix)
 }
 
 // Findings is the result of one check.

@@ -41,12 +41,17 @@ func (c *Console) PrintResult(v any, format string, args ...any) error {
 // ReportCheck finishes a monitoring command by returning a *CheckResult with the given exit code and status line. With --json
 // it prints v, which replaces the status line.
 func (c *Console) ReportCheck(v any, code int, line string) error {
+	return c.ReportCheckResult(v, CheckResult{Code: code, Line: line})
+}
+
+// ReportCheckResult is ReportCheck for a line that may have two wordings.
+func (c *Console) ReportCheckResult(v any, result CheckResult) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
 			return err
 		}
 	}
-	return &CheckResult{Code: code, Line: line}
+	return &result
 }
 
 // PrintJSONLine prints v as one line of JSON, for streaming output.
@@ -122,7 +127,7 @@ func (c *Console) Infof(format string, args ...any) {
 
 // Warn prints a non-fatal error on stderr, followed by its hint if it has one. With --quiet it prints nothing.
 func (c *Console) Warn(err error) {
-	c.Infof("WARNING: %v", err)
+	c.Infof("WARNING: %s", c.forStderr(ErrorText(err)))
 	if next := c.errorHint(err); next != "" {
 		c.Infof("Try: %s", next)
 	}
@@ -147,7 +152,7 @@ func (c *Console) writeStderr(text string) {
 	}
 	width, tty := c.Err.size()
 	if tty {
-		text = Reword(text)
+		text = rewordNodePhrases(text)
 	}
 	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
 }
@@ -233,11 +238,11 @@ func (c *Console) ReportError(err error) int {
 	var check *CheckResult
 	if errors.As(err, &check) {
 		if !c.JSON && check.Line != "" {
-			_ = c.Reportf("%s", bus.RedactSecrets(check.Line)) // the exit code carries the result even if this write fails
+			_ = c.Printf("%s", bus.RedactSecrets(c.ForStdoutQuotingNodes(check.Text()))) // the exit code carries the result even if this write fails
 		}
 		return code
 	}
-	c.printStderr("%s: %v", Program, err)
+	c.printStderr("%s: %s", Program, c.forStderr(ErrorText(err)))
 	if next := c.errorHint(err); next != "" {
 		c.printStderr("Try: %s", next)
 	}
@@ -266,7 +271,7 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 		}
 		return c.Print(map[string]any{"dry_run": true, "what": what, "details": details}, nil)
 	}
-	text := OneLine("would "+c.RewordStdout(what)) + "\n"
+	text := OneLine("would "+what) + "\n"
 	for _, d := range details {
 		text += "  " + OneLine(d) + "\n"
 	}

@@ -55,7 +55,7 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 			return err
 		}
 		if status == http.StatusAccepted {
-			return bus.E(bus.Unavailable, "committed, not proven").WithHint("repeat %s: it proves again", bus.ShellLiteral(a.Command))
+			return bus.E(bus.Unavailable, "%w", term.ErrNotConfirmed).WithHint("repeat %s to confirm it", bus.ShellLiteral(a.Command))
 		}
 		return client.ErrorOf(status, header, answer)
 	})

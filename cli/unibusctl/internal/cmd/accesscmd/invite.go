@@ -248,14 +248,13 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 		if err != nil {
 			return err
 		}
-		what := "withdrawn invite " + info.ID
+		what := term.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
 		if already {
-			what = "already_" + what
+			what = term.Reworded(
+				"No change: invite %s is already withdrawn.",
+				"already_withdrawn invite %s", info.ID)
 		}
-		if a.IsPretty() {
-			what = cmdutil.DescribeChange(what) + "."
-		}
-		err = a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
+		err = a.PrintResult(map[string]any{"what": what.Released, "already": already, "invite": info}, "%s", a.ForStdout(what))
 		if info.Uses > 0 && !already && !a.JSON {
 			a.Infof("its hosts keep their access; to end that: %s", bus.Command("unibusctl invite withdraw %s --revoke-users", id))
 		}

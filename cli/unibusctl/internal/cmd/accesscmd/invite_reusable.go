@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -295,15 +294,13 @@ func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 		if err != nil {
 			return err
 		}
-		what := "took over invite " + id
+		what := term.Reworded("Took over invite %s.", "took over invite %s", id)
 		if already {
-			what = "already_so: invite " + id + " is yours"
+			what = term.Reworded(
+				"No change: invite %s is yours.",
+				"already_so: invite %s is yours", id)
 		}
-		line := what
-		if a.IsPretty() {
-			line = strings.Replace(cmdutil.DescribeChange(what), "took", "Took", 1) + "."
-		}
-		return a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", line)
+		return a.PrintResult(map[string]any{"what": what.Released, "already": already, "invite": info}, "%s", a.ForStdout(what))
 	})
 }
 

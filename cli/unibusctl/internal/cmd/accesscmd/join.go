@@ -285,7 +285,7 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 		a.Infof("the stock nats CLI works: %s", natsExampleCommand(r))
 	}
 	if !r.Change.Verified {
-		return bus.E(bus.Unavailable, "%s: committed, not proven", r.Change.What).WithHint("repeat %s: it proves again",
+		return bus.E(bus.Unavailable, "%s: %w", r.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
 			bus.ShellLiteral(a.Command))
 	}
 	return nil

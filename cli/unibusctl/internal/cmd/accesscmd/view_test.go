@@ -29,7 +29,7 @@ func TestTerminalScreens(t *testing.T) {
 		"user revoke, one down": func(*cmdutil.App) error {
 			c := cmdtest.Change("revoked bob", 1)
 			c.Verified, c.Unproven, c.Servers = false, []string{"n3"}, "2/3"
-			return cmdutil.CheckConfirmed(c, "repeat unibusctl user revoke to prove it")
+			return cmdutil.CheckConfirmed(c, "repeat unibusctl user revoke to confirm it")
 		},
 		"join": func(a *cmdutil.App) error { return showJoinResult(a, join.Result{User: detail}) },
 		"whoami": func(a *cmdutil.App) error {

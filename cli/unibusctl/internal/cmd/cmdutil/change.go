@@ -53,7 +53,7 @@ func (a *App) ApplyChange(
 		printAccessLossImpact(a, change)
 		PrintConsequences(a, change)
 		then(ctx, b)
-		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
+		next := bus.Command("repeat %s to confirm it", bus.ShellLiteral(a.Command))
 		switch strings.TrimPrefix(a.Command, term.Program+" ") {
 		case "bootstrap", "user add": // the cluster refuses to do these twice
 			next = shows
@@ -81,17 +81,17 @@ func CheckConfirmed(c bus.Change, next string) error {
 		if len(c.Unproven) > 0 {
 			where = " on " + strings.Join(c.Unproven, ", ")
 		}
-		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven%s: revision %d; %s", c.What, where, c.Revision, c.Congestion).
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, term.ErrNotConfirmed, where, c.Revision, c.Congestion).
 			WithHint("unibusctl conn list --busiest shows what fills it; %s", bus.ShellLiteral(next))}
 	case len(c.Unproven) > 0:
 		if node := c.Unproven[0]; node != bus.UnknownNodes {
 			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
-		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven on %s: revision %d, closed %d, servers %s",
-			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(next))}
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w on %s: revision %d, closed %d, servers %s",
+			c.What, term.ErrNotConfirmed, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(next))}
 	case !c.Verified:
-		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d, still waiting for %s",
-			c.What, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(next))}
+		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w: revision %d, still waiting for %s",
+			c.What, term.ErrNotConfirmed, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(next))}
 	}
 	return nil
 }

@@ -15,6 +15,9 @@ import (
 
 // changeRewrites lists the patterns that reword bus.Change.What for display in a terminal. The field itself cannot be
 // reworded, because scripts parse it. The first matching pattern wins, and text after the match is kept.
+//
+// Nodes of any release send these texts, which are made in bus/change. The list is closed: give a new change one text that suits
+// both people and scripts.
 var changeRewrites = []struct {
 	what     *regexp.Regexp
 	sentence string
@@ -69,8 +72,8 @@ var changeRewrites = []struct {
 // handle, which must keep its spelling.
 var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
-// DescribeChange rewords what, the value of bus.Change.What, as a sentence for a terminal.
-func DescribeChange(what string) string {
+// describeChange rewords what, the value of bus.Change.What, as a sentence for a terminal.
+func describeChange(what string) string {
 	for _, s := range changeRewrites {
 		if m := s.what.FindStringSubmatchIndex(what); m != nil {
 			return string(s.what.ExpandString(nil, s.sentence, what, m)) + what[m[1]:]
@@ -87,7 +90,7 @@ func PrintChange(a *App, c bus.Change) error {
 	if !a.IsPretty() {
 		return a.Printf("%s", formatChangeLine(c))
 	}
-	line := DescribeChange(c.What)
+	line := describeChange(c.What)
 	if c.Closed > 0 && c.Holders > 0 {
 		line += ", and closed " + term.Pluralize(c.Closed, "connection")
 	}

@@ -23,7 +23,7 @@ func TestChangesReadAsSentences(t *testing.T) {
 		"bob is owner until 2027-01-31, then reader again, of room ops": "bob is now owner in room ops until 2027-01-31, then reader again",
 		"revoked bob; an admin gave them another key, UABC":             "Revoked bob; an admin gave them another key, UABC",
 	} {
-		if got := DescribeChange(what); got != want {
+		if got := describeChange(what); got != want {
 			t.Errorf("%s: got %q, want %q", what, got, want)
 		}
 	}

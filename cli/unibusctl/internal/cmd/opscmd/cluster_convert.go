@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/data/convert"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func clusterConvertCommand(a *cmdutil.App) *cli.Command {
@@ -70,5 +71,6 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	case v.Already:
 		return a.Printf("nothing is left to convert")
 	}
-	return a.Reportf("converted %d rooms, %d members and %d messages. Next: unibusctl cluster wait", v.Rooms, v.Members, v.Messages)
+	return a.Reportf("converted %s, %s and %s. Next: unibusctl cluster wait",
+		term.ReleasedCount(v.Rooms, "room"), term.ReleasedCount(v.Members, "member"), term.ReleasedCount(v.Messages, "message"))
 }

@@ -327,8 +327,8 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		}[repair.State])
 		return err
 	}
-	err := a.Reportf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
-		repair.Stream, repair.Restored.Messages, repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
+	err := a.Reportf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
+		repair.Stream, term.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
 	if repair.Copy == "" {
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err

@@ -247,7 +247,7 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 			s := findings.Worst()
 			if !a.JSON {
 				for _, f := range findings {
-					a.Reportf("%s", f.String())
+					a.Reportf("%s", f.Text())
 				}
 			}
 			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},

@@ -226,8 +226,8 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 }
 
 // formatPKIFinding formats a finding as "FILE: PROBLEM: FIX" for the pki commands, where FIX is the next command to run.
-func formatPKIFinding(f term.Finding) string {
-	return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix)
+func formatPKIFinding(f term.Finding) term.Text {
+	return term.Textf("%s: %s: %s", f.File, f.ProblemText(), f.Fix)
 }
 
 type pkiStatusOptions struct {
@@ -313,7 +313,7 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 	if err := printCertificates(&a.Console, s, rows); err != nil {
 		return err
 	}
-	return &term.CheckResult{Code: int(s), Line: fmt.Sprintf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))}
+	return new(term.NewCheckResult(s, term.Textf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))))
 }
 
 func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) error {
@@ -321,7 +321,7 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.CertStatus) 
 	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.CertStatus) table.Row {
 		state := r.Severity.String()
 		if r.Note != "" {
-			state += ": " + c.RewordStdout(r.Note)
+			state += ": " + c.ForStdout(r.NoteText())
 		}
 		expires, left := "", ""
 		if len(r.TrustedCAs) > 0 {

@@ -327,8 +327,8 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 	case report.DryRun:
 		a.Printf("dry run: nothing was written")
 	default:
-		a.Reportf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
-			report.CreatedAt.UTC().Format(time.RFC3339), report.Written(), report.Verified, report.ElapsedMS)
+		a.Reportf("restored the backup of %s: %s written, %d read back as they must be, in %d ms",
+			report.CreatedAt.UTC().Format(time.RFC3339), term.ReleasedCount(report.Written(), "record"), report.Verified, report.ElapsedMS)
 		until := report.CreatedAt
 		if s := report.StateBackup; s != nil {
 			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))

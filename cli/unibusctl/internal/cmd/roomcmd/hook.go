@@ -273,7 +273,7 @@ func issueHookSecret(
 		}
 		if err == nil && !made.Change.Verified {
 			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
-				"%s: committed, not proven: a node may refuse it for a moment", made.Change.What).WithHint("unibusctl hook list %s", made.Hook.Room)}
+				"%s: %w: a node may refuse it for a moment", made.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", made.Hook.Room)}
 		}
 		return err
 	})

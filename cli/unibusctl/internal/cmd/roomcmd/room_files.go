@@ -100,7 +100,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 		if err != nil {
 			if len(files) > 1 {
-				a.Infof("%d of %d files were stored before %s", n, len(files), f.name)
+				a.Infof("%d of %s stored before %s", n, term.CountWere(len(files), "file"), f.name)
 			}
 			return &term.OutcomeError{Err: err}
 		}

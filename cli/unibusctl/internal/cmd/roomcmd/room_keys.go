@@ -89,10 +89,10 @@ func printRekeyResult(a *cmdutil.App, done client.RekeyResult) error {
 		return a.Print(done, nil)
 	}
 	if done.Already {
-		a.Reportf("already_so: room %s needs no other key; epoch %d, %d members", done.Room, done.Epoch, done.Members)
+		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", done.Room, done.Epoch, term.ReleasedCount(done.Members, "member"))
 		return nil
 	}
-	a.Reportf("room %s has epoch %d, of %d members", done.Room, done.Epoch, done.Members)
+	a.Reportf("room %s has epoch %d, of %s", done.Room, done.Epoch, term.ReleasedCount(done.Members, "member"))
 	for _, d := range done.Changes {
 		switch {
 		case d.Was == "":

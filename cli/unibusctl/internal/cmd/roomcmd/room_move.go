@@ -40,7 +40,7 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 	case m.Status == bus.Invited:
 		return grant, "they are invited, and have not accepted"
 	case m.ByGroup:
-		return grant, "they are here through a group of their company account"
+		return grant, "they are here through a single sign-on group"
 	case m.Afterwards != "":
 		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
 	case m.Through != "":

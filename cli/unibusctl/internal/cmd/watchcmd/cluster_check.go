@@ -73,8 +73,10 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 			result = deep
 		}
 	}
-	result.Line = cmdutil.NewHintRewriter(a)("", result.Line)
+	rewrite := cmdutil.NewHintRewriter(a)
+	result.Line = rewrite("", result.Line)
+	result.Reworded = rewrite("", result.Reworded)
 	doc["code"] = result.Code
 	doc["line"] = result.Line
-	return a.ReportCheck(doc, result.Code, result.Line)
+	return a.ReportCheckResult(doc, result)
 }

@@ -167,7 +167,8 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 				details = append(details, fmt.Sprintf("%s/%d from %s, %s", x.Server, x.CID, x.Address, cmdutil.DescribeClient(x)))
 			}
 		}
-		if err := a.PrintPlan(fmt.Sprintf("close %d connections of %s", len(details), o.user), details...); err != nil {
+		what := term.Textf("close %s of %s", term.ReleasedCount(len(details), "connection"), o.user)
+		if err := a.PrintPlan(a.ForStdout(what), details...); err != nil {
 			return err
 		}
 		return checkAllServersResponded(list)

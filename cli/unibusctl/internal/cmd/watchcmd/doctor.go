@@ -103,6 +103,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	rewrite := cmdutil.NewHintRewriter(a)
 	for i, c := range r.Checks {
 		r.Checks[i].Detail = rewrite(c.Node, c.Detail)
+		r.Checks[i].Reworded = rewrite(c.Node, c.Reworded)
 		r.Checks[i].Hint = rewrite(c.Node, c.Hint)
 	}
 	if note := inventory.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
@@ -144,7 +145,8 @@ func printDoctorReport(a *cmdutil.App, r doctor.Report, took time.Duration) erro
 			if c.Status != term.OK {
 				proof = cmdutil.LabelForOutput(a, "not proven", "not verified")
 			}
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, doctorDetail(a, c), proof, c.Guarantee)
+			detail := a.ForStdoutQuotingNodes(c.DetailText())
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, detail, proof, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}

@@ -91,7 +91,7 @@ func checkAllServing(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) err
 		why = "; " + v.Headline()
 		next = nextSteps(a, v, health)[0]
 	}
-	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", v.Serving(), len(v.Nodes), why).WithHint("%s", bus.ShellLiteral(next))
+	return bus.E(bus.Unavailable, "%w%s", v.DescribeReady().Err(), why).WithHint("%s", bus.ShellLiteral(next))
 }
 
 // clusterSummary says in a sentence or two what the verdict means for users. attention may be nil.

@@ -75,7 +75,7 @@ func showFailedChecks(a *cmdutil.App, failed []doctor.Check, withRemedies bool) 
 			name += fmt.Sprintf(" and %d more", more)
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, doctorDetail(a, first)))
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, a.ForStdoutQuotingNodes(first.DetailText())))
 		isRepeatedNext := len(failed) > 0 && failed[0].Hint == first.Hint
 		if withRemedies && first.Hint != "" && !isRepeatedNext {
 			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
@@ -112,37 +112,4 @@ func printDoctorAdvice(a *cmdutil.App, r doctor.Report) {
 	if len(needs) > 0 {
 		a.Infof("More checks run with %s.", strings.Join(needs, " and "))
 	}
-}
-
-// doctorPhrases rewords the details of doctor's checks for display in a terminal. Piped and JSON output keep the original
-// wording.
-var doctorPhrases = strings.NewReplacer(
-	"the state cannot be proven current", "cannot confirm that the control-plane state is current",
-	"takes no write", "accepts no writes",
-	"may not serve", "is not ready",
-	"serves in spite of a fault", "is serving despite a fault",
-	"is not good for --ca", "is not trusted by --ca",
-	"strangers refused", "unauthenticated routes refused",
-	"defined as it must be", "settings correct",
-	"not to be reached from outside", "not reachable from other machines",
-	"none outlasts the right of whoever made it", "no grant outlasts its creator's access",
-	"the oldest change that is not copied", "the oldest change that is not backed up",
-	"a change of access waits for", "access changes are delayed by",
-	"a barrier was stored by a quorum", "a test write was stored by a quorum",
-	"the probe users cannot be prepared", "doctor cannot create its test users",
-	"the probe user is not admitted", "doctor's test user cannot log in",
-	"the permissions cannot be tried", "the permissions cannot be tested",
-	"no authcallout holds a lease on this node", "the auth service of this node is down, or has no current list of users",
-	"ADMITTED: the server continued the connection", "the server accepted the connection, which it must refuse",
-	" is stuck", " is stalled",
-	" is unheld", " has no active worker",
-	", and all work", ", all active",
-)
-
-// doctorDetail returns what a check has found, reworded if stdout is a terminal.
-func doctorDetail(a *cmdutil.App, c doctor.Check) string {
-	if a.IsPretty() {
-		return term.Reword(doctorPhrases.Replace(c.Detail))
-	}
-	return c.Detail
 }

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -152,7 +153,7 @@ func (j *streamJob) upload(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	j.log(fmt.Sprintf("%d messages", j.Messages))
+	j.log(term.Pluralize(j.Messages, "message"))
 	read := j.restorer.reader(j.StreamReport)
 	if err := j.writer.PlaceConsumers(nil, read); err != nil {
 		return err

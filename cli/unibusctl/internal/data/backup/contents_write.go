@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // maxConcurrentRestores is the number of rooms that a restore works on at once. It uploads one, while the earlier ones wait for their
@@ -96,7 +97,7 @@ func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *
 	w := &partWriter{records: make(chan stream.Record), ended: make(chan struct{})}
 	write := func() error { return r.rooms.files.Restore(ctx, report.Room, report.files, w.records) }
 	if report.Kind == "messages" {
-		r.logf("room %s: %d messages", report.Room, report.Count)
+		r.logf("room %s: %s", report.Room, term.Pluralize(report.Count, "message"))
 		write = func() error { return r.writeMessages(ctx, report, w.records) }
 	}
 	go func() {

@@ -72,7 +72,7 @@ func (r *Repair) SaveAndRecreate(
 	if err != nil {
 		return err
 	}
-	con.Infof("copied %d messages, up to sequence %d, to %s", extent.Messages, extent.LastSeq, path)
+	con.Infof("copied %s, up to sequence %d, to %s", term.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
 	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? Meanwhile nobody new can connect", r.Stream)); err != nil {
 		return err
 	}

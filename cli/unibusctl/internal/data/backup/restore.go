@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // replicaCatchUpTimeout limits the time for followers to catch up after a restore.
@@ -201,7 +202,7 @@ func (r *Restorable) Restore(
 	})
 	if err != nil {
 		if written := out.Written(); written > 0 {
-			logf("%d records were written before that; repeat the command to continue", written)
+			logf("%s written before that; repeat the command to continue", term.CountWere(written, "record"))
 		}
 		return out, err
 	}

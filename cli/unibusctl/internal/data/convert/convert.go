@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // KV buckets of the pre-release storage format, which the first release no longer uses.
@@ -86,7 +87,7 @@ func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, 
 			if err != nil {
 				return err
 			}
-			logf("room %s: %d messages", room.ID, n)
+			logf("room %s: %s", room.ID, term.Pluralize(n, "message"))
 			out.Messages += n
 		}
 		out.Rooms++

@@ -108,11 +108,11 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").
 			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && r.DryRun:
-		return bus.E(bus.Conflict, "nothing was changed: %d documents are in conflict",
-			conflicts).WithHint("see the report for each of them; --partial writes the others")
+		return bus.E(bus.Conflict, "nothing was changed: %s in conflict",
+			term.CountAre(conflicts, "document")).WithHint("see the report for each of them; --partial writes the others")
 	case conflicts > 0 && !o.Partial:
-		return bus.E(bus.Conflict, "%d documents are in conflict, the others are written",
-			conflicts).WithHint("see the report for each of them")
+		return bus.E(bus.Conflict, "%s in conflict, the others are written",
+			term.CountAre(conflicts, "document")).WithHint("see the report for each of them")
 	case r.DryRun:
 		con.Infof("nothing was changed. Next: the same with --yes")
 	}
@@ -214,7 +214,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 				case i.Outcome == Revoke && len(w.Waiting) == 0:
 					unconfirmed = append(unconfirmed, i.Name)
 				default:
-					return bus.E(bus.Unavailable, "%s: committed, not proven: still waiting for %s", w.What, strings.Join(w.Waiting, ", "))
+					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s", w.What, term.ErrNotConfirmed, strings.Join(w.Waiting, ", "))
 				}
 				return nil
 			})
@@ -223,8 +223,8 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		}
 	}
 	if len(unconfirmed) > 0 {
-		return bus.E(bus.Unavailable, "all done, but these revokes are not proven on every node: %s", strings.Join(unconfirmed, ", ")).
-			WithHint("unibusctl user revoke %s --yes proves it again", unconfirmed[0])
+		return bus.E(bus.Unavailable, "all done, but these revokes are not confirmed on every node: %s", strings.Join(unconfirmed, ", ")).
+			WithHint("unibusctl user revoke %s --yes confirms it", unconfirmed[0])
 	}
 	return nil
 }

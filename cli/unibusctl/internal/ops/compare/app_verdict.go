@@ -111,5 +111,7 @@ func (c AppComparison) evaluate() term.CheckResult {
 		giveUp := bus.Command("unibusctl cluster refill %s --stream %s --discard-last-copies", first.Holder, c.Stream)
 		return critical(fmt.Sprintf("only %s has some messages of %s; make a backup now; to give them up: %s", first.Holder, c.Stream, giveUp))
 	}
-	return critical(fmt.Sprintf("replace no replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
+	return term.NewCheckResult(term.Critical, term.Reworded(
+		"CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s",
+		"CRITICAL: replace no replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
 }

@@ -208,7 +208,9 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	name := func(of map[string]int) string { return slices.Sorted(maps.Keys(of))[0] }
 	switch {
 	case unclear != "":
-		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: empty no node, because it may have the last copy; make a backup now: " + unclear}
+		return term.NewCheckResult(term.Critical, term.Reworded(
+			"CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s",
+			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unclear))
 	case len(damaged) > 1: // a refill of one node could copy the losses of the other
 		return term.CheckResult{
 			Code: int(term.Critical),
@@ -237,9 +239,8 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 // evaluateLag warns of differences that prove no damage.
 func evaluateLag(lags []replica.Difference) term.CheckResult {
 	named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // prefer a difference that names its node
-	return term.CheckResult{
-		Code: int(term.Warning),
-		Line: fmt.Sprintf("WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
-			cmp.Or(named.Node, "a replica"), named.Stream),
-	}
+	return term.NewCheckResult(term.Warning, term.Reworded(
+		"WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
+		"WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
+		cmp.Or(named.Node, "a replica"), named.Stream))
 }

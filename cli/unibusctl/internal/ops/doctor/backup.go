@@ -68,7 +68,9 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 		if age > backups.MaxStateLag {
 			severity = term.Warning
 		}
-		c.addCheck(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))
+		c.addText(severity, "cluster", "backup.state", next, term.Reworded(
+			"the oldest change that is not backed up is %s old",
+			"the oldest change that is not copied is %s old", age.Round(time.Second)))
 	}
 }
 

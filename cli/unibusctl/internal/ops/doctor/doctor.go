@@ -42,7 +42,11 @@ type Check struct {
 	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
 	TimedOut  bool          `json:"timed_out,omitempty"`
 	IsSilent  bool          `json:"-"` // the node's NATS server or API has not answered
+	Reworded  string        `json:"-"` // if set, a terminal shows it in place of Detail
 }
+
+// DetailText returns the detail in both wordings.
+func (c Check) DetailText() term.Text { return term.Text{Released: c.Detail, Reworded: c.Reworded} }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
 func guaranteesByCheck() map[string]string {
@@ -166,16 +170,22 @@ type targetNode struct {
 }
 
 func (c *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
+	c.addText(s, node, check, next, term.Textf(format, args...))
+}
+
+// addText is addCheck for a detail that may have two wordings.
+func (c *checker) addText(s term.Severity, node, check, next string, detail term.Text) {
 	if s == term.OK {
 		next = ""
 	}
-	c.add(Check{Status: s, Node: node, Name: check, Detail: fmt.Sprintf(format, args...), Hint: next})
+	c.add(Check{Status: s, Node: node, Name: check, Detail: detail.Released, Reworded: detail.Reworded, Hint: next})
 }
 
 func (c *checker) add(check Check) {
 	kind, _, _ := strings.Cut(check.Name, " ") // "bucket KV_UNIBUS_users"
 	check.Guarantee = guaranteesByCheck()[kind]
 	check.Detail = term.OneLine(check.Detail)
+	check.Reworded = term.OneLine(check.Reworded)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checks = append(c.checks, check)
@@ -238,11 +248,15 @@ func (c *checker) runChecks(ctx context.Context) {
 	}
 	live, err := c.Live(ctx, c.Reach)
 	if err != nil {
-		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", fmt.Errorf("the state cannot be proven current: %w", err))
+		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", term.Reworded(
+			"cannot confirm that the control-plane state is current",
+			"the state cannot be proven current").Wrap(err))
 		return
 	}
 	defer live.Close()
-	c.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	c.addText(term.OK, "cluster", "store", "", term.Reworded(
+		"a test write was stored by a quorum",
+		"a barrier was stored by a quorum"))
 	c.checkRecords(live)
 	<-identified
 	var reading sync.WaitGroup
@@ -253,7 +267,9 @@ func (c *checker) runChecks(ctx context.Context) {
 	reading.Go(func() { c.checkBackups(ctx, live) })
 	reading.Go(func() { c.checkGateways(ctx, live) })
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
-		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("the probe users cannot be prepared: %w", err))
+		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", term.Reworded(
+			"doctor cannot create its test users",
+			"the probe users cannot be prepared").Wrap(err))
 		return
 	}
 	c.checkCalloutLeases(live.View.Holders())
@@ -304,7 +320,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
 		err := writes[i].err
 		if err != nil {
-			err = fmt.Errorf("takes no write: %w", err)
+			err = term.Reworded("accepts no writes", "takes no write").Wrap(err)
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
@@ -335,7 +351,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
 		c.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		c.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
+		c.addText(term.OK, "cluster", check, "", term.Reworded("%s, settings correct", "%s, defined as it must be", summary))
 	}
 }
 

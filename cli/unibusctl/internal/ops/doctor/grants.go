@@ -37,7 +37,9 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	}
 	switch {
 	case len(found) == 0:
-		c.addCheck(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
+		c.addText(term.OK, "cluster", "grants", "", term.Reworded(
+			"no grant outlasts its creator's access",
+			"none outlasts the right of whoever made it"))
 	case len(found) > maxGrants:
 		c.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
 	}

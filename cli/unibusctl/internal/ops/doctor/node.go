@@ -49,11 +49,11 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	}
 	switch {
 	case n.inventoryEntry != nil && info.Name != n.name:
-		err = violationError("another server answers there: " + term.Quote(info.Name))
+		err = newViolation("another server answers there: " + term.Quote(info.Name))
 	case !info.AuthRequired:
-		err = violationError("lets clients in without authentication")
+		err = newViolation("lets clients in without authentication")
 	case !info.TLSRequired:
-		err = violationError("does not require TLS")
+		err = newViolation("does not require TLS")
 	default:
 		err = c.tryHandshake(ctx, remote.HostPort(n.natsURL))
 	}
@@ -86,7 +86,9 @@ func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("no TLS handshake: %w", err)
 	default:
-		return fmt.Errorf("its certificate is not good for --ca: %w", err)
+		return term.Reworded(
+			"its certificate is not trusted by --ca",
+			"its certificate is not good for --ca").Wrap(err)
 	}
 }
 
@@ -169,7 +171,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	h := health[0]
 	severity := term.Critical
 	next := "unibusctl cluster status"
-	var why string
+	var why term.Text
 	switch {
 	case !h.Reached:
 		err := fmt.Errorf("%w: %s", errSilent, h.Error)
@@ -179,21 +181,21 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
 	case n.inventoryEntry != nil && h.Node != n.name:
-		why = fmt.Sprintf("another node answers there: %s", term.Quote(h.Node))
+		why = term.Textf("another node answers there: %s", term.Quote(h.Node))
 	case !h.Ready:
-		why = "may not serve: " + h.Error
+		why = term.Reworded("is not ready: %s", "may not serve: %s", h.Error)
 	case h.Status != "ok": // Critical, so that a rollout does not take another node down now
-		why = "serves in spite of a fault: " + h.Error
+		why = term.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", h.Error)
 	case h.UnavailableStreams > 0:
-		why = "serves, but " + h.Error
+		why = term.Textf("serves, but %s", h.Error)
 	case h.Error != "":
 		severity = term.Warning
-		why = "serves, but " + h.Error
+		why = term.Textf("serves, but %s", h.Error)
 	default:
 		severity = term.OK
-		why = "healthz 200, " + h.Version
+		why = term.Textf("healthz 200, %s", h.Version)
 	}
-	c.addCheck(severity, n.name, "membership", next, "%s", why)
+	c.addText(severity, n.name, "membership", next, why)
 	at, err := http.ParseTime(h.Date)
 	off := clockOffset(at, began, ended)
 	fix := "chronyc tracking, on the node"
@@ -247,7 +249,7 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 	next := nodes.RenewCommand(n.name)
 	row := pki.PortCertStatus(shown, c.Now())
 	if row.Severity != term.OK {
-		c.addCheck(row.Severity, n.name, check, next, "%s", row.Note)
+		c.addText(row.Severity, n.name, check, next, row.NoteText())
 		return
 	}
 	if port.CertRole != string(pki.RouteLeaf) {
@@ -279,28 +281,34 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 // checkRouteTLS checks that the server refuses route connections that present no certificate or one from a foreign CA. When
 // run on the node itself, it also checks that the server's client-facing certificate is refused.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
-	tries := map[string][]tls.Certificate{"no certificate": nil}
+	tries := map[term.Text][]tls.Certificate{term.Textf("no certificate"): nil}
 	if own, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
-		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
+		tries[term.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
 	}
 	if c.Etc != "" && c.Node == n.name {
 		leaf := pki.LeafDir(filepath.Join(c.Etc, "tls"))
 		if pair, err := tls.LoadX509KeyPair(leaf.Cert(pki.ServerLeaf), leaf.Key(pki.ServerLeaf)); err == nil {
-			tries["a certificate of the client CA"] = []tls.Certificate{pair}
+			tries[term.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
 		}
 	}
-	_, err := nodes.MapConcurrently(slices.Sorted(maps.Keys(tries)), func(with string) (_ struct{}, err error) {
+	kinds := slices.SortedFunc(maps.Keys(tries), func(x, y term.Text) int { return strings.Compare(x.Released, y.Released) })
+	_, err := nodes.MapConcurrently(kinds, func(with term.Text) (_ struct{}, err error) {
 		if err = c.tryRoute(ctx, port, tries[with]); err != nil {
-			err = fmt.Errorf("with %s: %w", with, err)
+			err = term.Textf("with %s", with).Wrap(err)
 		}
 		return struct{}{}, err
 	})
-	if err != nil && !errors.As(err, new(violationError)) {
+	switch {
+	case err == nil:
+		c.addText(term.OK, n.name, "route.tls", "", term.Reworded(
+			"TLS only, and %d unauthenticated routes refused",
+			"TLS only, and %d strangers refused", len(tries)))
+	case errors.As(err, new(violationError)):
+		c.addError(term.Critical, n.name, "route.tls",
+			"unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", err)
+	default:
 		c.addRouteError(n, "route.tls", err)
-		return
 	}
-	c.addResult(n.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
-		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), err)
 }
 
 // tryRoute tries to open a route. It returns nil if the server closes the
@@ -332,14 +340,16 @@ func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Ce
 	})
 	if err := session.HandshakeContext(ctx); err != nil {
 		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
-			return violationError("uses plaintext, not TLS")
+			return newViolation("uses plaintext, not TLS")
 		}
 		return unlessRefused(err)
 	}
 	if _, err := session.Read(make([]byte, 1)); err != nil {
 		return unlessRefused(err)
 	}
-	return violationError("ADMITTED: the server continued the connection")
+	return violationError{term.Reworded(
+		"the server accepted the connection, which it must refuse",
+		"ADMITTED: the server continued the connection").Err()}
 }
 
 // unlessRefused returns nil if err is the server's refusal, and not the end of the wait for it. A server that refuses a
@@ -404,10 +414,16 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		c.addError(term.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
 		return
 	}
+	if len(open) == 0 {
+		c.addText(term.OK, n.name, "monitor.loopback", "", term.Reworded(
+			"not reachable from other machines",
+			"not to be reached from outside"))
+		return
+	}
 	slices.Sort(open)
-	c.addPassOrFail(n.name, "monitor.loopback",
+	c.addCheck(term.Critical, n.name, "monitor.loopback",
 		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
-		"not to be reached from outside", strings.Join(open, "; "))
+		"%s", strings.Join(open, "; "))
 }
 
 // ownAddresses returns the addresses of this machine, except loopback and

@@ -117,17 +117,27 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 		c.addError(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", err)
 		return
 	}
-	var idle []string
+	var idle []term.Text
 	for _, f := range all {
 		if f.Is != bus.ForwarderActive {
-			idle = append(idle, fmt.Sprintf("%s of %s in room %s is %s", f.Name, f.Handle, f.Room, f.Is))
+			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(string(f.Is))))
 		}
 	}
 	if len(idle) > 0 {
-		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
+		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", term.JoinTexts(idle, "; "))
 		return
 	}
-	c.addCheck(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
+	c.addText(term.OK, "cluster", "forwards", "", term.Reworded("%d, all active", "%d, and all work", len(all)))
+}
+
+func describeForwarderState(state string) term.Text {
+	switch state {
+	case "stuck":
+		return term.Reworded("is stalled", "is stuck")
+	case "unheld":
+		return term.Reworded("has no active worker", "is unheld")
+	}
+	return term.Textf("is %s", state)
 }
 
 // registerProbeUsers creates any missing records for doctor's test users and sets their expiry. It does not wait for the
@@ -191,7 +201,9 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 	slices.Sort(silent)
 	silent = slices.Compact(silent)
 	if len(silent) > 0 {
-		err = errors.New("a change of access waits for " + strings.Join(silent, ", "))
+		err = term.Reworded(
+			"access changes are delayed by %s",
+			"a change of access waits for %s", strings.Join(silent, ", ")).Err()
 	}
 	c.addResult("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
 		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", err)
@@ -202,11 +214,13 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, p *p
 // clients.
 func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, n := range c.nodes {
-		why := ""
-		if !slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
-			why = "no authcallout holds a lease on this node"
+		if slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
+			c.addCheck(term.OK, n.name, "callout", "", "holds a lease")
+			continue
 		}
-		c.addPassOrFail(n.name, "callout", "journalctl -u unibus-authcallout, on the node", "holds a lease", why)
+		c.addText(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", term.Reworded(
+			"the auth service of this node is down, or has no current list of users",
+			"no authcallout holds a lease on this node"))
 	}
 }
 
@@ -243,7 +257,9 @@ func (c *checker) runProbes(ctx context.Context, p *probeSet) {
 func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
 	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
-		return nil, fmt.Errorf("the probe user is not admitted: %w", err)
+		return nil, term.Reworded(
+			"doctor's test user cannot log in",
+			"the probe user is not admitted").Wrap(err)
 	}
 	return nc, nil
 }
@@ -316,7 +332,9 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 	defer cancel()
 	refusals, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
 	if err != nil {
-		return fmt.Errorf("the permissions cannot be tried: %w", err)
+		return term.Reworded(
+			"the permissions cannot be tested",
+			"the permissions cannot be tried").Wrap(err)
 	}
 	var wrong []string
 	for _, p := range allowed {
@@ -330,7 +348,7 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 		}
 	}
 	if len(wrong) > 0 {
-		return violationError(strings.Join(wrong, "; "))
+		return newViolation(strings.Join(wrong, "; "))
 	}
 	return nil
 }

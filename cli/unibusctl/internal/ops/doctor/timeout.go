@@ -33,9 +33,11 @@ func (c *checker) stepTimeout(nearby time.Duration) time.Duration {
 }
 
 // violationError is a wrong response, which no lack of time explains.
-type violationError string
+type violationError struct{ error }
 
-func (v violationError) Error() string { return string(v) }
+func (v violationError) Unwrap() error { return v.error }
+
+func newViolation(what string) error { return violationError{errors.New(what)} }
 
 // errSilent begins the error of a NATS server or an API from which nothing has come.
 var errSilent = errors.New("does not answer")
@@ -52,19 +54,22 @@ func (c *checker) addResult(node, check, next, ok string, err error) {
 // addError records a check that has failed with err. A request that was cut short by the end of the run says nothing about
 // the cluster. One that has had its whole time keeps the severity s, because a frozen node looks like that.
 func (c *checker) addError(s term.Severity, node, check, next string, err error) {
-	result := Check{Status: s, Node: node, Name: check, Detail: err.Error(), Hint: next, IsSilent: errors.Is(err, errSilent)}
+	result := Check{Status: s, Node: node, Name: check, Hint: next, IsSilent: errors.Is(err, errSilent)}
+	detail := term.ErrorText(err)
 	switch {
 	case errors.As(err, new(violationError)):
 	case c.isOutOfTime():
 		result.Status = term.Unknown
 		result.IsSilent = false
-		result.Detail = "no answer in time: the time limit of all checks has run out"
+		detail = term.Textf("no answer in time: the time limit of all checks has run out")
 		result.Hint = "a longer --timeout"
 		result.TimedOut = true
 	case nodes.IsTimeout(err):
-		result.Detail += " (no answer in time)"
+		detail = term.Textf("%s (no answer in time)", detail)
 		result.Hint += "; " + nodes.SlowLinkHint
 		result.TimedOut = true
 	}
+	result.Detail = detail.Released
+	result.Reworded = detail.Reworded
 	c.add(result)
 }

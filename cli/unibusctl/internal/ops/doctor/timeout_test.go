@@ -19,7 +19,7 @@ func TestTimeLimitIsNoDiagnosis(t *testing.T) {
 		timedOut    bool
 	}{
 		"the run ends":       {deliveryError(1, 3, context.DeadlineExceeded), true, term.Unknown, "has run out", true},
-		"a late violation":   {violationError("ADMITTED"), true, term.Critical, "ADMITTED", false},
+		"a late violation":   {newViolation("ADMITTED"), true, term.Critical, "ADMITTED", false},
 		"only its own":       {deliveryError(1, 3, context.DeadlineExceeded), false, term.Critical, "a route is missing or congested", true},
 		"not even its own":   {deliveryError(0, 3, context.DeadlineExceeded), false, term.Critical, "nodes: context deadline", true},
 		"a lost connection":  {io.EOF, false, term.Critical, "EOF", false},

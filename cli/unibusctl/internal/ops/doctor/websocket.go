@@ -74,7 +74,7 @@ func (c *checker) tryRefusedLogin(url, who string, login nats.Option) error {
 	switch {
 	case err == nil:
 		nc.Close()
-		return violationError(who + " is ADMITTED")
+		return newViolation(who + " is ADMITTED")
 	case !errors.Is(err, nats.ErrAuthorization):
 		return fmt.Errorf("%s was not refused, but got no answer: %w", who, err)
 	}

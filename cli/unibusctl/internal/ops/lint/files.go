@@ -152,7 +152,10 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
-			l.addCritical(v.pos, fmt.Sprintf("auth_callout.%s is not the public key of %s: no answer of the callout would be believed", k.Name, at.file), hintRenderAgain)
+			l.addText(term.Critical, v.pos, term.Reworded(
+				"auth_callout.%s is not the public key of %s: the server would reject every answer of the auth callout",
+				"auth_callout.%s is not the public key of %s: no answer of the callout would be believed",
+				k.Name, at.file), hintRenderAgain)
 		}
 	default:
 		_, account, _ := strings.Cut(k.Name, "-")
@@ -165,8 +168,10 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				return
 			}
 		}
-		l.addCritical(at, fmt.Sprintf("its public key %s is no user of account %s: the service cannot log in", public,
-			account), hintRenderAgain)
+		l.addText(term.Critical, at, term.Reworded(
+			"its public key %s is not a user of account %s: the service cannot log in",
+			"its public key %s is no user of account %s: the service cannot log in",
+			public, account), hintRenderAgain)
 	}
 }
 

@@ -50,7 +50,15 @@ type linter struct {
 }
 
 func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
+	l.addText(s, at, term.Text{Released: problem}, fix)
+}
+
+// addText is addFinding for a problem with two wordings.
+func (l *linter) addText(s term.Severity, at confPos, problem term.Text, fix string) {
+	f := term.Finding{
+		File: at.file, Line: at.line, Severity: s, Fix: fix,
+		Problem: bus.RedactSecrets(problem.Released), Reworded: bus.RedactSecrets(problem.Reworded),
+	}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
 	}

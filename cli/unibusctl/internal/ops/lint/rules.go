@@ -265,7 +265,9 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 		seen[v.text] = true
 		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
 		case !nkeys.IsValidPublicUserKey(v.text):
-			l.addCritical(v.pos, fmt.Sprintf("auth_users lists %s, which is no user's public key (U...)",
+			l.addText(term.Critical, v.pos, term.Reworded(
+				"auth_users lists %s, which is not a user's public key (U...)",
+				"auth_users lists %s, which is no user's public key (U...)",
 				term.Quote(v.text)), hintRenderAgain)
 		case !slices.ContainsFunc(static, isStatic):
 			l.addCritical(v.pos, "auth_users lists "+v.text+", which is in no account: nobody can connect with it",
@@ -274,7 +276,9 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 	}
 	for _, u := range static {
 		if nkeys.IsValidPublicUserKey(u.nkey) && !seen[u.nkey] {
-			l.addCritical(u.pos, fmt.Sprintf("%s is in no auth_users: the auth callout would be asked for it, and refuse",
+			l.addText(term.Critical, u.pos, term.Reworded(
+				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
+				"%s is in no auth_users: the auth callout would be asked for it, and refuse",
 				u), "add its nkey to auth_callout.auth_users")
 		}
 	}
@@ -485,7 +489,10 @@ func (l *linter) checkRoutes() {
 		delete(listed, address)
 	}
 	for address := range listed {
-		l.addCritical(at, fmt.Sprintf("cluster.routes names %s, which is no node of %s", address, l.inventory.Path), hintRenderAgain)
+		l.addText(term.Critical, at, term.Reworded(
+			"cluster.routes names %s, which is not a node of %s",
+			"cluster.routes names %s, which is no node of %s",
+			address, l.inventory.Path), hintRenderAgain)
 	}
 }
 

@@ -61,7 +61,7 @@ func TestReplicaWarnings(t *testing.T) {
 // Who waits for a fault to heal reads no alarm, and no advice to repair.
 func TestWaitRaisesNoAlarm(t *testing.T) {
 	health := []Health{healthWith("n1", healthz.Node{})}
-	if got := DescribeWait(health, nil, map[string]error{"A": errors.New("timeout")}); got != "stream A takes no write: timeout" {
+	if got := DescribeWait(health, nil, map[string]error{"A": errors.New("timeout")}); got != "stream A accepts no writes: timeout" {
 		t.Errorf("a failed write: %q", got)
 	}
 	broken := StreamHealth{Error: "stream A has no leader; fix: unibusctl --direct cluster repair A --dry-run"}

@@ -223,7 +223,8 @@ func (r Reach) AllReady(ctx context.Context) error {
 		return err
 	}
 	if CountReady(nodes) < len(nodes) {
-		return bus.E(bus.Unavailable, "%s", EvaluateHealth(nodes, nil, nil).Line).WithHint("%s", bus.ShellLiteral(NextCommand(nodes)))
+		result := EvaluateHealth(nodes, nil, nil)
+		return bus.E(bus.Unavailable, "%s", result.Text().Current()).WithHint("%s", bus.ShellLiteral(NextCommand(nodes)))
 	}
 	return nil
 }

@@ -94,6 +94,8 @@ type Problem struct {
 	Next  string      `json:"next"`
 
 	IsOwnAnswer bool `json:"-"` // it repeats Health.Problem
+
+	reworded string // if set, a terminal shows it in place of String in the line of a check
 }
 
 // String returns What, after the name of the node if the problem is that of one node and does not name it.
@@ -145,7 +147,8 @@ func DescribeWait(health []Health, streams []StreamHealth, writes map[string]err
 		v.Problems[i].What, _, _ = strings.Cut(v.Problems[i].What, fixSeparator)
 		v.Problems[i].Next = ""
 	}
-	_, line, _ := strings.Cut(v.Check().Line, ": ")
+	result := v.Check()
+	_, line, _ := strings.Cut(result.Text().Current(), ": ")
 	return line
 }
 
@@ -255,10 +258,12 @@ func (v Verdict) streamProblems(streams []StreamHealth, writes map[string]error)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(writes)) {
+		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writes[name])
 		problems = append(problems, Problem{
-			Kind: ProblemBrokenStream,
-			What: fmt.Sprintf("stream %s takes no write: %v", name, writes[name]),
-			Next: bus.Command("unibusctl --direct cluster repair %s --dry-run", name),
+			Kind:     ProblemBrokenStream,
+			What:     what.Released,
+			reworded: what.Reworded,
+			Next:     bus.Command("unibusctl --direct cluster repair %s --dry-run", name),
 		})
 	}
 	return problems

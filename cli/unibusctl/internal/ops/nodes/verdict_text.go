@@ -63,25 +63,29 @@ func (v Verdict) QuorumHint() string {
 	return " (if one of the two has an empty store, start the third node too, even an empty one)"
 }
 
+// DescribeReady says how many nodes are ready.
+func (v Verdict) DescribeReady() term.Text {
+	return term.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
+}
+
 // Check returns the verdict as a Nagios exit code and one line. Programs read that line, so its released forms must stay.
 func (v Verdict) Check() term.CheckResult {
-	count := fmt.Sprintf("%d of %d nodes may serve", v.Serving(), len(v.Nodes))
 	broken := v.ProblemsOf(ProblemBrokenStream)
 	further := v.LinkProblems()
-	var parts []string
+	var parts []term.Text
 	switch {
 	case v.State == Healthy:
-		parts = append(parts, count)
+		parts = append(parts, v.DescribeReady())
 	case v.State == NoAnswer:
-		parts = append(parts, "no node answers: "+v.describeMissing())
+		parts = append(parts, term.Textf("no node answers: %s", v.describeMissing()))
 	case v.Serving() == 0:
-		parts = append(parts, "no node may serve"+v.QuorumHint()+": "+v.describeMissing())
+		parts = append(parts, term.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(broken) > 0:
 		parts = append(parts, broken[0].withNext())
 	case v.Outage != "":
-		parts = append(parts, v.Outage+"; next: "+StatusCommand)
+		parts = append(parts, term.Textf("%s; next: %s", v.Outage, StatusCommand))
 	case len(v.Missing()) > 0:
-		parts = append(parts, count+": "+v.describeMissing())
+		parts = append(parts, term.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
 	default:
 		further = v.Problems
 	}
@@ -89,10 +93,10 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, p.withNext())
 	}
 	if more := len(further) - maxProblemsInLine; more > 0 {
-		parts = append(parts, fmt.Sprintf("and %d more", more))
+		parts = append(parts, term.Textf("and %d more", more))
 	}
 	severity := v.State.Severity()
-	return term.CheckResult{Code: int(severity), Line: strings.ToUpper(severity.String()) + ": " + strings.Join(parts, "; ")}
+	return term.NewCheckResult(severity, term.Textf("%s: %s", strings.ToUpper(severity.String()), term.JoinTexts(parts, "; ")))
 }
 
 // chooseForLine returns the problems that fit into the line of a check, in their order. The nodes take turns, because one with a
@@ -130,14 +134,15 @@ func (v Verdict) describeMissing() string {
 	return strings.Join(parts, "; ")
 }
 
-func (p Problem) withNext() string {
+func (p Problem) withNext() term.Text {
+	what := term.Text{Released: p.String(), Reworded: p.reworded}
 	switch {
 	case p.Next == "":
-		return p.String()
+		return what
 	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // as in the node's /healthz
-		return p.String() + ": " + p.Next
+		return term.Textf("%s: %s", what, p.Next)
 	}
-	return p.String() + "; next: " + p.Next
+	return term.Textf("%s; next: %s", what, p.Next)
 }
 
 // maxNamedStreams is how many streams a message names.

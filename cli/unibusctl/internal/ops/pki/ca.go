@@ -320,7 +320,7 @@ func readPEM(path, kind string) ([][]byte, error) {
 	for len(bytes.TrimSpace(data)) > 0 {
 		block, rest := pem.Decode(data)
 		if block == nil {
-			return nil, errors.New("is no PEM file, or damaged")
+			return nil, term.Reworded("is damaged, or not a PEM file", "is no PEM file, or damaged").Err()
 		}
 		if block.Type != kind {
 			return nil, fmt.Errorf("holds a %s, not a %s", block.Type, kind)

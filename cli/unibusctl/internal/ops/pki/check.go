@@ -54,6 +54,13 @@ func (c *checker) addCritical(file, problem, fix string) {
 	c.addFinding(term.Critical, file, problem, fix)
 }
 
+// addCriticalText is addCritical for a problem that may have two wordings.
+func (c *checker) addCriticalText(file string, problem term.Text, fix string) {
+	c.Findings = append(c.Findings, term.Finding{
+		File: file, Problem: problem.Released, Reworded: problem.Reworded, Fix: fix, Severity: term.Critical,
+	})
+}
+
 // firstCritical returns the first critical finding, or nil.
 func (c *checker) firstCritical() *term.Finding {
 	for i, f := range c.Findings {
@@ -86,12 +93,12 @@ func (c *checker) checkCA(role CA) {
 	c.Files++
 	certs, err := ReadCerts(path)
 	if err != nil {
-		c.addCritical(path, err.Error(), c.restoreHint(role))
+		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
 		return
 	}
 	for _, cert := range certs {
-		if problem, fix := c.caProblem(role, cert); problem != "" {
-			c.addCritical(path, problem, fix)
+		if problem, fix := c.caProblem(role, cert); !problem.IsEmpty() {
+			c.addCriticalText(path, problem, fix)
 			continue
 		}
 		if c.warnsOfCAExpiry || c.isInvalidSigner(role, cert) {
@@ -112,42 +119,46 @@ func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 	return err != nil || cert.Equal(signer)
 }
 
-func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
+func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem term.Text, fix string) {
 	got := subjectRole(cert)
 	if got == "" && role == ClientCA {
 		return externalCAProblem(cert), c.restoreHint(role)
 	}
 	switch {
 	case got == string(role.other()):
-		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
+		return term.Textf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
 	case got != string(role):
-		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
+		return term.Textf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return "cannot sign certificates", c.restoreHint(role)
+		return term.Textf("cannot sign certificates"), c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
-		return "may make further authorities (no path length 0)", c.restoreHint(role)
+		return term.Reworded(
+			"may sign further CAs (no path length 0)",
+			"may make further authorities (no path length 0)"), c.restoreHint(role)
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return "is not limited to " + usageNames(role.usage()), c.restoreHint(role)
+		return term.Textf("is not limited to %s", usageNames(role.usage())), c.restoreHint(role)
 	case cert.CheckSignatureFrom(cert) != nil:
-		return "is damaged: its signature is not its own", c.restoreHint(role)
+		return term.Textf("is damaged: its signature is not its own"), c.restoreHint(role)
 	}
-	return "", ""
+	return term.Text{}, ""
 }
 
-// externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or "" if it can.
+// externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or no text if it can.
 // Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
 // not trust it.
-func externalCAProblem(cert *x509.Certificate) string {
+func externalCAProblem(cert *x509.Certificate) term.Text {
 	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
 	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
-		return "cannot sign certificates"
+		return term.Textf("cannot sign certificates")
 	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
-		return fmt.Sprintf("is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
+		return term.Reworded(
+			"is signed by another CA, %s, which is the one that clients trust",
+			"is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
 	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, serves):
-		return "cannot sign certificates of servers"
+		return term.Textf("cannot sign certificates of servers")
 	}
-	return ""
+	return term.Text{}
 }
 
 // checkCAKey checks the CA's private key. A missing key is no problem: it may be
@@ -159,7 +170,9 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 		switch {
 		case !term.Exists(path):
 		case c.onNode:
-			c.addCritical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
+			c.addCriticalText(path, term.Reworded(
+				"is the key of a CA, which must not be on a node",
+				"is the key of an authority, and this is a node"), "move it to the PKI directory, off the node")
 		default:
 			c.checkKeyMode(path)
 		}
@@ -170,7 +183,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	}
 	c.Files++
 	if err != nil {
-		c.addCritical(path, err.Error(), c.restoreHint(role))
+		c.addCriticalText(path, term.ErrorText(err), c.restoreHint(role))
 		return
 	}
 	matches := func(cert *x509.Certificate) bool { return samePublicKey(cert.PublicKey, key.Public()) }
@@ -200,16 +213,16 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 	c.Files += 2
 	cert, err := ReadCert(certPath)
 	if err != nil {
-		c.addCritical(certPath, err.Error(), fix)
+		c.addCriticalText(certPath, term.ErrorText(err), fix)
 	} else {
 		for _, problem := range c.leafProblems(cert, role, n) {
-			c.addCritical(certPath, problem, fix)
+			c.addCriticalText(certPath, problem, fix)
 		}
 		c.checkValidity(certPath, cert, c.renewHint(n.Name, role, cert))
 	}
 	key, err := readKey(keyPath)
 	if err != nil {
-		c.addCritical(keyPath, err.Error(), fix)
+		c.addCriticalText(keyPath, term.ErrorText(err), fix)
 		return cert
 	}
 	c.checkKeyMode(keyPath)
@@ -220,32 +233,39 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 }
 
 // leafProblems returns all problems of a certificate except those of its dates.
-func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []string) {
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []term.Text) {
 	if got := subjectRole(cert); got != string(role) {
-		problems = append(problems, fmt.Sprintf("is no %s certificate of unibus (subject %s)", role, cert.Subject))
+		problems = append(problems, term.Textf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
 	}
 	if got := cert.Subject.CommonName; got != n.Name {
-		problems = append(problems, fmt.Sprintf("belongs to node %s, not %s", got, n.Name))
+		problems = append(problems, term.Textf("belongs to node %s, not %s", got, n.Name))
 	}
 	// Without the CA no certificate can be verified, and the missing CA is a finding
 	// already.
 	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
-		problems = append(problems, problem)
+		problems = append(problems, term.Text{Released: problem})
 	}
 	if cert.IsCA {
-		problems = append(problems, "is itself an authority")
+		problems = append(problems, term.Reworded("is itself a CA", "is itself an authority"))
 	}
 	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
-		problems = append(problems, fmt.Sprintf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
+		problems = append(problems, term.Textf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
 	got := Names(cert)
 	names := NodeNames(n, role)
 	if missing := subtract(names, got); len(missing) > 0 {
-		problems = append(problems, "does not name "+strings.Join(missing, ", "))
+		problems = append(problems, term.Textf("does not name %s", strings.Join(missing, ", ")))
 	} else if extra := subtract(got, names); len(extra) > 0 && c.inventory != "" {
-		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
+		problems = append(problems, term.Textf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
 	}
 	return problems
+}
+
+func describeWrongRole(wanted LeafRole) term.Text {
+	if wanted == APILeaf {
+		return term.Reworded("is not an API certificate", "is no api certificate")
+	}
+	return term.Reworded("is not a %s certificate", "is no %s certificate", wanted)
 }
 
 // chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of

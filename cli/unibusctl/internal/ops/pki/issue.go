@@ -56,10 +56,10 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	}
 	problem := externalCAProblem(cert)
 	if subjectRole(cert) == string(ClusterCA) {
-		problem = "is a " + ClusterCA.String() + ": clients and routes must never share one"
+		problem = term.Textf("is a %s: clients and routes must never share one", ClusterCA)
 	}
-	if problem != "" {
-		return nil, bus.E(bus.Invalid, "%s %s", certFile, problem)
+	if !problem.IsEmpty() {
+		return nil, bus.E(bus.Invalid, "%s %w", certFile, problem.Err())
 	}
 	data, err := bus.ReadSecret(keyFile)
 	if err != nil {
@@ -110,7 +110,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
 	if f := check.firstCritical(); f != nil {
-		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
+		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
 	}
 	cas := map[CA]*KeyPair{}
 	for _, role := range CAs() {
@@ -156,7 +156,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force b
 					cert := check.checkLeaf(dir, role, n)
 					if f := check.firstCritical(); f != nil {
 						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role),
-							f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
+							f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
 					made.State = "kept"

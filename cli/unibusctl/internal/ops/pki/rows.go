@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
-	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
@@ -30,7 +29,13 @@ type CertStatus struct {
 	TrustedCAs []string      `json:"trusts,omitempty"` // CAs that a route port trusts
 	Note       string        `json:"note,omitempty"`
 
-	timeLeft time.Duration
+	timeLeft     time.Duration
+	rewordedNote string
+}
+
+// NoteText returns the note in both wordings.
+func (c CertStatus) NoteText() term.Text {
+	return term.Text{Released: c.Note, Reworded: c.rewordedNote}
 }
 
 // TimeLeft returns the time until the certificate expires, in days, or in hours below two
@@ -47,12 +52,13 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 	}
 }
 
-func (c *CertStatus) addProblem(s term.Severity, note string) {
+func (c *CertStatus) addProblem(s term.Severity, note term.Text) {
 	c.Severity = c.Severity.Worse(s)
 	if c.Note != "" {
-		note = c.Note + "; " + note
+		note = term.Textf("%s; %s", c.NoteText(), note)
 	}
-	c.Note = note
+	c.Note = note.Released
+	c.rewordedNote = note.Reworded
 }
 
 // CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
@@ -88,7 +94,7 @@ func CertStatuses(dir Dir, known []inventory.Node, now time.Time) []CertStatus {
 		}
 		if trust, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if why := checkNameConstraints(cert, trust); why != nil {
-				rows[len(rows)-1].addProblem(term.Critical, "is refused by clients: "+why.Error())
+				rows[len(rows)-1].addProblem(term.Critical, term.Textf("is refused by clients: %v", why))
 			}
 		}
 	}
@@ -101,7 +107,9 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 	certs, err := ReadCerts(path)
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
-		return []CertStatus{{Source: path, Role: role, Severity: term.Critical, Note: err.Error()}}
+		row := CertStatus{Source: path, Role: role}
+		row.addProblem(term.Critical, term.ErrorText(err))
+		return []CertStatus{row}
 	}
 	var rows []CertStatus
 	for _, cert := range certs {
@@ -117,10 +125,10 @@ func PortCertStatus(shown *remote.Handshake, now time.Time) CertStatus {
 	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(shown.Address)
 	if err := shown.Cert.VerifyHostname(host); err != nil {
-		row.addProblem(term.Critical, "does not name "+host)
+		row.addProblem(term.Critical, term.Textf("does not name %s", host))
 	}
 	if shown.CertRole != "" && row.Role != shown.CertRole {
-		row.addProblem(term.Critical, fmt.Sprintf("is no %s certificate, as this port needs", shown.CertRole))
+		row.addProblem(term.Critical, term.Textf("%s, as this port needs", describeWrongRole(LeafRole(shown.CertRole))))
 	}
 	return row
 }
@@ -145,13 +153,13 @@ func subjectNames(raw [][]byte) []string {
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
-		c.addProblem(term.Critical, "is no certificate of unibus")
+		c.addProblem(term.Critical, term.Reworded("is not a certificate of unibus", "is no certificate of unibus"))
 		return
 	}
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		c.addProblem(term.Critical, problem)
+		c.addProblem(term.Critical, term.Text{Released: problem})
 		return
 	}
 	leaves := dir.Node(cert.Subject.CommonName)
@@ -159,13 +167,13 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		leaves = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(leaves.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		c.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", leaves.Cert(role)))
+		c.addProblem(term.Warning, term.Textf("is not the one in %s: install that and reload", leaves.Cert(role)))
 	}
 }
 
 // Summary returns a one-line summary of rows for a monitoring system. It names the certificate with the worst status or, if
 // all are OK, the one that expires first.
-func Summary(rows []CertStatus, s term.Severity) string {
+func Summary(rows []CertStatus, s term.Severity) term.Text {
 	var first *CertStatus
 	for i, r := range rows {
 		if r.Severity == s && (first == nil || r.timeLeft < first.timeLeft) {
@@ -173,7 +181,7 @@ func Summary(rows []CertStatus, s term.Severity) string {
 		}
 	}
 	if s == term.OK {
-		return fmt.Sprintf("%d certificates, the first expires in %s (%s)", len(rows), formatDays(first.timeLeft), first.Source)
+		return term.Textf("%s, the first expires in %s (%s)", term.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}
-	return fmt.Sprintf("%s %s", first.Source, first.Note)
+	return term.Textf("%s %s", first.Source, first.NoteText())
 }

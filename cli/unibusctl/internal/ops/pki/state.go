@@ -115,10 +115,12 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		last := &rows[len(rows)-1]
 		if onDisk, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
 			!slices.EqualFunc(onDisk, s.trustedCAs[role], (*x509.Certificate).Equal) {
-			last.addProblem(term.Warning, "is not "+dir.CACert(role))
+			last.addProblem(term.Warning, term.Textf("is not %s", dir.CACert(role)))
 		}
 		if live && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
-			last.addProblem(term.Warning, "the running server trusts others: reload it")
+			last.addProblem(term.Warning, term.Reworded(
+				"the running server still trusts other CAs: reload it",
+				"the running server trusts others: reload it"))
 		}
 	}
 	for _, role := range LeafRoles() {
@@ -129,10 +131,12 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		}
 		row := newCertStatus(source(leafFile(role)), cert, now)
 		if onDisk, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !onDisk.Equal(cert) {
-			row.addProblem(term.Warning, "is not "+dir.Node(s.Node).Cert(role))
+			row.addProblem(term.Warning, term.Textf("is not %s", dir.Node(s.Node).Cert(role)))
 		}
 		if live && !cert.Equal(s.servedCerts[role]) {
-			row.addProblem(term.Warning, "the node shows another one: reload it")
+			row.addProblem(term.Warning, term.Reworded(
+				"the node still presents another certificate: reload it",
+				"the node shows another one: reload it"))
 		}
 		rows = append(rows, row)
 	}

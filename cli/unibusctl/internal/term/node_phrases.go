@@ -1,0 +1,36 @@
+package term
+
+import (
+	"regexp"
+	"strings"
+)
+
+// nodePhrases has outdated words that nodes send, each followed by the current ones. Nodes may run any release, so no change of
+// the source would reach them. The list is closed: correct a message where it is made, with a [Text] if a pipe must keep it.
+var nodePhrases = []string{
+	"not proven: still waiting", "not confirmed: still waiting", // bus/lease/proof.go, bus/change/store.go
+	"nobody signs in with a company account here", "single sign-on is not configured on this cluster", // sso.go of the API and the SDK
+	"would not know company accounts", "would not support single sign-on", // bus/change/sso.go
+	"a sign-in with their company account", "a single sign-on login", // bus/api_users.go
+}
+
+var nodePhraseReplacer = strings.NewReplacer(nodePhrases...)
+
+// pluralAfterOne matches a count such as "1 files", which nodes write. unibusctl itself uses [Pluralize].
+var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (account|block|byte|certificate|change|check|client|connection|consumer|day|` +
+	`document|file|host|line|member|message|node|place|record|replica|room|route|service|stream|user)s\b( are| were| have)?`)
+
+var singularVerbs = map[string]string{" are": " is", " were": " was", " have": " has"}
+
+// rewordNodePhrases prepares a message that may quote a node for a terminal. It must not be applied to text written by users.
+func rewordNodePhrases(message string) string {
+	return pluralAfterOne.ReplaceAllStringFunc(nodePhraseReplacer.Replace(message), func(match string) string {
+		m := pluralAfterOne.FindStringSubmatch(match)
+		return m[1] + "1 " + m[2] + singularVerbs[m[3]]
+	})
+}
+
+// ForStdoutQuotingNodes is [Console.ForStdout] for a message that may contain what a node has sent.
+func (c *Console) ForStdoutQuotingNodes(t Text) string {
+	return c.ForStdout(newText(rewordNodePhrases(t.Current()), t.Released))
+}

@@ -1,0 +1,112 @@
+package term
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Text is a message that may have been reworded since its release. Scripts match the released words, so pipes and JSON keep
+// them. A new message has one wording, and needs no Text.
+type Text struct {
+	Released string
+	Reworded string // for a terminal; empty if that gets Released too
+}
+
+// Reworded formats a message in its current and its released wording, with the same arguments. An argument that is a Text, or an
+// error made from one, appears in the matching wording.
+func Reworded(current, released string, args ...any) Text {
+	currentArgs := slices.Clone(args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case Text:
+			currentArgs[i] = arg.Current()
+		case error:
+			currentArgs[i] = ErrorText(arg).Current()
+		}
+	}
+	return newText(fmt.Sprintf(current, currentArgs...), fmt.Sprintf(released, args...))
+}
+
+// Textf formats a message of which at most the arguments have been reworded.
+func Textf(format string, args ...any) Text { return Reworded(format, format, args...) }
+
+func newText(current, released string) Text {
+	if current == released {
+		return Text{Released: released}
+	}
+	return Text{Released: released, Reworded: current}
+}
+
+// ReleasedCount is [Pluralize] for a line that was released with the plural after every number.
+func ReleasedCount[N int | uint64](n N, noun string) Text {
+	return newText(Pluralize(n, noun), fmt.Sprintf("%d %ss", n, noun))
+}
+
+// JoinTexts is strings.Join for both wordings.
+func JoinTexts(texts []Text, separator string) Text {
+	var current, released []string
+	for _, t := range texts {
+		current = append(current, t.Current())
+		released = append(released, t.Released)
+	}
+	return newText(strings.Join(current, separator), strings.Join(released, separator))
+}
+
+// Current returns the wording for people.
+func (t Text) Current() string { return cmp.Or(t.Reworded, t.Released) }
+
+// String returns the released wording, so that code which does not choose breaks no script.
+func (t Text) String() string { return t.Released }
+
+// IsEmpty reports whether there is no message.
+func (t Text) IsEmpty() bool { return t.Released == "" }
+
+// Err returns the message as an error. Its Error method has the released wording, and [ErrorText] finds both.
+func (t Text) Err() error { return &textError{text: t} }
+
+// Wrap is like Err, for the error "message: cause".
+func (t Text) Wrap(cause error) error {
+	return &textError{text: Textf("%s: %v", t, cause), cause: cause}
+}
+
+type textError struct {
+	text  Text
+	cause error
+}
+
+func (e *textError) Error() string { return e.text.Released }
+
+func (e *textError) Unwrap() error { return e.cause }
+
+// ErrorText returns the message of an error. It has two wordings if the error is, or wraps, one that was made from a Text.
+func ErrorText(err error) Text {
+	message := err.Error()
+	inner, ok := errors.AsType[*textError](err)
+	if !ok {
+		return Text{Released: message}
+	}
+	return newText(strings.Replace(message, inner.text.Released, inner.text.Current(), 1), message)
+}
+
+// ForStdout returns the current wording if stdout is a terminal, and otherwise the released one.
+func (c *Console) ForStdout(t Text) string {
+	if c.IsPretty() {
+		return t.Current()
+	}
+	return t.Released
+}
+
+func (c *Console) forStderr(t Text) string {
+	if _, isTerminal := c.Err.size(); isTerminal {
+		return t.Current()
+	}
+	return t.Released
+}
+
+// Reportf is Printf for a line with a Text among its arguments.
+func (c *Console) Reportf(format string, args ...any) error {
+	return c.Printf("%s", c.ForStdout(Textf(format, args...)))
+}
