@@ -259,7 +259,7 @@ func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 	code, out, errw := run("apply", file, "--yes", "--json")
 	var made access.ApplyResult
 	if err := json.Unmarshal([]byte(out), &made); err != nil || code != term.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
-		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 changes were made") {
+		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 change was made") {
 		t.Errorf("exit %d, %v: %q %q", code, err, out, errw)
 	}
 }

@@ -21,20 +21,14 @@ import (
 func TestTerminalOutput(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	script, err := exec.LookPath("script")
-	if err != nil {
-		t.Skip("script (util-linux) is not installed")
-	}
+	script := findScript(t)
 	w := team.Start(t, cluster.Options{})
 	admin, bob := w.Admin.SeedFile(t), w.RegisterViaAPI(t, "bob", bus.Member).SeedFile(t)
 
 	// shows runs a line at a terminal, and compares its exit code and all that it prints.
 	shows := func(identity, line string, code int, pattern string) error {
-		cmd := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": identity, "UNIBUS_INVENTORY": "", "SHELL": "/bin/sh"})
-		cmd.Path, cmd.Args = script, []string{script, "-qec", "stty cols 80; " + bus.Command("%s ", cmd.Path) + line, "/dev/null"}
-		out, _ := cmd.Output() // the exit code tells
-		screen := strings.ReplaceAll(string(out), "\r\n", "\n")
-		if got := cmd.ProcessState.ExitCode(); got != code || !regexp.MustCompile(`(?s)`+pattern).MatchString(screen) {
+		screen, got := runAtTerminal(w.Cluster, script, identity, line)
+		if got != code || !regexp.MustCompile(`(?s)`+pattern).MatchString(screen) {
 			return fmt.Errorf("%s: exit code %d, want %d and %s:\n%s", line, got, code, pattern, screen)
 		}
 		for row := range strings.SplitSeq(screen, "\n") {
@@ -98,4 +92,21 @@ func TestTerminalOutput(t *testing.T) {
 	w.Kill(2)
 	eventually("status", 3, `^DOWN: no quorum.*\nNext: start `)
 	eventually("pub log hi --timeout 3s", 3, `^unibusctl: no quorum: only 1 of 3 nodes is running`)
+}
+
+func findScript(t *testing.T) string {
+	t.Helper()
+	script, err := exec.LookPath("script")
+	if err != nil {
+		t.Skip("script (util-linux) is not installed")
+	}
+	return script
+}
+
+// runAtTerminal runs a line of unibusctl at a terminal of 80 columns, which the program script provides.
+func runAtTerminal(c *cluster.Cluster, script, identity, line string) (screen string, code int) {
+	cmd := c.CLICommand(map[string]string{"UNIBUS_IDENTITY": identity, "UNIBUS_INVENTORY": "", "SHELL": "/bin/sh"})
+	cmd.Path, cmd.Args = script, []string{script, "-qec", "stty cols 80; " + bus.Command("%s ", cmd.Path) + line, "/dev/null"}
+	out, _ := cmd.Output() // the exit code tells
+	return strings.ReplaceAll(string(out), "\r\n", "\n"), cmd.ProcessState.ExitCode()
 }

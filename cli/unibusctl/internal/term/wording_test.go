@@ -2,20 +2,23 @@ package term
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
+
+	"unibus.internal/bus"
 )
 
 // A terminal gets the glossary's words and correct plurals on stderr. A pipe gets the released text.
 func TestStderrIsRewordedOnlyForTerminals(t *testing.T) {
 	for released, want := range map[string]string{
-		"revoked bob: committed, not proven on n3": "revoked bob: saved, but not confirmed on n3",
-		"1 changes are needed":                     "1 change is needed",
-		"room ops: 1 messages, 1 files were sent":  "room ops: 1 message, 1 file was sent",
-		"11 changes are needed, on n1 streams":     "11 changes are needed, on n1 streams",
-		"0.1 bytes, 2 of 1,001 files":              "0.1 bytes, 2 of 1,001 files",
+		"not proven: still waiting for n3":        "not confirmed: still waiting for n3",
+		"1 changes are needed":                    "1 change is needed",
+		"room ops: 1 messages, 1 files were sent": "room ops: 1 message, 1 file was sent",
+		"11 changes are needed, on n1 streams":    "11 changes are needed, on n1 streams",
+		"0.1 bytes, 2 of 1,001 files":             "0.1 bytes, 2 of 1,001 files",
 	} {
 		var terminal, pipe bytes.Buffer
 		(&Console{Err: NewTerminalScreen(&terminal, 80)}).Infof("%s", released)
@@ -65,9 +68,31 @@ func TestCheckLineIsRewordedOnlyInATerminal(t *testing.T) {
 		"OK: 3 of 3 nodes are ready\n": NewTerminalScreen(&out, 80), "OK: 3 of 3 nodes may serve\n": NewScreen(&out),
 	} {
 		out.Reset()
-		(&Console{Out: screen}).ReportError(&CheckResult{Line: "OK: 3 of 3 nodes may serve"})
+		(&Console{Out: screen}).ReportError(new(NewCheckResult(OK, Reworded("OK: %d of 3 nodes are ready", "OK: %d of 3 nodes may serve", 3))))
 		if out.String() != want {
 			t.Errorf("%q, want %q", &out, want)
 		}
+	}
+}
+
+// An error keeps both wordings and its cause, however it is wrapped.
+func TestWrappedErrorKeepsBothWordings(t *testing.T) {
+	inner := bus.E(bus.Unavailable, "revoked bob: %w on n3", ErrNotConfirmed)
+	err := fmt.Errorf("apply: %w", Textf("after %s", ReleasedCount(1, "step")).Wrap(inner))
+	var out strings.Builder
+	for want, screen := range map[string]Screen{
+		"unibusctl: apply: after 1 step: revoked bob: saved, but not confirmed on n3\n": NewTerminalScreen(&out, 80),
+		"unibusctl: apply: after 1 steps: revoked bob: committed, not proven on n3\n":   NewScreen(&out),
+	} {
+		out.Reset()
+		if code := (&Console{Err: screen}).ReportError(err); out.String() != want || code != ExitUnavailable {
+			t.Errorf("%q with exit code %d, want %q", &out, code, want)
+		}
+	}
+}
+
+func TestNodePhrasesAreClosed(t *testing.T) {
+	if rows := len(nodePhrases) / 2; rows > 4 {
+		t.Errorf("nodePhrases has %d rows: correct the message where it is made", rows)
 	}
 }

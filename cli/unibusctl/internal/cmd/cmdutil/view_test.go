@@ -28,3 +28,9 @@ func TestChangesReadAsSentences(t *testing.T) {
 		}
 	}
 }
+
+func TestChangeRewritesAreClosed(t *testing.T) {
+	if len(changeRewrites) > 44 {
+		t.Errorf("changeRewrites has %d rows: give the new change a text that needs no rewriting", len(changeRewrites))
+	}
+}

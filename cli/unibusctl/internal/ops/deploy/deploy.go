@@ -197,7 +197,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 				d.Infof("WARNING: the configuration of %s was not checked in full: %s", h.Name, f.Problem)
 			}
 		case term.Critical:
-			return bus.E(bus.Invalid, "the configuration of %s would not work: %s", h.Name, f).
+			return bus.E(bus.Invalid, "the configuration of %s would not work: %s", h.Name, f.Text().Current()).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}

@@ -101,7 +101,7 @@ func (r *rollback) restore(ctx context.Context, lock remote.Lock, change applied
 		if _, err := lock.On(h.Host).Change(ctx, "back", h.backupID, id); err != nil {
 			return withResumeHint(err, r.hosts[i:], r.options, r.uninstall)
 		}
-		r.Infof("%s: restored %d files from backup %s", h.Name, len(r.reports[i].Changes), h.backupID)
+		r.Infof("%s: restored %s from backup %s", h.Name, term.Pluralize(len(r.reports[i].Changes), "file"), h.backupID)
 	}
 	return nil
 }

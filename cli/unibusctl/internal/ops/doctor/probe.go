@@ -120,7 +120,7 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 	var idle []term.Text
 	for _, f := range all {
 		if f.Is != bus.ForwarderActive {
-			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(string(f.Is))))
+			idle = append(idle, term.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
 		}
 	}
 	if len(idle) > 0 {
@@ -132,9 +132,9 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 
 func describeForwarderState(state string) term.Text {
 	switch state {
-	case "stuck":
+	case bus.ForwarderStalled:
 		return term.Reworded("is stalled", "is stuck")
-	case "unheld":
+	case bus.ForwarderNoWorker:
 		return term.Reworded("has no active worker", "is unheld")
 	}
 	return term.Textf("is %s", state)

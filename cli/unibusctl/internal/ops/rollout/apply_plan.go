@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/applimit"
 )
 
 // clusterFacts is all that a plan is made from. The functions of this file do no I/O.
@@ -319,22 +320,12 @@ func (f clusterFacts) accountWarnings() (warnings []string) {
 			}
 			continue
 		}
-		for _, l := range []struct {
-			what                string
-			used, before, after int64
-			then                string
-		}{
-			{"disk", a.Usage.Disk, a.Limits.Disk, wanted.Limits.Disk, "its file streams take no more messages"},
-			{"memory", a.Usage.Memory, a.Limits.Memory, wanted.Limits.Memory, "its memory streams take no more messages"},
-			{"streams", int64(a.Usage.Streams), int64(a.Limits.Streams), int64(wanted.Limits.Streams), "it can add none"},
-			{"consumers", int64(a.Usage.Consumers), int64(a.Limits.Consumers), int64(wanted.Limits.Consumers), "that stream can get no more"},
-			{
-				"connections", int64(a.Usage.Connections), int64(a.Limits.Connections), int64(wanted.Limits.Connections),
-				"new ones are refused, and some may be closed",
-			},
-		} {
-			if l.after < l.before && l.after < l.used {
-				warnings = append(warnings, fmt.Sprintf("account %s uses more %s than its new limit: %s", a.Name, l.what, l.then))
+		for _, limit := range applimit.Of(wanted.Limits) {
+			before := limit.Get(a.Limits)
+			after := limit.Get(wanted.Limits)
+			isLowered := after < before || (limit.IsOptional() && before == 0)
+			if isLowered && after < limit.Get(a.Usage) {
+				warnings = append(warnings, fmt.Sprintf("account %s uses more %s than its new limit: %s", a.Name, limit.Key, limit.WhenExceeded))
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func (g *healthGate) checkNodes(ctx context.Context, except string) (gateCheck, 
 	verdict := nodes.EvaluateHealth(health, streams, writes)
 	isExplained := verdict.Code == int(term.Warning) && excepted // a warning means that a node or a replica is missing
 	if verdict.Code != int(term.OK) && !isExplained {
-		return gateCheck{why: nodes.DescribeWait(health, streams, writes), verdict: verdict.Line}, nil
+		return gateCheck{why: nodes.DescribeWait(health, streams, writes), verdict: verdict.Text().Current()}, nil
 	}
 	c := gateCheck{warnings: nodes.DescribeReplicaWarnings(health, except), copying: nodes.DescribeAnyCopy(health, except)}
 	if warning != "" { // it is one of the node's own warnings, and says more
