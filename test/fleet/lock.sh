@@ -87,7 +87,8 @@ on_empty_machines() {
 	local init="cluster init --units $repo/deploy/systemd --recovery-file $safe/first.age --recovery-passphrase-file $safe/passphrase"
 	write_inventory carol
 	edit carol 's/=fleet/=unibus/; /ACCOUNT/d'
-	ends 0 carol local node render
+	ends 0 carol local up --timeout 5m
+	ends 0 carol local down
 	refuses_while_locked carol 'local grow --inventory nodes.env'
 
 	write_inventory alice
@@ -98,7 +99,7 @@ on_empty_machines() {
 	ends 0 alice $init --yes --timeout 5m
 	ends 0 alice account set idle --streams 200 # its own edit needs no question
 	mkdir "$work/copies"
-	cp "$work"/n*/root/var/lib/unibus-backup/*.backup "$work/copies"
+	find "$work"/n?/root/var/lib -name '*.backup' -exec cp -t "$work/copies" {} +
 	step "installed"
 }
 
