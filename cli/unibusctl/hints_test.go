@@ -81,7 +81,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				continue
 			}
 			checked++
-			if name := strings.Join(words[:min(2, len(words))], " "); renamed[name] != "" && !strings.HasPrefix(where, "room_request.go") { // its table output is frozen for scripts
+			if name := strings.Join(words[:min(2, len(words))], " "); renamed[name] != "" && !strings.Contains(where, "roomcmd/room_request.go") { // its table output is frozen for scripts
 				t.Errorf("%s: %s is now %s", where, name, renamed[name])
 			}
 			why := parseErrorFor(words, true)

@@ -34,7 +34,9 @@ func CheckWidth(t *testing.T, what, screen string) {
 // NewTerminalApp returns an app whose stdout and stderr are one window of 80 columns.
 func NewTerminalApp() (a *cmdutil.App, screen *bytes.Buffer) {
 	a, screen, _ = NewApp()
-	a.Out, a.Err, a.Now = term.NewTerminalScreen(screen, 80), term.NewTerminalScreen(screen, 80), func() time.Time { return Now }
+	a.Out = term.NewTerminalScreen(screen, 80)
+	a.Err = term.NewTerminalScreen(screen, 80)
+	a.Now = func() time.Time { return Now }
 	return a, screen
 }
 

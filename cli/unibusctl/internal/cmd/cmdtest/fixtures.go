@@ -46,7 +46,9 @@ func Cluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
 			h = nodes.Health{URL: url, Status: "unreachable", Error: `Get "` + url + `/healthz": dial tcp: connect: connection refused`}
 			report.Status, report.Why = bus.NodeUnresponsive, "it does not report"
 		case down >= 2:
-			h.Status, h.Ready, h.Error = "unavailable", false, "no lease: no answer from the stream: no leader"
+			h.Status = "unavailable"
+			h.Ready = false
+			h.Error = "no lease: no answer from the stream: no leader"
 		}
 		health, clusterReport.Nodes = append(health, h), append(clusterReport.Nodes, report)
 	}

@@ -16,7 +16,7 @@ import (
 func InventoryFlag(to *string) *cli.StringFlag {
 	return &cli.StringFlag{
 		Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"}, Destination: to,
-		Usage: "`FILE` with the nodes; default: nodes.env here, or that of your profile",
+		Usage: "`FILE` with the nodes (default nodes.env); without one here, that of your profile",
 	}
 }
 

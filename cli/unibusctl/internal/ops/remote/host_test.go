@@ -195,7 +195,7 @@ func TestInstallBacksUpReplacedFiles(t *testing.T) {
 		t.Fatalf("%q differ: %v", got, err)
 	}
 	const id = "20260301T120000.000Z"
-	if _, err := (Locked{hosts[0]}).InstallChanges(t.Context(), "renew", changes, id); err != nil {
+	if _, err := (LockedHost{hosts[0]}).InstallChanges(t.Context(), "renew", changes, id); err != nil {
 		t.Fatal(err)
 	}
 	if left, err := hosts[0].Compare(t.Context(), files); err != nil || len(left) > 0 {
@@ -240,7 +240,7 @@ func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(backup, "tls"), nil, 0o600); err != nil { // where a directory must be
 		t.Fatal(err)
 	}
-	if _, err := (Locked{hosts[0]}).InstallChanges(t.Context(), "place", changes, id); err == nil {
+	if _, err := (LockedHost{hosts[0]}).InstallChanges(t.Context(), "place", changes, id); err == nil {
 		t.Error("there is no backup, and no error")
 	}
 	if data, err := os.ReadFile(filepath.Join(hosts[0].EtcDir, "nats/nats-server.conf")); err != nil || string(data) != "old" {
@@ -348,9 +348,9 @@ func TestStreamNamesStayTextOnANode(t *testing.T) {
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 	h := hostWithFakeSSH(t, "exec sh -s")
-	_, cleared := (Locked{h}).ClearDamage(t.Context(), oddName)
+	_, cleared := (LockedHost{h}).ClearDamage(t.Context(), oddName)
 	for verb, err := range map[string]error{
-		"clear": cleared, "mark": (Locked{h}).ReplaceReplica(t.Context(), oddName), "recover": (Locked{h}).OverrideWait(t.Context(), oddName),
+		"clear": cleared, "mark": (LockedHost{h}).ReplaceReplica(t.Context(), oddName), "recover": (LockedHost{h}).OverrideWait(t.Context(), oddName),
 	} {
 		if want := "n1: 3 store " + verb + " " + oddName + ` \c\n `; err == nil || err.Error() != want {
 			t.Errorf("%q, want %q", err, want)
@@ -365,7 +365,7 @@ func TestRunChangesNoNode(t *testing.T) {
 	if _, err := h.Run(t.Context(), "empty"); err == nil || !strings.Contains(err.Error(), "without the lock") {
 		t.Errorf("a change without the lock: %v", err)
 	}
-	if _, err := (Locked{h}).Change(t.Context(), "empty"); err != nil {
+	if _, err := (LockedHost{h}).Change(t.Context(), "empty"); err != nil {
 		t.Error(err)
 	}
 }

@@ -49,10 +49,10 @@ func Operator() string {
 }
 
 // Lock is the permission to change nodes. Commands get it from operation.Run.
-type Lock func(*Host) Locked
+type Lock func(*Host) LockedHost
 
 // On returns a host with the methods that change it.
-func (l Lock) On(h *Host) Locked { return l(h) }
+func (l Lock) On(h *Host) LockedHost { return l(h) }
 
 // TakeLock keeps other runs of unibusctl from changing the nodes until unlock is called. Use the returned context for all calls of the
 // nodes: with it they fail once another run has taken over, and TakeLock does not lock the same node again.
@@ -84,7 +84,7 @@ func TakeLock(ctx context.Context, c *term.Console, hosts []*Host) (locked conte
 			keepers.Go(func() { h.keepLock(context.WithValue(holding, lockTokensKey{}, lockTokens{h.SSH: token})) })
 		}
 	}
-	return context.WithValue(ctx, lockTokensKey{}, tokens), func(h *Host) Locked { return Locked{h} }, unlock, nil
+	return context.WithValue(ctx, lockTokensKey{}, tokens), func(h *Host) LockedHost { return LockedHost{h} }, unlock, nil
 }
 
 // IsLocked reports whether the run of ctx has taken the lock of this node.

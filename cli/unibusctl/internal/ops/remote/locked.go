@@ -10,21 +10,21 @@ import (
 	"unibus.internal/internal/storefault"
 )
 
-// Locked is a Host with the methods that change its node. Only a Lock makes one.
-type Locked struct{ *host }
+// LockedHost is a Host with the methods that change its node. Only a Lock makes one.
+type LockedHost struct{ *host }
 
-// host gives the field of Locked a name that other packages cannot set.
+// host gives the field of LockedHost a name that other packages cannot set.
 type host = Host
 
 // Change is like Host.Run, for any function of the script.
-func (h Locked) Change(ctx context.Context, words ...string) (ScriptOutput, error) {
+func (h LockedHost) Change(ctx context.Context, words ...string) (ScriptOutput, error) {
 	return h.call(ctx, words...)
 }
 
 // InstallChanges installs the files that Send has transferred, each atomically, and saves the replaced files in the backup
 // named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place" for ordinary files and
 // "renew" for certificates. A rollback restores renewed certificates only if their backup is named explicitly.
-func (h Locked) InstallChanges(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
+func (h LockedHost) InstallChanges(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
 	if !h.IsLocal() {
 		output, err := h.Change(ctx, verb, id)
 		return output.Get("backup"), err
@@ -56,7 +56,7 @@ func (h Locked) InstallChanges(ctx context.Context, verb string, changes []Chang
 // WipeStore stops the services of a node, deletes the data of its nats-server, and
 // starts the services again. It renames the whole store before it deletes it, so
 // a call after an interruption never starts a server with half a store.
-func (h Locked) WipeStore(ctx context.Context) error {
+func (h LockedHost) WipeStore(ctx context.Context) error {
 	if !h.IsLocal() {
 		_, err := h.Change(ctx, "empty")
 		return err
@@ -66,7 +66,7 @@ func (h Locked) WipeStore(ctx context.Context) error {
 
 // ReplaceReplica restarts the node with its replica of the stream moved aside. The node then rebuilds the replica from the
 // other nodes.
-func (h Locked) ReplaceReplica(ctx context.Context, stream string) error {
+func (h LockedHost) ReplaceReplica(ctx context.Context, stream string) error {
 	if h.IsLocal() {
 		return h.runLocal(ctx, "replace", stream)
 	}
@@ -76,7 +76,7 @@ func (h Locked) ReplaceReplica(ctx context.Context, stream string) error {
 
 // ClearDamage clears the node's warning about a damaged replica of the stream, and deletes the files that were moved aside. If
 // the server still uses the damaged files, it changes nothing and returns true.
-func (h Locked) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
+func (h LockedHost) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
 	if h.IsLocal() {
 		err = h.runLocal(ctx, "clear", stream)
 	} else {
@@ -89,7 +89,7 @@ func (h Locked) ClearDamage(ctx context.Context, stream string) (inUse bool, err
 }
 
 // OverrideWait tells the node to stop waiting for a missing node, and to recover the stream without it.
-func (h Locked) OverrideWait(ctx context.Context, stream string) error {
+func (h LockedHost) OverrideWait(ctx context.Context, stream string) error {
 	if h.IsLocal() {
 		return h.runLocal(ctx, "recover", stream)
 	}
@@ -98,7 +98,7 @@ func (h Locked) OverrideWait(ctx context.Context, stream string) error {
 }
 
 // AcceptDisk lets the node's server start on the files that it finds. It starts the server, unless the whole node is stopped.
-func (h Locked) AcceptDisk(ctx context.Context) error {
+func (h LockedHost) AcceptDisk(ctx context.Context) error {
 	if h.IsLocal() {
 		return h.runLocal(ctx, "accept-disk")
 	}
@@ -107,19 +107,19 @@ func (h Locked) AcceptDisk(ctx context.Context) error {
 }
 
 // BeginJoin marks the machine as the new one, so that an interrupted run can go on.
-func (h Locked) BeginJoin(ctx context.Context, replaces string) error {
+func (h LockedHost) BeginJoin(ctx context.Context, replaces string) error {
 	_, err := h.Change(ctx, "join_begin", replaces)
 	return err
 }
 
 // EndJoin makes the machine a node like the others.
-func (h Locked) EndJoin(ctx context.Context) error {
+func (h LockedHost) EndJoin(ctx context.Context) error {
 	_, err := h.Change(ctx, "join_end")
 	return err
 }
 
 // runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
-func (h Locked) runLocal(ctx context.Context, verb string, args ...string) error {
+func (h LockedHost) runLocal(ctx context.Context, verb string, args ...string) error {
 	_, err := h.outputOfLocal(ctx, verb, args...)
 	return err
 }

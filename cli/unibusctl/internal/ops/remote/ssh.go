@@ -55,7 +55,7 @@ func (h *Host) sshOptions() []string {
 // because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
 // returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
 //
-// Run refuses a function that changes the node: that is for Locked.Change.
+// Run refuses a function that changes the node: that is for LockedHost.Change.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if !IsReadOnly(words[0]) {
 		return nil, bus.E(bus.Internal, "%s would change %s without the lock", words[0], h.Name)
@@ -198,7 +198,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 // Send copies the changed files into the node's incoming directory, which no
 // program reads. After an interruption a new call continues the transfer. For a
 // directory of this machine Send does nothing.
-func (h Locked) Send(ctx context.Context, changes []Change) error {
+func (h LockedHost) Send(ctx context.Context, changes []Change) error {
 	if h.IsLocal() {
 		return nil
 	}
