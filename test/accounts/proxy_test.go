@@ -97,7 +97,7 @@ func (w loginWorld) proxyTakesAnyLogin() {
 	if got, err := files.GetString(t.Context(), "big"); got != content {
 		t.Errorf("the object has come back with %d bytes: %v", len(got), err)
 	}
-	if known := nc.Servers(); len(known) != 1 {
+	if known := nc.Servers(); len(known) != 2 || known[1] != strings.Replace(p.URL(), "127.0.0.1", "localhost", 1) {
 		t.Errorf("the library knows %v", known)
 	}
 }

@@ -16,7 +16,7 @@ var proxyControls = []Control{
 	},
 	{
 		"proxy-loopback", "a proxy lends its user to the network without being told to",
-		[]Edit{{proxyDirectory + "/listener.go", "case !l.Address.Addr().IsLoopback() &&", "case false &&"}},
+		[]Edit{{proxyDirectory + "/listener.go", "case l.remoteAddress().IsValid() &&", "case false &&"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestOtherMachinesNeedAFlagOrCertificates", WantMessage: "listen on 0.0.0.0"}},
 	},
 	{
@@ -28,6 +28,16 @@ var proxyControls = []Control{
 		"proxy-account", "a proxy leads to the rooms",
 		[]Edit{{proxyDirectory + "/login.go", "return checkAccount(n.facts.Account, c.account)", "return nil"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/rooms", WantMessage: "the node has received"}},
+	},
+	{
+		"proxy-kept-certificate", "a kick does not make a program show its client certificate again",
+		[]Edit{{proxyDirectory + "/session.go", " && !s.proxy.listener.checksClients()", ""}},
+		[]Test{{Dir: proxyDirectory, Name: "TestOnlyARestingPublisherKeepsItsSocket/client_certificate", WantMessage: `want ["EOF"]`}},
+	},
+	{
+		"proxy-hidden-loss", "a proxy hides a break in which messages may be lost",
+		[]Edit{{proxyDirectory + "/link.go", " && l.confirmed == l.operations", ""}},
+		[]Test{{Dir: proxyDirectory, Name: "TestOnlyARestingPublisherKeepsItsSocket/unconfirmed", WantMessage: `want ["EOF"]`}},
 	},
 	{
 		"proxy-nonce", "a proxy signs a request to the API",

@@ -42,7 +42,7 @@ var amendments = map[string][]amendment{
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing")),
 	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
-	cluster.Release10b: unconfirmedEdits,
+	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress),
 }
 
 func longerAnswer(file string) []amendment {
@@ -286,6 +286,11 @@ var fixedConnectionLimit = []amendment{{
 var unconfirmedEdits = []amendment{{
 	"test/accounts/servers_declare_test.go", `add ci --connections 4600"`, `add ci --connections 4600 --yes"`,
 	"a command that edits the inventory applied other edits of the files without a question",
+}}
+
+var secondProxyAddress = []amendment{{
+	"test/accounts/proxy_test.go", "len(known) != 1 {", `len(known) != 2 || known[1] != strings.Replace(p.URL(), "127.0.0.1", "localhost", 1) {`,
+	"nats.go knew only one address of a proxy, and so waited 2 s before each reconnect",
 }}
 
 var silentPlan = []amendment{{

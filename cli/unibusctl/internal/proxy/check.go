@@ -17,7 +17,7 @@ type Health struct {
 }
 
 // Check connects to the proxy at address as a program does. It has no certificate, so at a proxy with TLS it ends with the
-// greeting. That proves that the proxy can read its files, and reaches a node.
+// greeting. That proves that the proxy can read its files, reaches a node, and has not failed at its last login.
 func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())
 	if err != nil {
@@ -30,7 +30,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	greeting, err := readGreeting(in)
 	switch {
 	case isClosed(err):
-		return Health{}, errors.New("it reaches no node, or cannot read its files: see its log")
+		return Health{}, errors.New("it reaches no node, cannot log in, or cannot read its files: see its log")
 	case err != nil, greeting.Nonce != proxyNonce:
 		return Health{}, errors.New("another program has this port")
 	case greeting.TLSRequired:

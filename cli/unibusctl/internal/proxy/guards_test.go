@@ -50,8 +50,9 @@ func TestOtherMachinesNeedAFlagOrCertificates(t *testing.T) {
 		{":1", Listener{ClientCA: "ca", ClientNames: names}, false},
 		{DefaultAddress, Listener{ClientNames: names}, false},
 	} {
-		var err error
-		if c.listener.Address, err = ParseAddress(c.address); err == nil {
+		address, err := ParseAddress(c.address)
+		if err == nil {
+			c.listener.Addresses = []netip.AddrPort{netip.MustParseAddrPort(DefaultAddress), address}
 			err = c.listener.Validate()
 		}
 		if (err == nil) != c.isValid {
@@ -62,16 +63,17 @@ func TestOtherMachinesNeedAFlagOrCertificates(t *testing.T) {
 
 func TestClientNamesMatchExactly(t *testing.T) {
 	certificate := &x509.Certificate{
-		Subject:        pkix.Name{CommonName: "orders"},
-		DNSNames:       []string{"*.example.org", "a.example.org"},
+		Subject:        pkix.Name{CommonName: "orders", Organization: []string{"shop"}},
+		DNSNames:       []string{"*.example.org", "a.example.org", "CN=api,O=shop"},
 		EmailAddresses: []string{"a@example.org"},
 		URIs:           []*url.URL{{Scheme: "spiffe", Host: "example.org", Path: "/a"}},
 	}
 	for name, want := range map[string]bool{
 		"orders": true, "a.example.org": true, "a@example.org": true, "spiffe://example.org/a": true,
 		"order": false, "b.example.org": false, "*": false,
+		"x, orders": true, "CN=orders,O=shop": true, "CN=orders,O=other": false, "CN=orders": false, "CN=api,O=shop": false,
 	} {
-		if err := checkClientName(certificate, []string{"other", name}); (err == nil) != want {
+		if err := checkClientName(certificate, ParseClientNames([]string{"other", name})); (err == nil) != want {
 			t.Errorf("--client-name %s: %v", name, err)
 		}
 	}
@@ -115,7 +117,7 @@ func sendThroughProxy(t *testing.T, login Login, log Log, text string) {
 	var group sync.WaitGroup
 	defer group.Wait()
 	defer stop()
-	p, err := Listen(ctx, Listener{Address: netip.MustParseAddrPort("127.0.0.1:0")}, login, log)
+	p, err := Listen(ctx, listenerAt("127.0.0.1:0"), login, Options{}, log)
 	must(t, err)
 	group.Go(func() { p.Serve(ctx) })
 	program, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(p.Address()))

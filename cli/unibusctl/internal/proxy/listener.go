@@ -3,6 +3,8 @@ package proxy
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"net"
@@ -14,11 +16,13 @@ import (
 )
 
 // DefaultAddress is where NATS libraries look for a server.
-const DefaultAddress = "127.0.0.1:4222"
+const DefaultAddress = localhostIPv4 + ":4222"
+
+const localhostIPv4 = "127.0.0.1"
 
 // Listener says who may use the proxy. Its files are read again for each connection.
 type Listener struct {
-	Address     netip.AddrPort
+	Addresses   []netip.AddrPort
 	AllowRemote bool // admit other machines without a client certificate
 
 	CertFile, KeyFile string   // if set, programs must use TLS
@@ -33,7 +37,7 @@ func ParseAddress(text string) (netip.AddrPort, error) {
 	case "":
 		host = "::"
 	case "localhost":
-		host = "127.0.0.1"
+		host = localhostIPv4
 	}
 	address, err := netip.ParseAddrPort(net.JoinHostPort(host, port))
 	if err != nil {
@@ -55,9 +59,9 @@ func (l Listener) Validate() error {
 		return errors.New("--client-ca needs the file of your own CA")
 	case slices.Contains(l.ClientNames, ""):
 		return errors.New("--client-name is empty")
-	case !l.Address.Addr().IsLoopback() && !l.checksClients() && !l.AllowRemote:
+	case l.remoteAddress().IsValid() && !l.checksClients() && !l.AllowRemote:
 		return fmt.Errorf("other machines can reach %s, and would need no login: "+
-			"demand certificates with --client-ca and --client-name, or accept that with --allow-remote", l.Address)
+			"demand certificates with --client-ca and --client-name, or accept that with --allow-remote", l.remoteAddress())
 	}
 	return nil
 }
@@ -71,18 +75,20 @@ func (l Listener) describeClients() string {
 	switch {
 	case l.checksClients():
 		return "whoever has a certificate for " + strings.Join(l.ClientNames, " or ")
-	case l.Address.Addr().IsLoopback():
+	case !l.remoteAddress().IsValid():
 		return "every process on this machine"
 	}
 	return "whoever reaches this port over the network"
 }
 
-// network keeps 0.0.0.0 from also opening the port for IPv6.
-func (l Listener) network() string {
-	if l.Address.Addr().Is4() {
-		return "tcp4"
+// remoteAddress returns the first address that other machines can reach, or an invalid one.
+func (l Listener) remoteAddress() netip.AddrPort {
+	for _, address := range l.Addresses {
+		if !address.Addr().IsLoopback() {
+			return address
+		}
 	}
-	return "tcp"
+	return netip.AddrPort{}
 }
 
 // loadTLS returns nil if the listener has no TLS.
@@ -115,12 +121,45 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 	return config, err
 }
 
+// ParseClientNames splits lists of names at their commas, but not a distinguished name such as CN=api,O=shop.
+func ParseClientNames(values []string) (names []string) {
+	for _, value := range values {
+		if isDistinguishedName(value) {
+			names = append(names, value)
+			continue
+		}
+		for name := range strings.SplitSeq(value, ",") {
+			names = append(names, strings.TrimSpace(name))
+		}
+	}
+	return names
+}
+
+func isDistinguishedName(name string) bool {
+	attribute, _, hasValue := strings.Cut(name, "=")
+	isNamed := slices.Contains([]string{"CN", "OU", "O", "L", "ST", "C", "STREET", "POSTALCODE", "SERIALNUMBER"}, attribute)
+	isNumbered := attribute != "" && strings.Trim(attribute, "0123456789.") == ""
+	return hasValue && (isNamed || isNumbered)
+}
+
+// formatSubjects returns the subject of a certificate in the usual order of its attributes, and in the certificate's own.
+func formatSubjects(certificate *x509.Certificate) []string {
+	subjects := []string{certificate.Subject.String()}
+	var own pkix.RDNSequence
+	if _, err := asn1.Unmarshal(certificate.RawSubject, &own); err == nil {
+		subjects = append(subjects, own.String())
+	}
+	return slices.Compact(subjects)
+}
+
 // checkClientName decides whether a verified certificate has one of the listed names. A wildcard matches only itself.
 func checkClientName(certificate *x509.Certificate, listed []string) error {
 	names := slices.Concat([]string{certificate.Subject.CommonName}, certificate.DNSNames, certificate.EmailAddresses)
 	for _, uri := range certificate.URIs {
 		names = append(names, uri.String())
 	}
+	names = slices.DeleteFunc(names, isDistinguishedName) // a common name must not pass for a whole subject
+	names = append(names, formatSubjects(certificate)...)
 	for _, name := range names {
 		if slices.Contains(listed, name) {
 			return nil

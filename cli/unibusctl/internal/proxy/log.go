@@ -29,6 +29,8 @@ const (
 	programErrors
 	nodeErrors
 	listenerErrors
+	replicaErrors
+	consumerErrors
 	warningKinds
 )
 

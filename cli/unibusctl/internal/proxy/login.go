@@ -87,7 +87,7 @@ func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 
 // sendConnect logs in, and returns the INFO with which a server follows its first PONG.
 func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, error) {
-	if _, err := out.Write(append(connect, "PING\r\n"...)); err != nil {
+	if _, err := out.Write(append(connect, pingLine...)); err != nil {
 		return serverFacts{}, err
 	}
 	for {
@@ -98,7 +98,7 @@ func sendConnect(out io.Writer, in *bufio.Reader, connect []byte) (serverFacts, 
 		case natswire.HasVerb(line, "-ERR"):
 			return serverFacts{}, parseServerError(line)
 		case natswire.HasVerb(line, "PING"):
-			_, _ = io.WriteString(out, "PONG\r\n") // the next read fails too
+			_, _ = io.WriteString(out, pongLine) // the next read fails too
 		case natswire.HasVerb(line, "INFO"):
 			if info, err := parseInfo(line); err != nil || info.IsConnectInfo {
 				return info.serverFacts, err

@@ -2,26 +2,20 @@ package proxy
 
 import (
 	"slices"
-	"time"
 
 	"unibus.internal/internal/natswire"
 )
 
-// firstPingDelay is how long a server sends no PING to a client that has sent none.
-const firstPingDelay = 2 * time.Second
-
 // nodeFilter decides what a program gets of a node's lines.
 //
-// Libraries expect the PONG for their first PING before any INFO or PING. The node has had the proxy's own PING, and so no longer
-// holds these back.
+// Libraries expect the PONG for their first PING before any INFO. The node has had the proxy's own PING, and so no longer
+// holds that back.
 type nodeFilter struct {
-	info       serverInfo // the proxy's, with the newest facts of the node
-	wantsInfo  bool       // the program understands an INFO after the first
-	loggedInAt time.Time
-	onError    func(serverError)
+	info      serverInfo // the proxy's, with the newest facts of the node
+	wantsInfo bool       // the program understands an INFO after the first
+	onError   func(serverError)
 
 	hasPonged bool
-	heldPing  []byte
 }
 
 func (f *nodeFilter) filterLine(line []byte) (passed []byte, payload int, err error) {
@@ -34,10 +28,7 @@ func (f *nodeFilter) filterLine(line []byte) (passed []byte, payload int, err er
 		return f.formatInfo(), 0, err
 	case natswire.HasVerb(line, "PONG") && !f.hasPonged:
 		f.hasPonged = true
-		return slices.Concat(line, f.formatInfo(), f.heldPing), 0, nil
-	case natswire.HasVerb(line, "PING") && !f.hasPonged && time.Since(f.loggedInAt) < firstPingDelay:
-		f.heldPing = slices.Clone(line)
-		return nil, 0, nil
+		return slices.Concat(line, f.formatInfo()), 0, nil
 	case natswire.HasVerb(line, "-ERR"):
 		failure := parseServerError(line)
 		f.onError(failure)

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/singleflight"
 )
 
 const (
@@ -25,15 +27,18 @@ const (
 
 // nodePicker chooses a node that works. It is safe for concurrent use.
 type nodePicker struct {
-	dial func(ctx context.Context, address string, c credential) (*nodeConn, error)
+	dial     func(ctx context.Context, address string, c credential) (*nodeConn, error)
+	readName func(ctx context.Context, address string) string
+	checks   singleflight.Group // of isFrozen, by name
 
 	mu       sync.Mutex
-	failedAt map[string]time.Time
-	dialTime time.Duration // of the last dial that succeeded
+	failedAt map[string]time.Time // by address
+	heardAt  map[string]time.Time // by name
+	dialTime time.Duration        // of the last dial that succeeded
 }
 
 func newNodePicker() *nodePicker {
-	return &nodePicker{dial: dialNode, failedAt: map[string]time.Time{}}
+	return &nodePicker{dial: dialNode, readName: readServerName, failedAt: map[string]time.Time{}, heardAt: map[string]time.Time{}}
 }
 
 func (p *nodePicker) avoid(address string) {

@@ -55,6 +55,11 @@ func isConnect(line []byte) bool {
 	return len(line) > len(verb) && bytes.EqualFold(line[:len(verb)], []byte(verb))
 }
 
+const (
+	pingLine = "PING\r\n"
+	pongLine = "PONG\r\n"
+)
+
 // noOperation changes nothing, and like a CONNECT gets +OK on a verbose connection.
 const noOperation = "UNSUB unibus-proxy\r\n"
 
@@ -167,12 +172,13 @@ type serverFacts struct {
 // serverInfo is an INFO of a node, or of the proxy.
 type serverInfo struct {
 	serverFacts
-	Host        string `json:"host"`
-	Port        uint16 `json:"port"`
-	ClientIP    string `json:"client_ip,omitempty"`
-	Nonce       string `json:"nonce,omitempty"`
-	TLSRequired bool   `json:"tls_required,omitempty"`
-	TLSVerify   bool   `json:"tls_verify,omitempty"`
+	Host        string   `json:"host"`
+	Port        uint16   `json:"port"`
+	ClientIP    string   `json:"client_ip,omitempty"`
+	ConnectURLs []string `json:"connect_urls,omitempty"`
+	Nonce       string   `json:"nonce,omitempty"`
+	TLSRequired bool     `json:"tls_required,omitempty"`
+	TLSVerify   bool     `json:"tls_verify,omitempty"`
 }
 
 // proxyNonce is there because a library with an nkey refuses a server without a nonce. Its signature is ignored.

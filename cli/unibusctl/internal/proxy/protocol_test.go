@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"time"
 
 	"unibus.internal/bus"
 )
@@ -72,19 +71,15 @@ func TestProgramGetsFilteredLinesOfItsNode(t *testing.T) {
 		wantsInfo  bool
 		sent, want string
 	}{
-		{true, "PING\r\n" + info + "PONG\r\n" + info, "PONG\r\n" + shown + "PING\r\n" + shown},
-		{false, "PONG\r\n" + info + "PING\r\n", "PONG\r\nPING\r\n"},
+		{true, info + "PONG\r\n" + info, "PONG\r\n" + shown + shown},
+		{false, "PONG\r\n" + info + "PONG\r\n", "PONG\r\nPONG\r\n"},
 		{true, "MSG a 1 7\r\nINFO {}\r\n", "MSG a 1 7\r\nINFO {}\r\n"},
 		{true, denied + "-ERR 'User Authentication Expired'\r\n", denied},
 	} {
-		f := nodeFilter{wantsInfo: c.wantsInfo, loggedInAt: time.Now().Add(time.Hour), onError: func(serverError) {}}
+		f := nodeFilter{wantsInfo: c.wantsInfo, onError: func(serverError) {}}
 		if got, _ := relayAll(strings.NewReader(c.sent), f.filterLine); got != c.want {
 			t.Errorf("for %q the program gets\n%q, want\n%q", c.sent, got, c.want)
 		}
-	}
-	var late nodeFilter
-	if got, _ := relayAll(strings.NewReader("PING\r\n"), late.filterLine); got != "PING\r\n" {
-		t.Errorf("a program that never pings gets %q for a later PING", got)
 	}
 }
 

@@ -121,7 +121,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 	}
 	if i := slices.IndexFunc(logins, func(l tokens.Login) bool { return l.File != "" }); i >= 0 {
 		a.Infof("A program without TLS or a login gets its own proxy, such as: %s",
-			bus.Command("unibusctl proxy --account %s --token-file %s --nats-url ADDRESSES --ca CA", logins[i].Account, logins[i].File))
+			bus.Command("unibusctl proxy --account %s --token-file %s --nats-url ADDRESSES --ca CA --replicas 3", logins[i].Account, logins[i].File))
 	}
 	return err
 }

@@ -2,7 +2,9 @@ package migratecmd
 
 import (
 	"context"
+	"errors"
 	"net/netip"
+	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -17,14 +19,15 @@ import (
 func ProxyCommand(a *cmdutil.App) *cli.Command {
 	var listener proxy.Listener
 	var login proxy.Login
-	var listen string
+	var options proxy.Options
+	var listen, clientNames cmdutil.WholeValues
 	var check bool
 	return &cli.Command{
 		Name: "proxy", Usage: "connect programs that have no TLS or login",
 		Description: "Takes each connection to one application account, and adds TLS and the login of one user. Whoever reaches\n" +
 			"its port is that user, whatever password they send. It never uses your profile, and reads its files again\n" +
 			"for each connection. See: unibusctl help sidecar\n\n" +
-			"   unibusctl proxy --account shop --credential orders.credential\n" +
+			"   unibusctl proxy --account shop --credential orders.credential --replicas 3\n" +
 			"   unibusctl proxy --account shop --token-file orders.token --nats-url tls://n1:4250 --ca client-ca.crt\n" +
 			"   unibusctl proxy --check",
 		Flags: []cli.Flag{
@@ -34,22 +37,39 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				Name: "token-file", TakesFile: true, Destination: &login.TokenFile,
 				Usage: "`FILE` with a login token or a platform's token; needs --nats-url and --ca",
 			},
-			&cli.StringFlag{Name: "listen", Value: proxy.DefaultAddress, Usage: "`ADDRESS:PORT` for the programs", Destination: &listen},
+			&cli.StringFlag{
+				Name: "replicas", Usage: "give `3` replicas to each stream that a program declares with one",
+				Action: cmdutil.ParseInto(&options.RaisesReplicas, parseProxyReplicas),
+			},
+			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+				Name: "listen", Value: &listen, DefaultText: proxy.DefaultAddress, Usage: "`ADDRESS:PORT` for the programs (repeat)",
+			}},
+			&cli.BoolFlag{Name: "no-advertise", Usage: "tell programs no address, as when they come through a tunnel", Destination: &options.NoAdvertise},
+			&cli.IntFlag{
+				Name: "ping-max", Value: proxy.DefaultPingMax, Destination: &options.PingMax,
+				Usage: "close a subscriber that has missed `N` pings, which are 20 s apart",
+			},
 			&cli.BoolFlag{Name: "allow-remote", Usage: "let other machines in without a certificate", Destination: &listener.AllowRemote},
 			&cli.StringFlag{Name: "tls-cert", TakesFile: true, Usage: "demand TLS, with the certificate in `FILE`", Destination: &listener.CertFile},
 			&cli.StringFlag{Name: "tls-key", TakesFile: true, Usage: "`FILE` with the key of --tls-cert", Destination: &listener.KeyFile},
 			&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: "demand a client certificate of the CA in `FILE`", Destination: &listener.ClientCA},
-			&cli.StringSliceFlag{Name: "client-name", Usage: "admit certificates for `NAME`: a common name, DNS name, email address or URI (repeat)"},
+			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+				Name: "client-name", Value: &clientNames,
+				Usage: "admit certificates for `NAME`: a common name, whole subject, DNS name, email address or URI (repeat)",
+			}},
 			&cli.BoolFlag{Name: "check", Usage: "start no proxy: exit with 0 if the one at --listen works, and else with 1", Destination: &check},
 		},
 		Action: func(c *cli.Context) (err error) {
-			if listener.Address, err = proxy.ParseAddress(listen); err != nil {
+			if listener.Addresses, err = parseProxyAddresses(listen); err != nil {
 				return term.Usagef("--listen: %v", err)
 			}
 			if check {
-				return runProxyCheck(c.Context, a, listener.Address)
+				return runProxyCheck(c.Context, a, listener.Addresses[0])
 			}
-			listener.ClientNames = c.StringSlice("client-name")
+			if options.PingMax < 1 {
+				return term.Usagef("--ping-max must be at least 1")
+			}
+			listener.ClientNames = proxy.ParseClientNames(clientNames)
 			if err := listener.Validate(); err != nil {
 				return term.Usagef("%v", err)
 			}
@@ -62,9 +82,30 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 			if err := checkProxyLogin(c, login); err != nil {
 				return err
 			}
-			return runProxy(c.Context, a, listener, login)
+			return runProxy(c.Context, a, listener, login, options)
 		},
 	}
+}
+
+func parseProxyReplicas(text string) (raises bool, err error) {
+	if text != strconv.Itoa(proxy.RaisedReplicas) {
+		return false, errors.New("write 3, or leave the flag out to keep what programs ask for")
+	}
+	return true, nil
+}
+
+func parseProxyAddresses(texts []string) (addresses []netip.AddrPort, err error) {
+	if len(texts) == 0 {
+		texts = []string{proxy.DefaultAddress}
+	}
+	for _, text := range texts {
+		address, err := proxy.ParseAddress(text)
+		if err != nil {
+			return nil, err
+		}
+		addresses = append(addresses, address)
+	}
+	return addresses, nil
 }
 
 // isSetForUnibus reports whether a setting is from a flag or a UNIBUS_ variable. Beside a program, NATS_URL names the proxy itself.
@@ -96,8 +137,8 @@ func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	return nil
 }
 
-func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, login proxy.Login) error {
-	p, err := proxy.Listen(ctx, listener, login, &a.Console)
+func runProxy(ctx context.Context, a *cmdutil.App, listener proxy.Listener, login proxy.Login, options proxy.Options) error {
+	p, err := proxy.Listen(ctx, listener, login, options, &a.Console)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,192 @@
+package proxy
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// RaisedReplicas is what Options.RaisesReplicas asks for.
+const RaisedReplicas = clusterSize
+
+const (
+	// responseTimeout is how long the proxy keeps the fallback of a request.
+	responseTimeout = time.Minute
+	// maxFallbacks and maxHeldBytes bound the requests that the proxy keeps for one program. Further ones pass unchanged.
+	maxFallbacks = 1024
+	maxHeldBytes = 4 << 20
+	// maxOneShots is how many other requests of a program may come between the UNSUB and the PUB of one.
+	maxOneShots = 64
+)
+
+// The error codes of JetStream.
+const (
+	codeUnavailable      = 10008
+	codeStreamNotFound   = 10059
+	codeConsumerReplicas = 10134 // an interest stream or a work queue demands its own number
+	codeConsumerExists   = 10148 // migrate copy gives a consumer the replicas of its stream
+)
+
+// refusal is the error in a response of JetStream.
+type refusal struct {
+	Code        int    `json:"err_code"`
+	Description string `json:"description"`
+}
+
+// parseRefusal returns nil if a payload is no refusal.
+func parseRefusal(payload []byte) *refusal {
+	if bytes.HasPrefix(payload, []byte("NATS/")) {
+		_, payload, _ = bytes.Cut(payload, []byte("\r\n\r\n"))
+	}
+	var response struct{ Error *refusal }
+	if json.Unmarshal(payload, &response) != nil {
+		return nil
+	}
+	return response.Error
+}
+
+// fallback is what the proxy sends if a request is refused.
+type fallback struct {
+	operation     []byte
+	stream        string
+	isForConsumer bool
+	oneShots      []string // those of the raiser at the time of the request
+	expiry        *time.Timer
+
+	cause      *refusal // set once operation is sent
+	hiddenFrom []string // the subscriptions that have not got cause
+}
+
+// mends reports whether the replicas can be the reason for a refusal. The two exceptions may have passed a moment later, and the
+// fallback would then leave a stream with one replica for no reason.
+func (f *fallback) mends(r *refusal) bool {
+	switch {
+	case r == nil:
+		return false
+	case f.isForConsumer:
+		return r.Code == codeConsumerReplicas || r.Code == codeConsumerExists
+	}
+	return r.Code != codeUnavailable && r.Code != codeStreamNotFound
+}
+
+// raiser gives the streams of one program three replicas, without breaking a request that would have worked. The subject and the
+// connection stay the same, and with them the rights and the audit log. It is safe for concurrent use.
+type raiser struct {
+	log       *limitedLog
+	heldBytes atomic.Int64
+
+	mu        sync.Mutex
+	fallbacks map[string]*fallback // by reply subject
+	oneShots  []string             // the latest subscriptions that end with their first message; never changed in place
+}
+
+func newRaiser(log *limitedLog) *raiser { return &raiser{log: log, fallbacks: map[string]*fallback{}} }
+
+func (r *raiser) noteUnsubscribe(line []byte) {
+	if fields := splitFields(line); len(fields) == 3 && fields[2] == "1" {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.oneShots = append(r.oneShots[max(0, len(r.oneShots)-maxOneShots):], fields[1])
+	}
+}
+
+// rewrite returns the operation to send first.
+func (r *raiser) rewrite(call request) []byte {
+	first, second := call.body(), call.body()
+	if call.isForConsumer {
+		second = inheritReplicas(second)
+	} else {
+		first = raiseReplicas(first)
+	}
+	if first == nil || second == nil || !r.remember(call, second) {
+		return call.formatWith(call.body())
+	}
+	return call.formatWith(first)
+}
+
+func (r *raiser) remember(call request, body []byte) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forget(call.reply)
+	if len(r.fallbacks) == maxFallbacks || r.heldBytes.Load() >= maxHeldBytes {
+		r.log.warn(replicaErrors, "a request for stream %.100q has passed unchanged, because too many wait for their response", call.stream)
+		return false
+	}
+	reply := call.reply
+	f := &fallback{operation: call.formatWith(body), stream: call.stream, isForConsumer: call.isForConsumer, oneShots: r.oneShots}
+	f.expiry = time.AfterFunc(responseTimeout, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.fallbacks[reply] == f {
+			r.forget(reply)
+		}
+	})
+	r.fallbacks[reply] = f
+	r.heldBytes.Add(int64(len(f.operation)))
+	return true
+}
+
+// forget needs the lock.
+func (r *raiser) forget(reply string) {
+	if f := r.fallbacks[reply]; f != nil {
+		f.expiry.Stop()
+		r.heldBytes.Add(-int64(len(f.operation)))
+		delete(r.fallbacks, reply)
+	}
+}
+
+// awaits reports whether the control line of a message is that of a response for judge.
+func (r *raiser) awaits(line []byte) bool {
+	if r.heldBytes.Load() == 0 {
+		return false
+	}
+	fields := splitFields(line)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(fields) > 3 && r.fallbacks[fields[1]] != nil
+}
+
+// judge decides whether the program gets a response, and returns the operations that the node gets instead.
+func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations [][]byte) {
+	fields := splitFields(line)
+	reply, sid := fields[1], fields[2]
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f := r.fallbacks[reply]
+	if f == nil {
+		return false, nil
+	}
+	// Each matching subscription gets a copy of a response, so only a second message for the same one responds to the fallback.
+	if slices.Contains(f.hiddenFrom, sid) || !f.mends(refused) {
+		r.forget(reply)
+		if f.cause != nil && refused == nil {
+			r.reportFallback(f)
+		}
+		return false, nil
+	}
+	f.hiddenFrom = append(f.hiddenFrom, sid)
+	if slices.Contains(f.oneShots, sid) { // the hidden message has used it up
+		operations = [][]byte{
+			fmt.Appendf(nil, "UNSUB %s\r\n", sid),
+			fmt.Appendf(nil, "SUB %s %s\r\n", reply, sid),
+			fmt.Appendf(nil, "UNSUB %s 1\r\n", sid),
+		}
+	}
+	if f.cause == nil {
+		f.cause = refused
+		operations = append(operations, f.operation)
+	}
+	return true, operations
+}
+
+func (r *raiser) reportFallback(f *fallback) {
+	if f.isForConsumer {
+		r.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream, because one was refused", f.stream)
+		return
+	}
+	r.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d)", f.stream, f.cause.Description, f.cause.Code)
+}
