@@ -79,3 +79,31 @@ func (p *planner) explainSessions() {
 			"last up to 720h: unibusctl help settings",
 	})
 }
+
+// explainProxyLimits names what the old servers have done for a program, and a proxy does not.
+func (p *planner) explainProxyLimits(a *Account) {
+	withoutLogin := a.handles(func(program *Program) bool {
+		u := program.old
+		mayUseWebSocket := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
+		return mayUseWebSocket && (u.Login == oldconf.LoginNone || u.Login == oldconf.LoginCertificate)
+	})
+	for _, s := range p.old.Settings {
+		if s.Name == "websocket" && len(withoutLogin) > 0 {
+			p.add(Finding{
+				Kind: CannotMove, At: []string{s.At}, Who: withoutLogin,
+				What:    "WebSocket without a password, token or key: the nodes demand one, and a proxy serves no WebSocket.",
+				Instead: "Give those programs a login token.",
+			})
+		}
+	}
+	proxied := a.handles(func(program *Program) bool { return program.UsesProxy })
+	for _, s := range p.ServerSettings {
+		if s.Name == "ping_max" && len(proxied) > 0 {
+			p.add(Finding{
+				Kind: Change, Who: proxied,
+				What:    "A proxy pings its subscribers itself, so the nodes' ping_max does not apply to them.",
+				Instead: "Give each proxy --ping-max " + s.Value + ".",
+			})
+		}
+	}
+}

@@ -142,6 +142,10 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 	p.explainSettings()
 	p.planServerSettings()
 	p.explainSessions()
+	for _, a := range p.Accounts {
+		p.explainOneReplica(a)
+		p.explainProxyLimits(a)
+	}
 	for i := range p.Findings {
 		f := &p.Findings[i]
 		f.At = withoutRepeats(f.At)

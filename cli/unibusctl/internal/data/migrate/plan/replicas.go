@@ -1,0 +1,25 @@
+package plan
+
+import (
+	"slices"
+
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
+	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
+)
+
+// explainOneReplica tells what the default of all libraries costs, unless the account's streams show that its programs ask for more.
+func (p *planner) explainOneReplica(a *Account) {
+	mayHaveStreams := a.old.HasJetStream || a.OldName == oldconf.GlobalAccount
+	isUnknown := mayHaveStreams && len(a.streams) == 0
+	if !isUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) {
+		return
+	}
+	p.add(Finding{
+		Kind: Change,
+		What: "Libraries declare streams with one replica by default. In unibus such a stream syncs each message to disk alone, so it can be " +
+			"10 to 25 times slower than on plain NATS. If core publishes keep coming faster, it drops them without an error.",
+		Instead: "Let each program ask for three, or run it behind a proxy with --replicas 3, which asks for it. Its streams then need no " +
+			"--keep-replicas, and survive the loss of a node. They take three times the disk, and a publisher that waits for each " +
+			"acknowledgement is two to three times slower than with one replica: " + proxyGuide,
+	})
+}
