@@ -25,8 +25,13 @@ func TestPlainInstallationMoves(t *testing.T) {
 	js := jetStreamOf(t, connectPatiently(t, old))
 	runPlainProgram(t, js, 1)
 	other := jetstream.StreamConfig{Name: "OTHER"}
-	_, err := js.CreateStream(t.Context(), other)
-	noError(t, err)
+	declareOther := func() {
+		stream, err := js.CreateStream(t.Context(), other)
+		noError(t, err)
+		_, err = stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "single", Replicas: 1})
+		noError(t, err)
+	}
+	declareOther()
 
 	from := " --from nats://" + old
 	l.run(0, "migrate plan "+conf+from, "its own proxy", "demand TLS", "A stream with 1 replica gets three", "stream app/KV_settings", "Cannot move: 0")
@@ -44,13 +49,19 @@ func TestPlainInstallationMoves(t *testing.T) {
 	l.run(0, "migrate copy app --final --keep-replicas all"+from, "OTHER: it is active with 3 replicas already")
 	l.run(0, "migrate check app"+from, "no other difference")
 
-	p := team.StartProxy(t, "--account", "app", "--token-file", filepath.Join(m.files, "tokens", "app.token"),
-		"--nats-url", cluster.Loopback(l.portBase), "--ca", filepath.Join(l.dir, "pki", "client-ca.crt"))
-	js = jetStreamOf(t, p.Connect())
+	login := []string{
+		"--account", "app", "--token-file", filepath.Join(m.files, "tokens", "app.token"),
+		"--nats-url", cluster.Loopback(l.portBase), "--ca", filepath.Join(l.dir, "pki", "client-ca.crt"),
+	}
+	js = jetStreamOf(t, team.StartProxy(t, login...).Connect())
 	runPlainProgram(t, js, 2)
 	if _, err := js.CreateStream(t.Context(), other); !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 		t.Errorf("a stream that has not kept its replicas: %v", err)
 	}
+
+	js = jetStreamOf(t, team.StartProxy(t, append(login, "--replicas", "3")...).Connect())
+	runPlainProgram(t, js, 3)
+	declareOther()
 }
 
 // runPlainProgram stores two orders and takes one, so that its nth run gets order n.

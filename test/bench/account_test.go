@@ -105,6 +105,7 @@ func startWithAccount(b *testing.B, user *team.Person, limits ...string) *cluste
 type throughputSide struct {
 	b       *testing.B
 	conns   map[string]*nats.Conn // by the name of the node
+	only    *nats.Conn            // if set, it serves JetStream in their place
 	stream  jetstream.Stream
 	payload []byte
 }
@@ -163,7 +164,7 @@ func (s *throughputSide) store(messages int) float64 {
 	must(s.b, s.stream.Purge(s.b.Context()))
 	info, err := s.stream.Info(s.b.Context())
 	must(s.b, err)
-	js := s.jetStreamAt(info.Cluster.Leader)
+	js := s.jetStreamAt(info.Cluster)
 	defer js.CleanupPublisher()
 
 	began := time.Now()
@@ -187,7 +188,7 @@ func (s *throughputSide) store(messages int) float64 {
 func (s *throughputSide) storeInTurn(messages int) float64 {
 	info, err := s.stream.Info(s.b.Context())
 	must(s.b, err)
-	js := s.jetStreamAt(info.Cluster.Leader)
+	js := s.jetStreamAt(info.Cluster)
 
 	began := time.Now()
 	for range messages {
@@ -204,7 +205,7 @@ func (s *throughputSide) consume(messages int) float64 {
 	created, err := s.stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: name})
 	must(s.b, err)
 	defer func() { must(s.b, s.stream.DeleteConsumer(ctx, name)) }()
-	consumer, err := s.jetStreamAt(created.CachedInfo().Cluster.Leader).Consumer(ctx, accountStream, name)
+	consumer, err := s.jetStreamAt(created.CachedInfo().Cluster).Consumer(ctx, accountStream, name)
 	must(s.b, err)
 
 	began := time.Now()
@@ -224,10 +225,13 @@ func (s *throughputSide) consume(messages int) float64 {
 
 // jetStreamAt returns a client at the node of a leader. With a fixed node, one cluster could by chance have one
 // more network hop than the other.
-func (s *throughputSide) jetStreamAt(leader string) jetstream.JetStream {
-	nc := s.conns[leader]
+func (s *throughputSide) jetStreamAt(group *jetstream.ClusterInfo) jetstream.JetStream {
+	nc := s.only
 	if nc == nil {
-		s.b.Fatalf("the leader %q is no node", leader)
+		nc = s.conns[group.Leader]
+	}
+	if nc == nil {
+		s.b.Fatalf("the leader %q is no node", group.Leader)
 	}
 	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(accountWindow))
 	must(s.b, err)

@@ -27,8 +27,8 @@ scenario() {
 		unibusctl account import move/accounts.env
 		unibusctl apply move/access.yaml --yes
 		unibusctl migrate tokens move/access.yaml --out tokens
-		unibusctl migrate copy app $from --keep-replicas all --yes
-		unibusctl migrate copy app $from --keep-replicas all --final
+		unibusctl migrate copy app $from --yes
+		unibusctl migrate copy app $from --final
 		unibusctl migrate check app $from
 		unibusctl credential create orders --account app --out orders.credential"
 	refuses 'stop the nats-server' as_ann 'unibusctl proxy --account app --credential orders.credential'

@@ -40,9 +40,10 @@ func StartProxy(t testing.TB, flags ...string) *Proxy {
 }
 
 // StartTokenProxy starts a proxy that logs in at any node with the token in a file.
-func StartTokenProxy(t testing.TB, c *cluster.Cluster, account bus.AppAccount, file string) *Proxy {
+func StartTokenProxy(t testing.TB, c *cluster.Cluster, account bus.AppAccount, file string, flags ...string) *Proxy {
 	t.Helper()
-	return StartProxy(t, "--account", string(account), "--token-file", file, "--nats-url", c.URLs(c.NATSURL), "--ca", c.CA())
+	login := []string{"--account", string(account), "--token-file", file, "--nats-url", c.URLs(c.NATSURL), "--ca", c.CA()}
+	return StartProxy(t, append(login, flags...)...)
 }
 
 // Start starts the proxy again, and waits until it listens.
