@@ -42,23 +42,29 @@ func TestProxyStaysOnAFullLink(t *testing.T) {
 	a.must(dropResult(quiet.SubscribeSync("nothing")))
 	peer := a.connect(2)
 	a.SetPath(cluster.Outside, 1, cluster.Path{RoundTrip: 100 * time.Millisecond, BitsPerSecond: 1_000_000})
-	t.Logf("up in %s", a.transfer(peer, busy, 1, "up", 3))
-	t.Logf("down in %s", a.transfer(busy, peer, 2, "down", 3))
+	t.Logf("up in %s", a.transfer(peer, busy, 1, "up", load{size: 1_000_000, count: 3, window: 3}))
+	// Any nats-server closes a client that cannot take its backlog within 10 s, so this one stays at 3 s.
+	t.Logf("down in %s", a.transfer(busy, peer, 2, "down", load{size: 50_000, count: 50, window: 8}))
 	a.wantNoBreak(busy, quiet)
 }
 
-// transfer sends messages of 1 MB from a connection on fromNode, and waits for all.
-func (a *account) transfer(to, from *nats.Conn, fromNode int, subject string, count int) time.Duration {
+// load is count messages of size bytes, of which window may be on their way.
+type load struct{ size, count, window int }
+
+// transfer sends messages from a connection on fromNode, and waits for all.
+func (a *account) transfer(to, from *nats.Conn, fromNode int, subject string, l load) time.Duration {
 	a.t.Helper()
 	subscription, err := to.SubscribeSync(subject)
 	a.must(err)
 	a.waitForSubscription(fromNode, subject)
 	began := time.Now()
-	for range count {
-		a.must(from.Publish(subject, make([]byte, 1_000_000)))
-	}
-	for range count {
-		a.must(dropResult(subscription.NextMsg(waitTimeout)))
+	for i := range l.count + l.window {
+		if i >= l.window {
+			a.must(dropResult(subscription.NextMsg(waitTimeout)))
+		}
+		if i < l.count {
+			a.must(from.Publish(subject, make([]byte, l.size)))
+		}
 	}
 	return time.Since(began)
 }
@@ -83,7 +89,7 @@ func TestProxyWaitsForASlowProgram(t *testing.T) {
 	if nc.ConnectedServerName() == a.Node(1) {
 		other = 2
 	}
-	t.Logf("read in %s", a.transfer(nc, a.connect(other), other, "down", 30))
+	t.Logf("read in %s", a.transfer(nc, a.connect(other), other, "down", load{size: 1_000_000, count: 30, window: 30}))
 	a.wantNoBreak(nc)
 }
 

@@ -2,7 +2,6 @@ package migratecmd
 
 import (
 	"context"
-	"errors"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -89,7 +88,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 
 func parseProxyReplicas(text string) (raises bool, err error) {
 	if text != strconv.Itoa(proxy.RaisedReplicas) {
-		return false, errors.New("write 3, or leave the flag out to keep what programs ask for")
+		return false, term.Usagef("--replicas: write 3, or leave the flag out to keep what programs ask for")
 	}
 	return true, nil
 }
