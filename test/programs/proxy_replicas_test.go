@@ -157,6 +157,7 @@ func TestProxyFallsBackToOneReplica(t *testing.T) {
 		if _, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "JOBS"}); !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 			t.Errorf("another stream of the same name: %v", err)
 		}
+		a.must(errors.Join(js.DeleteStream(ctx, "EVENTS"), js.DeleteStream(ctx, "JOBS")))
 	}
 	p.WaitForLog(`stream "LARGE" has one replica, because three were refused`)
 	p.WaitForLog(`a consumer of stream "JOBS" has the replicas of its stream`)
