@@ -71,6 +71,7 @@ const (
 const (
 	AppFull             AppCondition = "full"              // it is at a limit of its own, and refuses messages
 	AppNearlyFull       AppCondition = "nearly_full"       // above 80 % of a limit at which it will refuse messages, or discard unconsumed ones
+	AppOverloaded       AppCondition = "overloaded"        // in the last 15 minutes, messages have come much faster than it stored them
 	AppUnmatched        AppCondition = "unmatched"         // a work queue has had jobs for a minute that no consumer will take
 	AppSilent           AppCondition = "silent"            // it has heard nothing from one of its origins for a minute
 	AppDiverged         AppCondition = "diverged"          // a mirror has messages of an earlier stream with the name of its origin
@@ -128,11 +129,20 @@ type AppStreamInfo struct {
 	LostAt    time.Time             `json:"lost_at,omitzero" doc:"when lost last rose"`
 	Origins   []AppOrigin           `json:"origins,omitempty" doc:"the streams that it mirrors or sources, the worst first; at most 50"`
 	Vanished  []AppVanishedConsumer `json:"vanished,omitempty" doc:"the newest first; at most 10"`
+	Overload  AppOverload           `json:"overload,omitzero" doc:"absent unless its queue has filled in the last 15 minutes"`
 	AppIntent
 
 	MeasuredAt time.Time `json:"measured_at"`
 
 	History []AppStreamSample `json:"history,omitempty" doc:"one for each of up to 60 minutes, oldest first; only if the query names the stream"`
+}
+
+// AppOverload is what the nodes have seen of the queue in which messages wait until a stream stores them. While that queue is
+// full, nats-server drops new messages.
+type AppOverload struct {
+	Queued int       `json:"queued" doc:"the most messages that were seen in the queue"`
+	SeenAt time.Time `json:"seen_at" doc:"when it was last seen filling"`
+	FullAt time.Time `json:"full_at,omitzero" doc:"when it was last seen at its limit of messages"`
 }
 
 // AppOrigin is a stream that another one mirrors or sources.

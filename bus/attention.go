@@ -1,11 +1,14 @@
 package bus
 
-// Attention lists what is wrong in the application accounts and with their programs, the worst first. The health of the nodes is
-// in [Cluster].
+// Attention lists what is wrong in the application accounts and with their programs, the worst first, and what will expire.
+// The health of the nodes is in [Cluster].
 type Attention struct {
 	Items []AttentionItem `json:"items"`
 	Total int             `json:"total"` // Items has the first 100
 	AppCoverage
+
+	Expiries    []UpcomingExpiry `json:"expiries,omitzero" doc:"at most 1000: first those that are soon, and then by time; absent if the node runs an earlier release"`
+	ExpiryTotal int              `json:"expiry_total,omitzero"`
 }
 
 // AttentionItem is one thing that somebody should look at. The field What contains names that programs have
@@ -19,6 +22,7 @@ type AttentionItem struct {
 	Stream   string        `json:"stream,omitempty"`
 	Consumer string        `json:"consumer,omitempty" doc:"the worst one, if the item is about several"`
 	User     Handle        `json:"user,omitempty"`
+	Room     RoomID        `json:"room,omitempty"`
 }
 
 // AttentionKind says what an AttentionItem is about. Later releases may add kinds.
@@ -34,6 +38,7 @@ const (
 	AttentionStreamNearlyFull  AttentionKind = "stream_nearly_full"
 	AttentionStreamUnavailable AttentionKind = "stream_unavailable"
 	AttentionStreamLosing      AttentionKind = "stream_losing"
+	AttentionStreamOverloaded  AttentionKind = "stream_overloaded"
 	AttentionStreamUnmatched   AttentionKind = "stream_unmatched"
 	AttentionStreamSilent      AttentionKind = "stream_silent"
 	AttentionStreamDiverged    AttentionKind = "stream_diverged"

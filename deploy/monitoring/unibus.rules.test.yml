@@ -892,7 +892,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "machines in c1, or their grants or login tokens, expire within a week: see unibusctl token list"
+              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # A machine or its grant is in its last week, and is then extended.
@@ -909,9 +909,41 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "machines in c1, or their grants or login tokens, expire within a week: see unibusctl token list"
+              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # A hook expires soon, and is then renewed. The expiry of a person raises no alert.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_expiring{cluster="c1",node="n1",kind="user",holder="person"}'
+        values: '1x86'
+      - series: 'unibus_expiring{cluster="c1",node="n1",kind="hook",holder="program"}'
+        values: '0x4 1x40 0x40'
+    alert_rule_test:
+      - {eval_time: 45s, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+      - eval_time: 5m
+        alertname: UnibusLoginTokenExpiring
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
+      - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # The queue of a stream fills once.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="EVENTS",condition="overloaded"}'
+        values: '_ _ 1x15'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusAppStreamOverloaded, exp_alerts: []}
+      - eval_time: 3m
+        alertname: UnibusAppStreamOverloaded
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: EVENTS, severity: warning}
+            exp_annotations:
+              summary: "Stream shop/EVENTS gets messages faster than it stores them, and drops them when its queue is full"
+              runbook_url: docs/use/watching.md#an-overloaded-stream
+      - {eval_time: 20m, alertname: UnibusAppStreamOverloaded, exp_alerts: []}
   # An issuer is away for five minutes, and later for twenty.
   - interval: 1m
     input_series:

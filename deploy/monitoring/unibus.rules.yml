@@ -297,6 +297,14 @@ groups:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes jobs that no consumer matches"
           runbook_url: docs/use/watching.md#conditions
 
+      - alert: UnibusAppStreamOverloaded
+        expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="overloaded"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it stores them, and drops them when its queue is full"
+          runbook_url: docs/use/watching.md#an-overloaded-stream
+
       - alert: UnibusAppStreamUnmatched
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unmatched"} and present_over_time(unibus_app_stream_condition[65s])) > 0
         for: 5m
@@ -569,10 +577,11 @@ groups:
         expr: >-
           max by (cluster) (unibus_login_tokens_expiring and present_over_time(unibus_login_tokens_expiring[65s])) > 0
           or max by (cluster) (unibus_machines_expiring and present_over_time(unibus_machines_expiring[65s])) > 0
+          or max by (cluster) (unibus_expiring{holder="program"} and present_over_time(unibus_expiring[65s])) > 0
         labels:
           severity: warning
         annotations:
-          summary: "machines in {{ $labels.cluster }}, or their grants or login tokens, expire within a week: see unibusctl token list"
+          summary: "a login token or other access of a program in {{ $labels.cluster }} expires soon: see unibusctl status"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # A failed fetch is repeated each minute. The former keys stay, so logins fail only once the issuer signs with a new one.

@@ -51,6 +51,7 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/expiry"
 	"unibus.internal/services/membership/internal/exposition"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/presence"
@@ -227,7 +228,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
-	registry.MustRegister(self.Collector(), expiringTokensGauge(view), expiringMachinesGauge(view, tracker.LastSeen))
+	listExpiries := func() []expiry.Item { return expiry.All(view.State(), tracker, self.Cluster().Nodes) }
+	registry.MustRegister(self.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
 	registry.MustRegister(connEvents.Collector())
 	workQueues = queues.New(queues.Config{
 		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },

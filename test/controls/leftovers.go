@@ -30,7 +30,7 @@ var leftoverControls = []Control{
 	},
 	{
 		"expiring-grant", "a machine loses its account without an alert",
-		[]Edit{{"services/membership/machine_expiry.go", "if w.isNear(end) &&", "if false && w.isNear(end) &&"}},
-		[]Test{{Dir: "services/membership", Name: "TestExpiringMachines"}},
+		[]Edit{{"services/membership/internal/expiry/users.go", "l.addGrants(u, use)", "_ = l.addGrants"}},
+		[]Test{{Dir: "services/membership/internal/expiry", Name: "TestExpiringMachines"}},
 	},
 }

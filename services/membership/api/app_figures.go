@@ -64,7 +64,11 @@ func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery
 
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
 	items, coverage := a.figures.Attention(c.figuresVisibility())
-	return urgentFirst(append(items, a.programAttention(ctx, c)...), coverage), ctx.Err()
+	expiries, expiring := a.listExpiries(c)
+	attention := urgentFirst(slices.Concat(items, a.programAttention(ctx, c), expiring), coverage)
+	attention.Expiries = expiries[:min(len(expiries), maxExpiries)]
+	attention.ExpiryTotal = len(expiries)
+	return attention, ctx.Err()
 }
 
 // urgentFirst moves the urgent items to the front, and otherwise keeps their order.
@@ -110,7 +114,8 @@ func appFiguresOperations() []operation {
 		}, figuresList, (*api).listAppConsumers),
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
-			summary: "List what needs attention in application accounts, the worst first", detail: whoAndHowOld,
+			summary:  "List what needs attention in application accounts, the worst first, and what will expire",
+			detail:   whoAndHowOld + " Admins and auditors see every expiry, and others their own.",
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, figuresList, (*api).listAttention),
 	}

@@ -83,7 +83,8 @@ func (n *Node) describeRestartLossLocked() string {
 	if !n.accounts.hasOnlyCopyInMemory {
 		return ""
 	}
-	return "; a restart loses the memory streams that have their only replica here, so first give them three replicas"
+	return "; a restart loses the memory streams that have their only replica here, so first give them three replicas, " +
+		"in their programs and then with nats stream edit"
 }
 
 // accountOrdersToKeepLocked returns the orders about application accounts that must stay although the plan no longer has them. A

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/expiry"
 	"unibus.internal/services/membership/internal/loadedconf"
 	"unibus.internal/services/membership/internal/storecheck"
 	"unibus.internal/services/membership/internal/traffic"
@@ -22,10 +23,8 @@ import (
 const (
 	statsInterval  = traffic.Interval
 	minutesPerHour = 60 // length of the message rate history
-	// lowSpaceRatio is the fraction of free disk space below which the node warns. certExpiryWarning is how long before
-	// a certificate expires the node starts to warn.
-	lowSpaceRatio     = 0.1
-	certExpiryWarning = 30 * 24 * time.Hour
+	// lowSpaceRatio is the fraction of free disk space below which the node warns.
+	lowSpaceRatio = 0.1
 	// maxReportedStreams is the number of streams that a node reports, the fullest first.
 	maxReportedStreams = 20
 )
@@ -224,7 +223,7 @@ func resourceWarnings(node string, stats nodeStats, diskSize uint64, now time.Ti
 		})
 	}
 	for _, c := range stats.Certificates {
-		if c.NotAfter.Sub(now) < certExpiryWarning {
+		if c.NotAfter.Sub(now) < expiry.CertificateNotice {
 			out = append(out, bus.NodeFault{
 				What: fmt.Sprintf("its %s certificate ends on %s", c.Role, c.NotAfter.Format(time.DateOnly)),
 				Next: "unibusctl pki renew --dir pki --inventory nodes.env",

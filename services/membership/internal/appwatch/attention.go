@@ -62,6 +62,10 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 	case bus.AppLosing:
 		item.Kind = bus.AttentionStreamLosing
 		item.What = fmt.Sprintf("%s loses jobs that no consumer matches: retention has removed at least %d.", name, s.Lost)
+	case bus.AppOverloaded:
+		item.Kind = bus.AttentionStreamOverloaded
+		item.Urgent = hasDropped(s)
+		item.What = name + " " + describeOverload(s)
 	case appRestoring:
 		item.Kind = attentionStreamRestoring
 		item.What = name + " takes no messages, because a restore has not finished it."

@@ -235,8 +235,8 @@ func (f *figures) addFaults(current []nodeReport, now time.Time) {
 
 // conditionOrder has the worst condition first.
 var conditionOrder = []bus.AppCondition{
-	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppDiverged, bus.AppSilent, bus.AppStalled, bus.AppUnmatched,
-	bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
+	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppOverloaded, bus.AppDiverged, bus.AppSilent, bus.AppStalled,
+	bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
 }
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }

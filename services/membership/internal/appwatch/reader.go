@@ -44,6 +44,8 @@ type accountReader struct {
 	last                     *reading
 	dueAt                    time.Time
 	consumersDueAt, allDueAt time.Time // when to ask again after a response that was too large
+
+	queued map[string]int // by stream: the greatest length of its queue since the last reading
 }
 
 // readIfDue returns a new reading of the account, or nil if the last reading is still valid.
@@ -59,10 +61,12 @@ func (a *accountReader) readIfDue(ctx context.Context, h *history) *reading {
 	case err == nil:
 		a.last = a.interpret(held, h, began)
 		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
+		clear(a.queued)
 	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // keep the last reading, whose time shows its age
 		return nil
 	default:
 		a.last = &reading{At: began, IsIncomplete: true}
+		clear(a.queued)
 	}
 	return a.last
 }
@@ -100,7 +104,9 @@ func (a *accountReader) interpret(held serverAccount, h *history, now time.Time)
 	for i := range min(len(held.Streams), maxStreams) {
 		s := &held.Streams[i]
 		info := describeStream(a.account, s, a.node, wasLeaderless[s.Name], now)
-		r.Streams = append(r.Streams, judgeStream(info, s, a.node, h))
+		judged := judgeStream(info, s, a.node, h)
+		judged.followQueue(a.queued[s.Name])
+		r.Streams = append(r.Streams, judged)
 		for j := range s.Consumers {
 			c := &s.Consumers[j]
 			record := a.recordOf(s, c, h.consumers[consumerKey{streamKey{a.account, s.Name}, c.Name}], now)

@@ -121,6 +121,8 @@ type source interface {
 	accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error)
 	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes.
 	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
+	// queues returns the queues of streams that are not empty, by the server's names for them.
+	queues(ctx context.Context) (map[string]serverQueue, error)
 }
 
 var errTooLarge = errors.New("the server's response is too large")

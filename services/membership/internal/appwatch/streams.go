@@ -53,6 +53,7 @@ func judgeStream(info bus.AppStreamInfo, s *serverStream, node string, h *histor
 		last = &streamRecord{}
 	}
 	r.Lost, r.LostAt = last.Lost, last.LostAt
+	r.Overload = last.Overload
 	if r.Leader != node {
 		r.Unmatched, r.Waiting = last.Unmatched, last.Waiting
 		r.Followed = last.Followed
@@ -85,6 +86,8 @@ func (r *streamRecord) hasCondition(condition bus.AppCondition) bool {
 		return r.IsRestoring
 	case condition == bus.AppLosing:
 		return isLosing(r.AppIntent, r.LostAt, r.MeasuredAt)
+	case condition == bus.AppOverloaded:
+		return isLosing(r.AppIntent, r.Overload.SeenAt, r.MeasuredAt)
 	case condition == bus.AppUnmatched:
 		return r.hasUnmatchedJobs()
 	}

@@ -109,16 +109,23 @@ func (w *Watcher) readServer(ctx context.Context) (report, error) {
 	if err != nil {
 		return report{}, err
 	}
+	queues, err := w.server.queues(listing)
+	if err != nil {
+		return report{}, err
+	}
 	maps.DeleteFunc(w.readers, func(name bus.AppAccount, _ *accountReader) bool {
 		_, isDeclared := limits[name]
 		return !isDeclared
 	})
 	w.remember(w.current())
+	for name := range limits {
+		if w.readers[name] == nil {
+			w.readers[name] = &accountReader{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, queued: map[string]int{}}
+		}
+	}
+	w.noteQueues(queues)
 	r := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, limit := range limits {
-		if w.readers[name] == nil {
-			w.readers[name] = &accountReader{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now}
-		}
 		r.Accounts[name] = accountReport{limit, connections[name], w.readers[name].readIfDue(ctx, w.history)}
 	}
 	w.receive(w.cfg.Node, r)

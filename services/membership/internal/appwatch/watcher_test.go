@@ -23,6 +23,7 @@ type heldServer struct {
 	held       serverAccount
 	isTooLarge bool // with consumers
 	fullReads  int
+	queued     map[string]serverQueue
 }
 
 func (h *heldServer) accounts(context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error) {
@@ -38,6 +39,8 @@ func (h *heldServer) account(_ context.Context, _ bus.AppAccount, withConsumers 
 	}
 	return h.held, nil
 }
+
+func (h *heldServer) queues(context.Context) (map[string]serverQueue, error) { return h.queued, nil }
 
 // trio has the watchers of three nodes.
 type trio struct {

@@ -3,6 +3,7 @@ package presence
 import (
 	"bytes"
 	"context"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -22,6 +23,9 @@ func tokenOf(c sys.Connection) (name string, ok bool) {
 	return tokenPrefix + id, id != ""
 }
 
+// TokenLastSeen is like LastSeen, for the login token with this ID. Each survey renews it while a connection has the token.
+func (t *Tracker) TokenLastSeen(id string) time.Time { return t.ledger.lastSeen(tokenPrefix + id) }
+
 // FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is silent, that time may
 // be too early. t may be nil.
 func (t *Tracker) FillLastUse(ctx context.Context, tokens []bus.LoginTokenInfo) {
@@ -30,6 +34,6 @@ func (t *Tracker) FillLastUse(ctx context.Context, tokens []bus.LoginTokenInfo) 
 	}
 	_, _ = t.currentSurvey(ctx) // if this fails, only this node's own knowledge is used
 	for i, token := range tokens {
-		tokens[i].LastUsed = optionalTime(t.ledger.lastSeen(tokenPrefix + token.ID))
+		tokens[i].LastUsed = optionalTime(t.TokenLastSeen(token.ID))
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package expiry
 
 import (
 	"testing"
@@ -8,8 +8,6 @@ import (
 )
 
 func TestCountExpiringTokens(t *testing.T) {
-	const day = 24 * time.Hour
-	now := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
 	token := func(age, left time.Duration) bus.LoginToken {
 		expiry := now.Add(left)
 		return bus.LoginToken{CreatedAt: now.Add(-age), ExpiresAt: &expiry}
@@ -39,7 +37,9 @@ func TestCountExpiringTokens(t *testing.T) {
 		{"of a suspended machine", suspended, []bus.LoginToken{token(85*day, 5*day)}, 0},
 		{"of a person", person, []bus.LoginToken{personal}, 0},
 	} {
-		if got := countExpiringTokens([]bus.User{c.user.WithLoginTokens(c.tokens)}, now); got != c.want {
+		l := lister{state: newRecords(t).State(), presence: seenAgo(0)}
+		l.addUser(c.user.WithLoginTokens(c.tokens))
+		if got, _ := countLastWeek(l.items, now); got != c.want {
 			t.Errorf("%s: %d tokens expire, want %d", c.name, got, c.want)
 		}
 	}

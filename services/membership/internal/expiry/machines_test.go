@@ -1,4 +1,4 @@
-package main
+package expiry
 
 import (
 	"testing"
@@ -9,9 +9,6 @@ import (
 
 // What was meant to last raises the alert in its last week. What was made for a short task does not, and neither does a person.
 func TestExpiringMachines(t *testing.T) {
-	const day = 24 * time.Hour
-	now := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
-	in := func(d time.Duration) *time.Time { return new(now.Add(d)) }
 	machine := func(age time.Duration, expiry *time.Time) bus.User {
 		return bus.User{Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: now.Add(-age), ExpiresAt: expiry}
 	}
@@ -51,12 +48,8 @@ func TestExpiringMachines(t *testing.T) {
 		{"a grant that a group's follows", granted(lastingGrant, grant(bus.SSOActor, 90*day, nil)), 0, false},
 		{"the grant of a person", edit(granted(lastingGrant), func(u *bus.User) { u.Machine = false }), 0, false},
 	} {
-		watch := machineWatch{
-			now:       now,
-			createdAt: func(bus.UserKey) time.Time { return c.user.CreatedAt },
-			lastSeen:  func(bus.UserKey) time.Time { return now.Add(-c.seenAgo) },
-		}
-		if got := watch.isExpiring(c.user); got != c.isWanted {
+		_, machines := countLastWeek(listUser(t, c.user, c.seenAgo), now)
+		if got := machines == 1; got != c.isWanted {
 			t.Errorf("%s: expiring is %t", c.name, got)
 		}
 	}

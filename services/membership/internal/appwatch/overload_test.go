@@ -1,0 +1,78 @@
+package appwatch
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const ordersQueue = "[ACC:APP_shop] stream 'ORDERS' messages"
+
+func overloadItem(w *Watcher) bus.AttentionItem {
+	items, _ := w.Attention(all)
+	for _, item := range items {
+		if item.Kind == bus.AttentionStreamOverloaded {
+			return item
+		}
+	}
+	return bus.AttentionItem{}
+}
+
+// A queue that fills is reported, and a drop only if the queue was seen full.
+func TestOverload(t *testing.T) {
+	const dropped = "has dropped messages"
+	for _, c := range []struct {
+		name   string
+		queue  serverQueue
+		size   int64
+		losses string
+		want   string
+	}{
+		{ordersQueue, serverQueue{9999, 9999}, 100, "", ""},
+		{ordersQueue, serverQueue{10_000, 0}, 100, "", "up to 10000 messages"},
+		{ordersQueue, serverQueue{60_000, 70_000}, 100, "", "up to 70000 messages"},
+		{ordersQueue, serverQueue{100_000, 5}, 100, "", dropped},
+		{ordersQueue, serverQueue{0, 100_000}, 100, "", dropped},
+		{ordersQueue, serverQueue{63, 0}, 1 << 20, "", ""},
+		{ordersQueue, serverQueue{64, 0}, 1 << 20, "", "up to 64 messages"},
+		{ordersQueue, serverQueue{100_000, 0}, 100, "intended", ""},
+		{"[ACC:APP_stats] stream 'ORDERS' messages", serverQueue{100_000, 0}, 100, "", ""},
+		{"[ACC:APP_shop] stream 'ORDERS' acks", serverQueue{100_000, 0}, 100, "", ""},
+	} {
+		tr := newTrio(t)
+		tr.replicate("n1")
+		leader := tr.servers["n1"]
+		leader.held.Streams[0].State.Bytes = 5 * c.size
+		leader.held.Streams[0].Config.Metadata.Losses = c.losses
+		leader.queued = map[string]serverQueue{c.name: c.queue}
+		tr.run(1, trioNodes...)
+		item := overloadItem(tr.watchers["n2"])
+		if (item.What == "") != (c.want == "") || !strings.Contains(item.What, c.want) || item.Urgent != (c.want == dropped) {
+			t.Errorf("%+v: %+v", c, item)
+		}
+	}
+}
+
+// The verdict outlasts the burst and the leader, and ends after 15 minutes. The reading has a condition that earlier releases know.
+func TestOverloadIsRemembered(t *testing.T) {
+	tr := newTrio(t)
+	tr.replicate("n1")
+	tr.servers["n1"].queued = map[string]serverQueue{ordersQueue: {Pending: 100_000}}
+	tr.run(1, trioNodes...)
+	if sent := tr.watchers["n1"].readers["shop"].last.Streams[0].Condition; sent != bus.AppOK {
+		t.Errorf("the reading has the condition %s", sent)
+	}
+	tr.servers["n1"].queued = nil
+	tr.run(int(7*time.Minute/readInterval), trioNodes...)
+	tr.replicate("n2")
+	tr.run(int(7*time.Minute/readInterval), "n2", "n3")
+	if item := overloadItem(tr.watchers["n3"]); !strings.Contains(item.What, "full 14 min ago") {
+		t.Errorf("after 14 minutes: %+v", item)
+	}
+	tr.run(int(time.Minute/readInterval), "n2", "n3")
+	if item := overloadItem(tr.watchers["n3"]); item.What != "" {
+		t.Errorf("after 15 minutes: %+v", item)
+	}
+}

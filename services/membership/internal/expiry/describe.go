@@ -1,0 +1,60 @@
+package expiry
+
+import (
+	"fmt"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+func describe(subject string, end, now time.Time) string {
+	when := end.UTC().Format("2006-01-02 at 15:04 UTC")
+	if !end.After(now) {
+		return fmt.Sprintf("%s expired on %s.", subject, when)
+	}
+	return fmt.Sprintf("%s expires in %s, on %s.", subject, formatTimeLeft(end.Sub(now)), when)
+}
+
+// formatTimeLeft rounds down, so that it never promises more time than there is.
+func formatTimeLeft(d time.Duration) string {
+	switch {
+	case d >= 2*day:
+		return fmt.Sprintf("%d days", d/day)
+	case d >= 2*time.Hour:
+		return fmt.Sprintf("%d hours", d/time.Hour)
+	case d >= 2*time.Minute:
+		return fmt.Sprintf("%d minutes", d/time.Minute)
+	}
+	return fmt.Sprintf("%d s", d/time.Second)
+}
+
+func describeToken(u bus.User, t bus.LoginToken) string {
+	name := t.ID
+	if t.Name != "" {
+		name += " (" + t.Name + ")"
+	}
+	if t.Account == "" {
+		return fmt.Sprintf("Token %s of %s for the rooms", name, u.Handle)
+	}
+	return fmt.Sprintf("Token %s of %s for account %s", name, u.Handle, t.Account)
+}
+
+// replaceTokenCommand returns the next step in replacing t. Only a revoke ends the warning: that a successor exists does not show
+// that every instance of the program has it.
+func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
+	for _, other := range u.LoginTokens() {
+		lastsLonger := other.ExpiresAt == nil || other.ExpiresAt.Sub(*t.ExpiresAt) > minNotice
+		isNewer := other.Account == t.Account && other.CreatedAt.After(t.CreatedAt)
+		if isNewer && lastsLonger && u.TokenEnd(other, now) == "" {
+			return bus.Command("unibusctl token revoke %s, once its program has a newer token", t.ID)
+		}
+	}
+	target := bus.ShellLiteral("--rooms")
+	if t.Account != "" {
+		target = bus.ShellLiteral(bus.Command("--account %s", t.Account))
+	}
+	if !u.Kind().IsMachine() {
+		return bus.Command("unibusctl token create %s, as %s", target, u.Handle)
+	}
+	return bus.Command("unibusctl token create %s --user %s --expires never", target, u.Handle)
+}
