@@ -19,6 +19,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionConsumerVanished:  "vanished",
 	bus.AttentionStreamLosing:      "losing",
 	bus.AttentionStreamUnmatched:   "unmatched",
+	bus.AttentionStreamOverloaded:  "overloaded",
 	bus.AttentionStreamSilent:      "silent",
 	bus.AttentionStreamDiverged:    "diverged",
 	bus.AttentionStreamBehind:      "behind",
@@ -31,6 +32,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionLoginRefused:      "refused",
 	bus.AttentionSlowConsumer:      "too slow",
 	bus.AttentionStreamRemoved:     "removed",
+	bus.AttentionExpiring:          "expiring",
 }
 
 // newAttentionItem returns an item whose sentence is the one that unibusctl status prints.
@@ -41,6 +43,10 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 		page = "happened/24///" + string(item.Account) + "/delete"
 	case item.User != "":
 		page = "people/" + string(item.User)
+	case item.Room != "":
+		page = "rooms/" + string(item.Room)
+	case item.Kind == bus.AttentionExpiring: // an invite
+		page = "fleets"
 	case item.Stream != "":
 		page += "/" + url.PathEscape(item.Stream)
 	case item.Account == "":
@@ -70,6 +76,10 @@ type accountsOverview struct {
 }
 
 func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
+	if !s.manager.hasAccounts() { // the user's own access can still expire
+		found, err := s.loadAttention(ctx)
+		return accountsOverview{attention: accountAttention(nil, found)}, err
+	}
 	page, found, err := s.loadAccounts(ctx)
 	var worst *bus.AppStreamList
 	if found != nil {
@@ -86,7 +96,9 @@ func accountAttention(accounts []accountRow, found *bus.Attention) attention {
 	if found != nil {
 		for _, item := range found.Items {
 			out.Items = append(out.Items, newAttentionItem(item))
-			isReported[item.Account] = true
+			if item.Kind != bus.AttentionExpiring {
+				isReported[item.Account] = true
+			}
 		}
 		out.Omitted = found.Total - len(found.Items)
 	}

@@ -40,8 +40,9 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
 		Description: "Users create their own, and admins those of machines. To replace a token, create another one, give\n" +
 			"it to the program, and then revoke the first. A MACHINE that does not exist is added, and gets the\n" +
-			"account: all of it, unless flags limit its rights. The URL and the CA for its program are shown too.\n\n" +
-			"   unibusctl token create billing --account shop\n" +
+			"account: all of it, unless flags limit its rights. The URL and the CA for its program are shown too.\n" +
+			"Give a service --expires never: nothing renews a token, and the service stops at its end.\n\n" +
+			"   unibusctl token create billing --account shop --expires never\n" +
 			"   unibusctl token create --account shop --name laptop\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
 		Flags: append([]cli.Flag{

@@ -8,14 +8,6 @@ import (
 	"unibus.internal/bus"
 )
 
-// FetchBackupStatus returns nil unless the caller is an admin or auditor, and a node answers.
-func (a *App) FetchBackupStatus(ctx context.Context) *bus.BackupStatus {
-	if report := FetchReports(ctx, a, false).Cluster; report != nil {
-		return report.Backups
-	}
-	return nil
-}
-
 // ReportTimeout is the default limit of FetchReports.
 const ReportTimeout = 3 * time.Second
 
@@ -55,6 +47,14 @@ func FetchReports(ctx context.Context, a *App, withAttention bool) (r SignedRepo
 	}
 	requests.Wait()
 	return r
+}
+
+// BackupStatus returns nil unless the caller is an admin or auditor, and a node has answered.
+func (r SignedReports) BackupStatus() *bus.BackupStatus {
+	if r.Cluster == nil {
+		return nil
+	}
+	return r.Cluster.Backups
 }
 
 func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {

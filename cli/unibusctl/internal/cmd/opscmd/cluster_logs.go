@@ -37,7 +37,8 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 		Name: "logs", Usage: "show permission violations and slow consumers, from the servers' logs",
 		Description: "It reads the files of a local cluster, or else the journal of each node of the inventory, by ssh. If it\n" +
 			"cannot read one, it shows the others, and the exit code is 3. Refused logins are in conn problems, and\n" +
-			"the messages of a room in history ROOM. It also shows failed TLS handshakes, and too many subscriptions.\n\n" +
+			"the messages of a room in history ROOM. It also shows failed TLS handshakes, too many subscriptions,\n" +
+			"and overloaded streams that have dropped messages.\n\n" +
 			"For the full logs, run on a node: journalctl -u 'unibus-*'\n\n" +
 			"   unibusctl logs\n   unibusctl logs --user billing --since 2d --inventory nodes.env",
 		Flags: []cli.Flag{
@@ -162,6 +163,10 @@ func thinLogEntries(entries []serverlog.Entry, nameOf func(nkey string) string) 
 	for _, e := range entries {
 		name := nameOf(e.NKey)
 		isOfDoctor := e.Account == "" && selftest.IsUser(name)
+		if e.Kind == serverlog.StreamOverload { // it has no user, so no --user could show it
+			shown = append(shown, e)
+			continue
+		}
 		rows[name]++
 		switch {
 		case !isOfDoctor && rows[name] <= maxLogRowsPerUser:
@@ -189,6 +194,8 @@ func describeLogEntry(e serverlog.Entry) string {
 		return "dropped as a slow consumer, on " + e.Node
 	case e.Kind == serverlog.SubscriptionLimit:
 		return "has reached the limit of subscriptions of a connection"
+	case e.Kind == serverlog.StreamOverload:
+		return term.OneLine("stream " + e.Stream + " has dropped messages, on " + e.Node)
 	case e.Kind == serverlog.TLSFailure:
 		return term.OneLine("TLS failed from " + e.Address + ": does the client have the right CA?")
 	case e.Kind == serverlog.Publish:

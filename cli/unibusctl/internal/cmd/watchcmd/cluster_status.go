@@ -23,7 +23,8 @@ func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "show the health of the cluster, and the next step",
 		Description: "With --direct it also checks the replicas of every stream. Exit code 0 if all nodes are ready and every\n" +
-			"stream works, else 3. What needs attention inside application accounts is listed, and changes no exit code.\n\n" +
+			"stream works, else 3. What needs attention inside application accounts, or expires soon, is listed, and\n" +
+			"changes no exit code. --verbose lists everything in use that will expire.\n\n" +
 			"   unibusctl status\n   unibusctl cluster status --verbose --direct",
 		Flags: []cli.Flag{a.WatchFlag()},
 		Action: func(c *cli.Context) error {
@@ -42,6 +43,9 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	clusterReport := e.Report
 	if attention != nil {
 		defer noteIncomplete(a, attention.AppCoverage)
+	}
+	if a.Verbose && !a.JSON {
+		defer noteAllExpiries(a, attention)
 	}
 	if a.IsPretty() {
 		nameFromInventory(a, health)

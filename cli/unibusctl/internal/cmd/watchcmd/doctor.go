@@ -56,7 +56,6 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 			o.Reach = a.Endpoints()
 			o.Live = a.OpenLiveAt
 			o.Now = a.Now
-			o.Backups = a.FetchBackupStatus
 			o.Reach.SysSeed = sysSeed
 			return runDoctor(c.Context, a, o, inventoryPath)
 		},
@@ -99,7 +98,15 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 	ctx, cancel := limit(ctx)
 	defer cancel()
+	var reports cmdutil.SignedReports // stays empty without a quorum, when no node would answer
+	o.Backups = func(ctx context.Context) *bus.BackupStatus {
+		reports = cmdutil.FetchReports(ctx, a, true)
+		return reports.BackupStatus()
+	}
 	r := doctor.Run(ctx, o)
+	if !a.JSON {
+		defer noteDoctorExpiries(a, reports.Attention)
+	}
 	rewrite := cmdutil.NewHintRewriter(a)
 	for i, c := range r.Checks {
 		r.Checks[i].Detail = rewrite(c.Node, c.Detail)
@@ -111,7 +118,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 	took := a.Now().Sub(started)
 	if !a.IsBrief() {
-		return printDoctorReport(a, r, took)
+		return printDoctorReport(a, r, expiriesOf(reports.Attention), took)
 	}
 	var names map[string]string
 	if r.Worst() != term.OK {
@@ -135,7 +142,7 @@ func findOwnInventory(a *cmdutil.App) *inventory.Inventory {
 }
 
 // printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
-func printDoctorReport(a *cmdutil.App, r doctor.Report, took time.Duration) error {
+func printDoctorReport(a *cmdutil.App, r doctor.Report, expiries []bus.UpcomingExpiry, took time.Duration) error {
 	worst := r.Worst()
 	bad := r.Failed()
 	if !a.JSON {
@@ -166,6 +173,6 @@ func printDoctorReport(a *cmdutil.App, r doctor.Report, took time.Duration) erro
 	}
 	return a.ReportCheck(map[string]any{
 		"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(),
-		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended,
+		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended, "expiries": expiries,
 	}, int(worst), line)
 }

@@ -30,6 +30,13 @@ func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string)
 	if s.Unmatched > 0 || s.Lost > 0 {
 		fields = append(fields, [2]string{"Unmatched", fmt.Sprintf("at least %d waiting, and %d removed by retention", s.Unmatched, s.Lost)})
 	}
+	if o := s.Overload; o.Queued > 0 {
+		text := fmt.Sprintf("up to %d messages, last seen filling %s ago", o.Queued, cmdutil.AgeOf(a, o.SeenAt))
+		if !o.FullAt.IsZero() {
+			text += ", and full " + cmdutil.AgeOf(a, o.FullAt) + " ago"
+		}
+		fields = append(fields, [2]string{"Queue", text})
+	}
 	for _, v := range s.Vanished {
 		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(v.Name), cmdutil.AgeOf(a, v.LastSeenAt), v.Backlog)
 		fields = append(fields, [2]string{"Vanished", text})
@@ -92,6 +99,9 @@ func streamFaultAdvice(fault bus.AppCondition, retention string) string {
 		return "These are its last known figures. To see which node is missing: unibusctl status"
 	case bus.AppLosing, bus.AppUnmatched:
 		return "Compare the subjects of its jobs with the filters of its consumers. Correct a filter, or add a consumer."
+	case bus.AppOverloaded:
+		return "Let its publishers wait for JetStream's acknowledgements: a core publish gets no error when it is dropped. " +
+			"To see when the server has dropped messages: unibusctl logs"
 	case bus.AppSilent:
 		return "See whether its origin exists and has a leader. One of another account also needs its share: unibusctl share list"
 	case bus.AppDiverged:

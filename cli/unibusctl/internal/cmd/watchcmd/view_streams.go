@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/appstream"
 )
 
 // oldFigures is the age from which a command says how old its figures are.
@@ -193,6 +194,11 @@ func streamAdvice(d streamDetail) (lines []string) {
 		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(read)))
 	if isAtLimit { // last, because it needs the context too
 		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
+	}
+	if slices.Contains(faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
+		lines = append(lines,
+			"One replica syncs each message alone, and three sync many at once. To scale up, "+appstream.BeforeScaleUp+".",
+			"Then: "+bus.Command("nats --context %s stream edit --replicas=3 -- %s", natsContext, s.Name))
 	}
 	return lines
 }

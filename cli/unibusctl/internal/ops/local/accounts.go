@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/appstream"
 )
 
 // reloadTimeout limits the wait until the servers have loaded a change of the accounts.
@@ -183,5 +184,5 @@ func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "a stream with one replica would not move with its node: %s", nodes.NameStreams(single)).
-		WithHint("in its account, for each of them: nats stream edit STREAM --replicas 3")
+		WithHint(appstream.BeforeScaleUp + "; then in its account, for each of them: nats stream edit STREAM --replicas 3")
 }

@@ -402,7 +402,7 @@ reload() {
 violations() {
 	journalctl -q -n 0 -u unibus-nats || fault "the journal cannot be read"
 	journalctl -q --all -o short-unix --since "@$1" -u unibus-nats |
-		LC_ALL=C grep -a -e ' Violation - ' -e 'Slow Consumer Detected' -e 'maximum subscriptions exceeded' -e 'TLS handshake error' |
+		LC_ALL=C grep -a -e ' Violation - ' -e 'Slow Consumer Detected' -e 'maximum subscriptions exceeded' -e 'TLS handshake error' -e 'stream ingest rate' |
 		tail -c "$2" | LC_ALL=C sed 's/^/log /'
 }
 

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/appstream"
 )
 
 // CheckAccountEvents returns an error unless the server of each named node runs a configuration of level 9 or later. Only that
@@ -231,7 +232,8 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 			WithHint("unibusctl account show %s; or give up this node's replica with --discard-last-copies", replicated[0].Account)
 	case len(only) > 0:
 		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
-			WithHint("in that account: nats stream edit STREAM --replicas 3; or give them up with --discard-last-copies")
+			WithHint(appstream.BeforeScaleUp + "; then in that account: nats stream edit STREAM --replicas 3; " +
+				"or give them up with --discard-last-copies")
 	}
 	return warnings, nil
 }

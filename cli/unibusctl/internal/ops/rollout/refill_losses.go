@@ -39,7 +39,8 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 		for _, name := range slices.Sorted(maps.Keys(lone)) {
 			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
 				g.WarnAlways("in %s, these consumers have their only replica on %s, and will get all messages again: %s. "+
-					"To keep their positions, first run in that account, for each: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
+					"To keep their positions, first remove the number of replicas from the programs that declare them, "+
+					"and then run in that account, for each: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
 					bus.Command("nats consumer edit %s %s --replicas 3", name, lone[name][0]))
 			}
 		}

@@ -22,10 +22,11 @@ const (
 	SlowConsumer Kind = "slow_consumer"
 
 	SubscriptionLimit Kind = "subscription_limit"
-	TLSFailure        Kind = "tls_failure" // before the login, so it has no user; its Address has no port
+	TLSFailure        Kind = "tls_failure"     // before the login, so it has no user; its Address has no port
+	StreamOverload    Kind = "stream_overload" // a stream has dropped messages; it has no user, and Count counts lines, not messages
 )
 
-// Entry sums up the log lines about one user with the same kind and subject. Subject, Queue and Client are chosen
+// Entry sums up the log lines about one user with the same kind and subject. Subject, Queue, Stream and Client are chosen
 // by the client, and cannot be trusted.
 type Entry struct {
 	Kind    Kind           `json:"kind"`
@@ -36,6 +37,7 @@ type Entry struct {
 	NATSAccount string `json:"nats_account"`
 	Subject     string `json:"subject,omitempty"`
 	Queue       string `json:"queue,omitempty"`
+	Stream      string `json:"stream,omitempty"`
 
 	Count int       `json:"count"`
 	First time.Time `json:"first"`
@@ -60,10 +62,12 @@ var (
 	tlsPattern     = regexp.MustCompile(`^[^"]*\[ERR\] (\S+):\d+ - cid:\d+ - TLS handshake error: (?:remote|local) error: `)
 	clientPattern  = regexp.MustCompile(`\[[A-Z]{3}\] (\S+) - cid:(\d+)(?: - (.*))?$`)
 	subjectPattern = regexp.MustCompile(`^(Subject|Reply) (\S+?)(?:, Queue: (\S+?))?(?:, SID \S*)?(?:%!\(EXTRA.*)?$`)
+	// overloadPattern allows no quote before its words either.
+	overloadPattern = regexp.MustCompile(`^[^"]*\[WRN\] Dropping messages due to excessive stream ingest rate on '([\w$-]+)' > '([^ ]+)': `)
 )
 
 // marks has the words by which the function violations of node.sh selects lines too.
-var marks = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error"}
+var marks = []string{" Violation - ", "Slow Consumer Detected", "maximum subscriptions exceeded", "TLS handshake error", "stream ingest rate"}
 
 // parseLine returns the entry of one line, without its node and times.
 func parseLine(line string) (Entry, bool) {
@@ -73,6 +77,13 @@ func parseLine(line string) (Entry, bool) {
 	}
 	if match := tlsPattern.FindStringSubmatch(line); match != nil {
 		return Entry{Kind: TLSFailure, Address: match[1], Count: 1}, true
+	}
+	if match := overloadPattern.FindStringSubmatch(line); match != nil {
+		e := Entry{Kind: StreamOverload, NATSAccount: match[1], Stream: match[2], Count: 1}
+		if account, isApp := bus.AppAccountOf(e.NATSAccount); isApp {
+			e.Account = account
+		}
+		return e, true
 	}
 	match := linePattern.FindStringSubmatch(line)
 	if match == nil {

@@ -71,15 +71,15 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 }
 
 type tallyKey struct {
-	kind                            Kind
-	client, account, subject, queue string
+	kind                                    Kind
+	client, account, subject, queue, stream string
 }
 
 // tally adds up the entries that have the same tallyKey.
 type tally map[tallyKey]Entry
 
 func (t tally) add(e Entry) {
-	key := tallyKey{e.Kind, cmp.Or(e.NKey, e.Address), e.NATSAccount, e.Subject, e.Queue}
+	key := tallyKey{e.Kind, cmp.Or(e.NKey, e.Address), e.NATSAccount, e.Subject, e.Queue, e.Stream}
 	other, isKnown := t[key]
 	if !isKnown {
 		t[key] = e

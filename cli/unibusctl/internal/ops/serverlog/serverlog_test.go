@@ -60,6 +60,16 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
+func TestOverloadIsReadOnlyFromTheServer(t *testing.T) {
+	const line = "[WRN] Dropping messages due to excessive stream ingest rate on 'APP_shop' > 'IT'S': IPQ len limit reached"
+	if e, _ := parseLine("[17] " + line); e.Kind != StreamOverload || e.Account != "shop" || e.Stream != "IT'S" {
+		t.Errorf("%+v", e)
+	}
+	if e, _ := parseLine(logLine(line, "maximum subscriptions exceeded")); e.Kind != SubscriptionLimit {
+		t.Errorf("with that line as a client's name: %+v", e)
+	}
+}
+
 func TestJournalIsCounted(t *testing.T) {
 	line := func(at string) string {
 		return "log " + at + " n1 sh[17]: " + logLine("job", "Publish Violation - Subject %q", "a")

@@ -27,6 +27,7 @@ export function show(main, account, name, view) {
 const graveStates = {
   unavailable: "is unavailable", full: "is full, and refuses messages", losing: "loses jobs that no consumer matches", restoring: "is not fully restored",
   diverged: "differs from its origin", silent: "hears nothing from its origin", unmatched: "has jobs that no consumer matches",
+  overloaded: "has had messages faster than it can store them",
 };
 
 /** @param {Stream} s */

@@ -49,6 +49,7 @@ func (j *job) reviewEarlierCopy() {
 		j.step = stepCopy
 		j.result.Action = ""
 	case j.keepsReplicas() && has != j.replicas():
-		j.note("it is active with %s already: %s", term.Pluralize(has, "replica"), bus.Command("nats stream edit %s --replicas %d", j.name(), j.replicas()))
+		j.note("it is active with %s already: %s, once its program asks for that number", term.Pluralize(has, "replica"),
+			bus.Command("nats stream edit %s --replicas %d", j.name(), j.replicas()))
 	}
 }
