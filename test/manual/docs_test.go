@@ -48,7 +48,7 @@ var notRun = []rule{
 	{`unibusctl backup (declare|now)|^copy=.rclone `, "needs ssh to three machines; test/fleet/backups.sh does the same"},
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
 	{
-		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --out)|tls://bus1:`,
+		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --expires never --out)|tls://bus1:`,
 		"needs ssh to three machines; make fleet runs those of install.md and connect.md",
 	},
 	{`^unibusctl monitoring config$`, "needs ssh to three machines; test/fleet/monitoring.sh does the same"},
