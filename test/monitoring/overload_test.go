@@ -60,12 +60,12 @@ func (p *watchedProgram) checkScalingAlone() {
 func (m *monitored) floodUntilFull(t *testing.T, p *watchedProgram, stream string, node int) {
 	t.Helper()
 	cluster.WaitFor(t, 2*time.Minute, "a full queue", func() error {
-		for range 250_000 {
+		for range 50_000 {
 			if err := p.js.Conn().Publish(stream, nil); err != nil {
 				return err
 			}
 		}
-		if err := p.js.Conn().Flush(); err != nil {
+		if err := p.js.Conn().FlushTimeout(time.Minute); err != nil {
 			return err
 		}
 		if streams, _ := m.appStreams(t, node); streams[stream].Overload.FullAt.IsZero() {
