@@ -126,6 +126,14 @@ func disconnectReasons() map[string]Explanation {
 			"the user had too many connections to rooms, so the oldest was closed", "Stop some clients, or give them users of their own.",
 			"unibusctl conn list --user {user}",
 		},
+		"no_routes": {
+			"the node was cut off from the other two, and closed the connection so that the client moves to them",
+			"Check the network between the nodes.", nextStatus,
+		},
+		"lease_overdue": {
+			"the node had no quorum for as long as a session may last, so it could not know whether the user still has access",
+			"The client can reconnect to a node that has a quorum.", nextStatus,
+		},
 		"stale_connection": {"the client did not answer the server's pings", "Look for a hanging process, or a fault of the network.", ""},
 		"network":          {"the network connection broke", "Look for a crash of the program, or a proxy that ends idle connections.", ""},
 		"max_payload":      {"the client sent a message that is larger than the server allows", "Send smaller messages, or use an object store.", ""},

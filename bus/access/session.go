@@ -20,7 +20,7 @@ type Session struct {
 	Start    time.Time // start of the connection, by the server's clock
 	Waits    bool      // the session is in the account for suspended users, which has no rights
 	Revision uint64    // newest record on which the login was based; 0: there are no readable tags
-	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session
+	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session, if it has one
 	Rooms    []Grant   // sorted by room
 	Gateway  bool      // it has the rights to use the gateway
 	Login    Login
@@ -59,7 +59,8 @@ func (a *Access) CredentialExpiry() (end int64) {
 // storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
 // marks the right to use the gateway. The right v is to a writer what q is to a reader, and the right of a limited membership
 // is followed by its patterns: see encodeTopics. From level 9 on, "+account:<name>:<digest of the rights>" and "+token:<ID>" may
-// stand before "+gateway", and from level 10 on "+workload:<ID>:<time of issue>:<longest session>:<pod or run>".
+// stand before "+gateway", and from level 10 on "+workload:<ID>:<time of issue>:<longest session>:<pod or run>". The auth service
+// puts a plus sign before the expiry of a session that it does not close for its age.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {

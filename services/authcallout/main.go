@@ -1,7 +1,7 @@
 // Command unibus-authcallout is the auth service. It decides who may connect to
 // the nats-server of its node, and with which rights; if another node has no auth
-// service, it answers for that node too. It runs on every node, stores nothing
-// and may crash at any time.
+// service, it answers for that node too. It runs on every node, stores only the
+// time of its last lease, and may crash at any time.
 //
 // The exit codes are those of sysexits(3), which systemd shows by name: 0
 // stopped, 69 cannot listen, 78 wrong configuration (do not restart).
@@ -64,6 +64,8 @@ type config struct {
 	serviceKeys                     []string // nkeys of the other services in account BUS
 	backupKeys, restoreKeys         []string // nkeys of backups in application accounts
 	lease, ttl                      time.Duration
+	machineSessions                 bool
+	stateDir                        string
 	maxUserConns                    int // limit of connections
 	rateLimit                       callout.RateLimit
 	logFormat                       string
@@ -96,6 +98,10 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"public keys that may also restore those streams, separated by commas ($UNIBUS_RESTORE_KEYS)")
 	fs.StringVar(&leaseText, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
 	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"), "longest time of a session ($UNIBUS_USER_TTL)")
+	machineSessions := fs.String("machine-sessions", env("UNIBUS_MACHINE_SESSIONS", ""),
+		"on or off: whether that time also limits machines in application accounts; by default on if it is below 12h ($UNIBUS_MACHINE_SESSIONS)")
+	fs.StringVar(&c.stateDir, "state-dir", env("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
+		"directory in which the time of the last lease outlasts a restart ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
 	fs.StringVar(&perUser, "user-connections",
 		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
 		"connections a user may hold; beyond it the oldest are closed ($UNIBUS_USER_CONNECTIONS)")
@@ -133,6 +139,9 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	case listenErr != nil || ip == nil || !ip.IsLoopback():
 		return c, fmt.Errorf("admin address %q is not on loopback", c.adminListen)
 	}
+	if c.machineSessions, err = parseMachineSessions(*machineSessions, c.ttl); err != nil {
+		return c, err
+	}
 	if c.serviceKeys, err = parsePublicKeys("service", services); err != nil {
 		return c, err
 	}
@@ -141,6 +150,21 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	}
 	c.restoreKeys, err = parsePublicKeys("restore", restores)
 	return c, err
+}
+
+// renderedTTL is the UNIBUS_USER_TTL that unibusctl writes into the settings of every node.
+const renderedTTL = 12 * time.Hour
+
+// parseMachineSessions reads UNIBUS_MACHINE_SESSIONS. An operator who has shortened the TTL relies on that bound, and so by default
+// keeps the one that nats-server enforces without any auth service.
+func parseMachineSessions(text string, ttl time.Duration) (bool, error) {
+	switch text {
+	case "":
+		return ttl < renderedTTL, nil
+	case "on", "off":
+		return text == "on", nil
+	}
+	return false, fmt.Errorf("machine sessions %q is not on or off", text)
 }
 
 // parsePublicKeys reads a list of users' nkeys, separated by commas. kind names them in an error.

@@ -53,3 +53,19 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 		try("", "-check", secret)
 	}
 }
+
+func TestMachineSessionsFollowAShortTTL(t *testing.T) {
+	parse := func(flags string) (config, error) {
+		return parseConfig(strings.Fields("-node n1 "+flags), func(string) string { return "" }, new(strings.Builder))
+	}
+	for flags, want := range map[string]bool{
+		"": false, "-user-ttl 720h": false, "-user-ttl 11h59m": true, "-machine-sessions on": true, "-user-ttl 1m -machine-sessions off": false,
+	} {
+		if c, err := parse(flags); err != nil || c.machineSessions != want {
+			t.Errorf("%q: %v, %v", flags, c.machineSessions, err)
+		}
+	}
+	if _, err := parse("-machine-sessions 1h"); err == nil {
+		t.Error("an unknown value is accepted")
+	}
+}

@@ -34,6 +34,7 @@ import (
 	"unibus.internal/internal/probe"
 	"unibus.internal/services/authcallout/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
+	"unibus.internal/services/authcallout/internal/lastlease"
 )
 
 // process is the running service.
@@ -169,7 +170,7 @@ func (p *process) connect() (err error) {
 	}
 	p.service, err = callout.New(callout.Config{
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
-		Audit: p.audit, Now: time.Now, Places: places,
+		Audit: p.audit, Now: time.Now, Places: places, MachineSessions: p.cfg.machineSessions,
 		Reports: &p.reports, ProbeKeys: slices.Concat([]string{p.busKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
 		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
@@ -188,6 +189,7 @@ func (p *process) connect() (err error) {
 		Services: slices.Concat([]string{p.busKey}, p.cfg.serviceKeys, p.cfg.backupKeys, p.cfg.restoreKeys),
 		Peers:    p.view.Nodes,
 		Node:     p.cfg.node, Limit: p.cfg.maxUserConns, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.reg), Now: time.Now,
+		MachineSessions: p.cfg.machineSessions,
 	})
 	p.ctrlConn.SetReconnectHandler(func(*nats.Conn) { p.enforcer.Resync() })
 	p.ctrlConn.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
@@ -253,6 +255,11 @@ func (p *process) serve(ctx context.Context) int {
 	state.Go(func() { p.audit.Run(deciding) })
 	state.Go(func() { p.enforcer.Run(deciding) })
 	state.Go(func() { p.reports.Run(deciding, p.ctrlConn.Publish) })
+	state.Go(func() {
+		lastlease.Watch(deciding, lastlease.Config{
+			Dir: p.cfg.stateDir, TTL: p.cfg.ttl, Lease: p.view.Lease, OnOverdue: p.enforcer.CloseOverdue, Log: p.log, Now: time.Now,
+		})
+	})
 	verified := make(chan error, 1)
 	go func() { verified <- p.verifyCallout(answering) }()
 	p.setStatus("waiting for a lease")

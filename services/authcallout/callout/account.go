@@ -21,27 +21,33 @@ func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expir
 	if err := granted.Validate(); err != nil { // the name goes into the JWT as it is, and chooses the account
 		return nil, err
 	}
-	perms, err := encodeAppPermissions(a, granted.CredentialPermissions())
+	tags := a.Tags()
+	length := m.limitedLength(c)
+	if mayBeOpenEnded(a.User.Kind(), access.Login{Account: granted.Account, Workload: req.workload}, m.limitsMachines) {
+		markOpenEnded(tags)
+		length = openEndedLength
+	}
+	perms, err := encodeAppPermissions(tags, granted.CredentialPermissions())
 	if err != nil {
 		return nil, err
 	}
-	return m.admitToAccount(c, req, a, granted.Account.NATSAccount(), perms, expires)
+	return m.admitToAccount(c, req, a, granted.Account.NATSAccount(), perms, length, expires)
 }
 
 // admitSuspendedFromApp is admitSuspended for a client that wants an application account. It may subscribe to any subject except
 // the notices of other users. That reveals nothing, because notices are the only messages in account WAIT.
 func (m *minter) admitSuspendedFromApp(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	perms, err := encodeAppPermissions(a, bus.SubjectPermissions{
+	perms, err := encodeAppPermissions(a.Tags(), bus.SubjectPermissions{
 		Publish: bus.SubjectPatterns{Deny: []string{">"}}, Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},
 	})
 	if err != nil {
 		return nil, err
 	}
-	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)
+	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, m.limitedLength(c), expires)
 }
 
 // encodeAppPermissions is like minter.encodePermissions. Only the limits of the account and of the server apply.
-func encodeAppPermissions(a *access.Access, p bus.SubjectPermissions) ([]byte, error) {
+func encodeAppPermissions(tags []string, p bus.SubjectPermissions) ([]byte, error) {
 	permissions := jwt.Permissions{
 		Pub: jwt.Permission{Allow: p.Publish.Allow, Deny: p.Publish.Deny},
 		Sub: jwt.Permission{Allow: p.Subscribe.Allow, Deny: p.Subscribe.Deny},
@@ -54,7 +60,7 @@ func encodeAppPermissions(a *access.Access, p bus.SubjectPermissions) ([]byte, e
 		return nil, err
 	}
 	members := raw[1 : len(raw)-1]
-	return fmt.Appendf(members, `,"subs":-1,"data":-1,"payload":-1,%s`, encodeTags(a)), nil
+	return fmt.Appendf(members, `,"subs":-1,"data":-1,"payload":-1,%s`, encodeTags(tags)), nil
 }
 
 // watchApps subscribes to the connection events of the application accounts, once the cluster has the level at which users can

@@ -25,7 +25,8 @@
 //
 // An [Enforcer] closes the connections that a change ends (enforce.go). It keeps
 // a table of all connections (connections.go) and regularly compares it with the
-// lists of the servers (sweep.go).
+// lists of the servers (sweep.go). It renews sessions before they expire (renew.go),
+// except those of machines in application accounts (open_ended.go).
 //
 // Package lease explains View, lease and barrier, and [access.Session] the rights of a
 // connection. The other terms:
@@ -84,12 +85,14 @@ type Config struct {
 	View      *lease.View
 	Node      string        // name of this node and of its nats-server
 	Keys      []Keys        // the current ones first; a second generation while keys are replaced
-	TTL       time.Duration // longest session of a user without an expiry
+	TTL       time.Duration // longest session, unless it is open-ended
 	Log       *slog.Logger
 	Metrics   *Metrics
 	Audit     Auditor // nil: no audit
 	Now       func() time.Time
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
+
+	MachineSessions bool // TTL also limits machines in application accounts, so no session is open-ended
 
 	Reports   *connreport.Reporter // nil: nobody is told of refusals and closings
 	ProbeKeys []string             // nkeys whose proofs mark a login as a probe: see package probe
@@ -153,6 +156,7 @@ func New(cfg Config) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
+	m.limitsMachines = cfg.MachineSessions
 	var limiter *connectLimiter
 	if cfg.RateLimit != (RateLimit{}) {
 		limiter = newConnectLimiter(cfg.RateLimit)

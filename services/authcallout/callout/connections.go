@@ -46,6 +46,7 @@ type connection struct {
 	owner            *userConns
 	index            int // in owner.conns
 	host, name       string
+	isOpenEnded      bool           // the TTL does not limit its credential
 	firstSeen        time.Time      // local time of the first event or list that included this connection
 	hintedAccess     *access.Access // the access for which the client last got a reconnect hint
 	kick             *kick          // the current attempt to close it
@@ -97,7 +98,7 @@ func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection 
 	}
 	c := &connection{
 		Session: access.ReadSession(e.Tags, e.Start, e.IsSuspended()), id: id, owner: u, host: string(e.Host),
-		name: truncateName(e.Name), firstSeen: now,
+		name: truncateName(e.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(e.Tags),
 	}
 	t.byID[id] = c
 	t.takePlace(c)

@@ -48,6 +48,8 @@ type EnforcerConfig struct {
 	Log      *slog.Logger
 	Metrics  *EnforceMetrics
 	Now      func() time.Time
+
+	MachineSessions bool // see Config
 }
 
 // Enforcer closes client connections that their users' current permissions no longer allow. It acts when a change
@@ -394,8 +396,10 @@ func (e *Enforcer) checkConns(u *userConns, conns []*connection, a *access.Acces
 			}
 		case state.Exceeds(s, a):
 			e.kick(c, reason)
-		case held && isHintUseless && expiresTooEarly(s, a, e.cfg.TTL, now):
+		case held && isHintUseless && expiresTooEarly(s, a, c.renewalHorizon(e.cfg.TTL, now), now):
 			e.kick(c, "session")
+		case c.isOpenEnded && c.renewTimer == nil: // its user may have become a person
+			e.scheduleRenewal(c)
 		}
 	}
 	e.notifyGainedAccess(u, conns, before, a)

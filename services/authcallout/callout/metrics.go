@@ -111,7 +111,7 @@ func NewEnforceMetrics(reg prometheus.Registerer) *EnforceMetrics {
 			Name: "unibus_enforce_servers_silent", Help: "Servers that did not list their connections at the last sweep.",
 		}),
 	}
-	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed"} {
+	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed", "lease_overdue"} {
 		m.kicks.WithLabelValues(reason)
 	}
 	for _, reason := range []string{"no_view", string(sys.Silent), string(sys.Unreachable), string(sys.Refused)} {

@@ -87,6 +87,8 @@ type minter struct {
 	now  func() time.Time
 	rand io.Reader // for nonces and ids; a test of golden bytes replaces it
 
+	limitsMachines bool // see Config.MachineSessions
+
 	bufferPool sync.Pool // pool of *responseBuffers
 
 	mu              sync.Mutex
@@ -212,7 +214,7 @@ func isTopicRule(room bus.RoomID, s string) bool {
 }
 
 // encodeTags encodes a session's permissions as JWT tags, which servers include in connection events: see access.Session.
-func encodeTags(a *access.Access) string { return `"tags":["` + strings.Join(a.Tags(), `","`) + `"]` }
+func encodeTags(tags []string) string { return `"tags":["` + strings.Join(tags, `","`) + `"]` }
 
 // roomFromSubject returns the room in the second token of a subject.
 func roomFromSubject(subject string) (bus.RoomID, bool) {
@@ -242,7 +244,7 @@ func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 	}
 	members := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n"))
 	subscriptions, payload := connLimits(a)
-	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a))
+	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a.Tags()))
 	if len(m.permissionCache) > maxCachedPermissions {
 		clear(m.permissionCache)
 	}
@@ -257,7 +259,7 @@ func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires ti
 	if err != nil {
 		return nil, err
 	}
-	return m.admitToAccount(c, req, a, sys.UserAccount, perms, expires)
+	return m.admitToAccount(c, req, a, sys.UserAccount, perms, m.limitedLength(c), expires)
 }
 
 // admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can
@@ -272,24 +274,28 @@ func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, e
 	}
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
 		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), rooms, bus.NoticeSubject(u, bus.NoticeAdmitted),
-		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a))
-	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)
+		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a.Tags()))
+	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, m.limitedLength(c), expires)
 }
 
 // admitToAccount builds the encrypted authorization response that admits a client to the given NATS account with the
-// JSON-encoded permissions perms.
+// JSON-encoded permissions perms. The session ends after length, or with a.
 func (m *minter) admitToAccount(
-	c *authRequest, req Request, a *access.Access, account string, perms []byte, expires time.Time,
+	c *authRequest, req Request, a *access.Access, account string, perms []byte, length time.Duration, expires time.Time,
 ) ([]byte, error) {
 	if a.User.Key != req.User {
 		return nil, errors.New("the access belongs to another user")
 	}
-	now := m.now()
-	until := now.Add(sessionLength(m.ttl, c.serverID, c.clientID)).Unix()
+	until := m.now().Add(length).Unix()
 	if e := a.CredentialExpiry(); e != 0 {
 		until = min(until, e)
 	}
 	return m.signSession(c, req, account, perms, until, expires)
+}
+
+// limitedLength returns the length of a session that is not open-ended.
+func (m *minter) limitedLength(c *authRequest) time.Duration {
+	return sessionLength(m.ttl, c.serverID, c.clientID)
 }
 
 // signSession builds the encrypted authorization response for a session that lasts until the Unix time until.

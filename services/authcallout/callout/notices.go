@@ -24,7 +24,7 @@ func (e *Enforcer) notifyGainedAccess(u *userConns, conns []*connection, before,
 		if c.kick != nil || c.hintedAccess == a || part == nil {
 			continue
 		}
-		endsTooEarly := expiresTooEarly(s, a, e.cfg.TTL, now)
+		endsTooEarly := expiresTooEarly(s, a, c.renewalHorizon(e.cfg.TTL, now), now)
 		if !s.Lacks(part, now) && !endsTooEarly {
 			continue
 		}

@@ -78,7 +78,8 @@ func (c *connection) hasReplacement(since time.Time) bool {
 // server instead closed the connection for an expired credential, some libraries would stop reconnecting. Every
 // instance picks its own random time, and the earliest wins.
 func (e *Enforcer) scheduleRenewal(c *connection) {
-	if e.cfg.TTL == 0 {
+	if e.cfg.TTL == 0 || e.staysOpenEnded(c) {
+		c.renewTimer = nil
 		return
 	}
 	tenth := c.longestSession(e.cfg.TTL) / 10 // a credential is valid for 9 to 10 tenths of the TTL
@@ -88,6 +89,8 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 		defer e.unlock()
 		switch _, held := e.view.Lease(); {
 		case e.table.byID[c.id] != c:
+		case e.staysOpenEnded(c): // the View did not know that yet when the timer was set
+			c.renewTimer = nil
 		case !held: // the client could not connect again, and its credential is still valid
 			e.scheduleRenewal(c)
 		case c.Waits:
@@ -110,6 +113,9 @@ func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration
 // have happened by then. The server would otherwise end the session with an error, after which some libraries never reconnect.
 func (e *Enforcer) scheduleLastClose(c *connection) {
 	expiry := c.Start.Add(sessionLength(e.cfg.TTL, c.id.server.id, c.id.cid))
+	if c.isOpenEnded {
+		expiry = c.Start.Add(openEndedLength)
+	}
 	endsWithAccess := c.Ends != 0 && c.Ends < expiry.Unix()
 	if endsWithAccess {
 		expiry = time.Unix(c.Ends, 0)
@@ -132,19 +138,30 @@ func (e *Enforcer) scheduleLastClose(c *connection) {
 func (e *Enforcer) isRenewalOverdue(c *connection) bool {
 	_, held := e.view.Lease()
 	a, _ := e.view.Access(c.owner.key)
-	return !held && a != nil && expiresTooEarly(c.Session, a, e.cfg.TTL, e.cfg.Now())
+	now := e.cfg.Now()
+	return !held && a != nil && expiresTooEarly(c.Session, a, c.renewalHorizon(e.cfg.TTL, now), now)
 }
 
-// expiresTooEarly reports whether a session's credential expires earlier than the user's access now requires. That happens
-// when the expiry of the user, a grant or a temporary membership was extended, or when a temporary membership ended without
-// removing permissions.
-func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration, now time.Time) bool {
+// renewalHorizon returns the time from which an expiry of c's credential is no reason to reconnect now. A limited session is renewed
+// before then anyway. For an open-ended one the time moves on, and a sweep finds the expiry once it is within ttl. So all extensions
+// until then cost one reconnect together.
+func (c *connection) renewalHorizon(ttl time.Duration, now time.Time) time.Time {
+	if c.isOpenEnded {
+		return now.Add(ttl)
+	}
+	return c.Start.Add(ttl)
+}
+
+// expiresTooEarly reports whether a session's credential expires before horizon, and earlier than the user's access now requires.
+// That happens when the expiry of the user, a grant or a temporary membership was extended, or when a temporary membership ended
+// without removing permissions.
+func expiresTooEarly(s access.Session, a *access.Access, horizon, now time.Time) bool {
 	part, _ := a.ForLogin(s.Login, now)
 	if part == nil {
 		return false
 	}
 	allowedUntil := part.CredentialExpiry() // 0: no limit
-	endsBeforeTTL := s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix()
+	endsSoon := s.Ends != 0 && s.Ends < horizon.Unix()
 	mayLastLonger := allowedUntil == 0 || allowedUntil > s.Ends
-	return endsBeforeTTL && mayLastLonger
+	return endsSoon && mayLastLonger
 }

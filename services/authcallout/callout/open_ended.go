@@ -1,0 +1,64 @@
+package callout
+
+import (
+	"bytes"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// This file decides which sessions are open-ended: not closed for their age. The age matters only on a node that no revoke reaches.
+// The auth service of that node knows that it has no lease, and closes its connections itself: see CloseOverdue.
+
+// openEndedLength is the lifetime of the credential of an open-ended session. It also caps far expiries of users, because the timer
+// of nats-server overflows after 292 years.
+const openEndedLength = 100 * 365 * 24 * time.Hour
+
+// mayBeOpenEnded reports whether an active user's session may be open-ended. It is a pure function.
+func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitsMachines bool) bool {
+	switch {
+	case limitsMachines, login.Account == "":
+		return false
+	case login.Workload.ID != "": // only a login checks the platform's token
+		return false
+	case kind.UsesSSO(): // only a login takes the lookup of streams from a limited member of a group
+		return false
+	}
+	return kind.IsMachine()
+}
+
+// markOpenEnded puts a plus sign before the expiry in the first of a credential's tags. No server reports how long a credential
+// lasts, and the instance that has issued it may be of another release, or have other settings. Every release reads the number
+// alike with that sign, whereas an unknown tag would make earlier ones close the connection.
+func markOpenEnded(tags []string) { tags[0] = strings.Replace(tags[0], ":", ":+", 1) }
+
+// isMarkedOpenEnded reports whether a JSON list of tags has the mark of markOpenEnded.
+func isMarkedOpenEnded(tags []byte) bool {
+	_, expiry, _ := bytes.Cut(tags, []byte(":"))
+	return bytes.HasPrefix(expiry, []byte("+"))
+}
+
+// staysOpenEnded reports whether c's session is open-ended, and a new one would be too.
+func (e *Enforcer) staysOpenEnded(c *connection) bool {
+	if !c.isOpenEnded {
+		return false
+	}
+	a, _ := e.view.Access(c.owner.key)
+	return a != nil && mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions)
+}
+
+// CloseOverdue closes the connections to the local server that are older than the TTL. Call it while this instance has had no lease
+// for that long. A younger connection was admitted under the lease of another instance.
+func (e *Enforcer) CloseOverdue() {
+	e.mu.Lock()
+	defer e.unlock()
+	now := e.cfg.Now()
+	for _, c := range e.table.byID {
+		age := max(now.Sub(c.Start), now.Sub(c.firstSeen)) // the wall clock may have been set back
+		if c.id.server.node == e.cfg.Node && age >= e.cfg.TTL {
+			e.kick(c, "lease_overdue")
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package lastlease
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+)
+
+const fileName = "last-lease.json"
+
+// historyFile keeps a history from one run of the service to the next.
+type historyFile struct {
+	dir string
+	log *slog.Logger
+}
+
+// load returns the zero history if it can read none.
+func (f historyFile) load() (h history) {
+	if f.dir == "" {
+		return history{}
+	}
+	data, err := os.ReadFile(filepath.Join(f.dir, fileName))
+	if err == nil {
+		err = json.Unmarshal(data, &h)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		f.log.Warn("cannot read the time of the last lease, so old connections are closed unless a lease comes soon", "err", err)
+		return history{}
+	}
+	return h
+}
+
+// saveEach saves histories until the channel is closed. It logs the first of a series of failures.
+func (f historyFile) saveEach(histories <-chan history) {
+	hasFailed := false
+	for h := range histories {
+		err := f.save(h)
+		if err != nil && !hasFailed {
+			f.log.Warn("cannot save the time of the last lease, so a restart without a quorum may close old connections", "err", err)
+		}
+		hasFailed = err != nil
+	}
+}
+
+// save does not sync, because no connection outlasts a crash of the machine.
+func (f historyFile) save(h history) error {
+	if f.dir == "" {
+		return errors.New("UNIBUS_STATE_DIR is not set")
+	}
+	data, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(f.dir, fileName)
+	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
