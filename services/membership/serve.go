@@ -27,6 +27,7 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/cutoff"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
@@ -103,6 +104,12 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { p.certs.Watch(workCtx, certReloadInterval, hup) })
 	background.Go(func() { p.health.Run(workCtx) })
 	background.Go(func() { p.node.Run(workCtx) })
+	background.Go(func() {
+		cutoff.Watch(workCtx, cutoff.Config{
+			Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Lease: p.view.Lease, PeersAreServing: p.node.PeersAreServing,
+			Log: log, Now: time.Now,
+		})
+	})
 	background.Go(func() { runWatchdog(workCtx, p.health) })
 	leaseWG.Go(func() {
 		bootstrap(leaseCtx, log, p)

@@ -154,6 +154,9 @@ func (n *Node) DegradedReason() string {
 	return n.degraded
 }
 
+// PeersAreServing reports whether two other nodes say over HTTPS that they serve. It knows those that have reported since Run began.
+func (n *Node) PeersAreServing(ctx context.Context) bool { return n.supervisor.peersAreServing(ctx) }
+
 // checkResult is the result of one check of the local server.
 type checkResult struct {
 	at           time.Time // time of the request
