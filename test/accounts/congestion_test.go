@@ -88,7 +88,7 @@ func TestFullLinks(t *testing.T) {
 			w.waitForCongestion(false)
 		})
 	}
-	leaves := regexp.MustCompile(`.*(this node leaves service|its clock|word=stop).*`)
+	leaves := regexp.MustCompile(`.*(this node leaves service|has no routes|its clock|word=stop).*`)
 	for _, i := range w.Nodes() {
 		log, err := os.ReadFile(w.LogFile(i, cluster.Membership))
 		if line := leaves.Find(log); err != nil || line != nil {

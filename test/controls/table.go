@@ -106,6 +106,7 @@ var Table = slices.Concat(
 	loginControls,
 	grantControls,
 	closedLoginControls,
+	sessionControls,
 	overloadControls,
 	workloadControls,
 	credentialControls,
@@ -239,7 +240,7 @@ var core = []Control{
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
-		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, expires)",
+		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, m.limitedLength(c), expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "who waits publishes to"}},
 	},

@@ -1,6 +1,7 @@
 package programs
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"os"
@@ -109,6 +110,28 @@ func (d differential) reloadWithoutQuorum() {
 	}
 }
 
+// Over what would be three sessions, no program is disconnected and no request is lost, as on the bare servers.
+func TestDifferentialWithoutSessions(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	startDifferential(t, withoutMachineSessions()).stayConnected()
+}
+
+func (d differential) stayConnected() {
+	before := d.unibus.countReconnects()
+	rounds := 0
+	cluster.Hold(d.t, 3*shortSession, "the responses of all programs", func() error {
+		rounds++
+		return errors.Join(d.unibus.requestAll(), d.bare.requestAll())
+	})
+	for i, count := range d.unibus.countReconnects() {
+		if count != before[i] {
+			d.t.Errorf("%s has reconnected %d times", d.unibus.echoes[i].name, count-before[i])
+		}
+	}
+	d.t.Logf("each of %d programs has answered all %d requests", len(before), rounds)
+}
+
 // Programs come back after the end of their session, also if the cluster has no quorum at that time. A bare server ends no session.
 func TestDifferentialSessionEnds(t *testing.T) {
 	tier.Long(t)
@@ -168,6 +191,13 @@ const shortSession = time.Minute
 
 func withShortSessions() cluster.Options {
 	return cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_TTL": shortSession.String()}}}
+}
+
+// withoutMachineSessions makes a cluster treat shortSession as it treats 12 hours by default.
+func withoutMachineSessions() cluster.Options {
+	o := withShortSessions()
+	o.Env[cluster.Authcallout]["UNIBUS_MACHINE_SESSIONS"] = "off"
+	return o
 }
 
 // differential is an account of unibus and three bare servers, with the same programs.

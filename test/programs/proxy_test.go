@@ -68,6 +68,12 @@ func TestProxiedProgramsOutlastSessions(t *testing.T) {
 	startProxied(t, withShortSessions()).endSessions()
 }
 
+func TestProxiedProgramsStayConnected(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	startProxied(t, withoutMachineSessions()).stayConnected()
+}
+
 // proxied is a differential whose programs on unibus use one proxy. Those on the bare servers know all three.
 type proxied struct {
 	differential
