@@ -28,10 +28,10 @@ func TestNodeWithoutRoutesLetsItsClientsGo(t *testing.T) {
 	proxy := w.startProxy("legacy")
 	publishers := map[string]*nats.Conn{"proxied": proxy.Connect()}
 	node := w.nodeOfOnlyConnection("legacy")
-	publishers["direct"] = w.connectAt(node, token)
+	publishers["direct"] = w.connectFirstAt(node, token)
 	js, _ := jetstream.New(publishers["direct"])
 	createStream(t, js, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 1)
-	news, err := w.connectAt(node, token).SubscribeSync("news")
+	news, err := w.connectFirstAt(node, token).SubscribeSync("news")
 	noError(t, err)
 	inRooms := w.login(node, keyOf(w.Admin, nil))
 	elsewhere := w.login(node%3+1, tokenOf(token))
@@ -96,6 +96,22 @@ func TestNodeInDoubtKeepsItsClients(t *testing.T) {
 			team.WantOpen(t, conn)
 		})
 	}
+}
+
+// connectFirstAt returns a connection to one node, with the addresses of all. A library forgets those that it has only learnt
+// when its server loses the routes.
+func (w loginWorld) connectFirstAt(node int, token string) (nc *nats.Conn) {
+	w.t.Helper()
+	cluster.WaitReady(w.t, patience, "a program to choose "+w.Node(node), func() (err error) {
+		nc, err = nats.Connect(w.URLs(w.NATSURL), nats.Token(token), nats.RootCAs(w.CA()))
+		if err == nil && nc.ConnectedServerName() != w.Node(node) {
+			nc.Close()
+			return errors.New("it has chosen another node")
+		}
+		return err
+	})
+	w.t.Cleanup(nc.Close)
+	return nc
 }
 
 // cutRoutes drops the packets of all routes of some nodes, in both directions, and no others.

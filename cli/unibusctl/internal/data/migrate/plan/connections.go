@@ -73,10 +73,9 @@ func (p *planner) explainConnection(program *Program, hasTLS, hasLogin bool) {
 func (p *planner) explainSessions() {
 	p.add(Finding{
 		Kind: Change,
-		What: "Each connection ends after at most 12 hours, also through a proxy. Libraries reconnect by default, " +
-			"and a core subscriber misses what is published in that moment.",
-		Instead: "Let a supervisor restart a program that never reconnects. UNIBUS_USER_TTL makes the sessions of the whole cluster " +
-			"last up to 720h: unibusctl help settings",
+		What: "A program is disconnected when its rights change or its expiry is extended, and if its node has had no quorum for " +
+			"UNIBUS_USER_TTL, by default 12 hours. Libraries reconnect by default, and a core subscriber misses what is published in that moment.",
+		Instead: "Let a supervisor restart a program that never reconnects: unibusctl help account-logins",
 	})
 }
 
