@@ -31,6 +31,8 @@ const (
 	maxSharedEvents = 5000
 	// maxClientName bounds the name that a client has chosen, in bytes.
 	maxClientName = 64
+	// shareDelay is how long after an outage a node tells the others what only it has seen. By then it has routes to all of them.
+	shareDelay = 5 * time.Second
 )
 
 // page is one part of a node's response.
@@ -72,6 +74,7 @@ func New(cfg Config) (*Tracker, error) {
 // Run completes the disconnects of kicked connections, and catches up after each outage, until ctx ends.
 func (t *Tracker) Run(ctx context.Context) {
 	isCaughtUp := false
+	var shareAt time.Time
 	reconnects := uint64(0)
 	for stream.Pause(ctx, connreport.Interval) == nil {
 		for _, e := range t.kicks.takeSettled(t.cfg.Now()) {
@@ -84,12 +87,28 @@ func (t *Tracker) Run(ctx context.Context) {
 		}
 		if held && !isCaughtUp { // with a lease, this node reaches another one
 			isCaughtUp = t.cfg.Conn.Publish(requestPrefix+t.cfg.Node, nil) == nil
+			shareAt = t.cfg.Now().Add(shareDelay)
+		}
+		if held && !shareAt.IsZero() && t.cfg.Now().After(shareAt) {
+			shareAt = time.Time{}
+			t.sendEventsToAll()
+		}
+	}
+}
+
+func (t *Tracker) sendEventsToAll() {
+	for _, h := range t.cfg.View.Holders() {
+		if h.Service == "membership" {
+			t.sendEvents(h.Node)
 		}
 	}
 }
 
 func (t *Tracker) handleRequest(m *nats.Msg) {
-	node := strings.TrimPrefix(m.Subject, requestPrefix)
+	t.sendEvents(strings.TrimPrefix(m.Subject, requestPrefix))
+}
+
+func (t *Tracker) sendEvents(node string) {
 	if node == t.cfg.Node {
 		return
 	}
