@@ -168,6 +168,7 @@ func TestNodeWithoutLeaseClosesAtTheBound(t *testing.T) {
 		t.Errorf("the connection is closed after only %s without a lease", lasted)
 	}
 	w.SetPathsFrom(3, cluster.Path{})
+	w.WaitHealthy(time.Minute)
 	w.waitForEvent("orders", bus.Disconnect, "lease_overdue")
 }
 

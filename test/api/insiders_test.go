@@ -864,6 +864,9 @@ func (w *insiderWorld) secrets(t *testing.T) {
 			return nil
 		}
 		info, err := d.Info()
+		if os.IsNotExist(err) {
+			return nil // a service has renamed its draft meanwhile
+		}
 		if err != nil {
 			return err
 		}

@@ -25,6 +25,18 @@ var ended = map[string]map[string]string{
 	cluster.Release9: {
 		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
 	},
+	cluster.Release10b: dailyDisconnect,
+}
+
+const goneFromPlan = "stdout of unibusctl migrate plan old.conf --out plan: gone: "
+
+var dailyDisconnect = map[string]string{
+	goneFromPlan + `"- Each connection ends after at most N hours, also through a proxy. Libraries"`:  "a healthy cluster disconnected each program twice a day",
+	goneFromPlan + `"  reconnect by default, and a core subscriber misses what is published in that"`: "the same",
+	goneFromPlan + `"  moment."`: "the same",
+	goneFromPlan + `"  Do:  Let a supervisor restart a program that never reconnects."`:     "the same",
+	goneFromPlan + `"  UNIBUS_USER_TTL makes the sessions of the whole cluster last up to"`: "the same",
+	goneFromPlan + `"  Nh: unibusctl help settings"`:                                        "the same",
 }
 
 // amendments change assertions in the tests and scripts of a release that demanded a
