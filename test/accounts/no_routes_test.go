@@ -58,7 +58,7 @@ func TestNodeWithoutRoutesLetsItsClientsGo(t *testing.T) {
 	heal()
 	w.WaitHealthy(time.Minute)
 	cluster.Hold(t, 5*time.Second, "a connection to the node that is back", w.login(node, tokenOf(token)).Flush)
-	w.waitForEvent("orders", bus.Disconnect, "no_routes")
+	w.waitForDisconnect("orders", "no_routes")
 }
 
 // A node keeps its clients while it has a route, or the others do not serve.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -115,6 +114,14 @@ func (w loginWorld) restartAuthService(i int) {
 	w.StartNode(i, cluster.Authcallout)
 }
 
+// waitForDisconnect waits until every node gives this reason for a disconnect of the user.
+func (w loginWorld) waitForDisconnect(user, reason string) {
+	w.t.Helper()
+	for _, i := range w.Nodes() {
+		w.waitForOutput(0, "--api-url "+w.APIURL(i)+" conn problems --all --json "+user, strconv.Quote(reason))
+	}
+}
+
 // waitForEndOfLease returns the time at which the auth service of node i has lost its lease.
 func (w loginWorld) waitForEndOfLease(i int) time.Time {
 	w.t.Helper()
@@ -169,7 +176,7 @@ func TestNodeWithoutLeaseClosesAtTheBound(t *testing.T) {
 	}
 	w.SetPathsFrom(3, cluster.Path{})
 	w.WaitHealthy(time.Minute)
-	w.waitForEvent("orders", bus.Disconnect, "lease_overdue")
+	w.waitForDisconnect("orders", "lease_overdue")
 }
 
 // The auth service of the last release takes an open-ended session for an ordinary one: it neither closes it at once, nor keeps it.
@@ -191,5 +198,5 @@ func TestReleaseRenewsOpenEndedSessions(t *testing.T) {
 		}
 		return nil
 	})
-	w.waitForEvent("orders", bus.Disconnect, "session")
+	w.waitForDisconnect("orders", "session")
 }
