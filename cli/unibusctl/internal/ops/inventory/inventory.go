@@ -586,7 +586,7 @@ func IsLogin(s string) bool { return sshPattern.MatchString(s) }
 func (inv *Inventory) Heading() string {
 	var hosts []string
 	for _, n := range inv.Nodes {
-		hosts = append(hosts, cmp.Or(n.SSH, n.APIAddress()))
+		hosts = append(hosts, cmp.Or(n.SSH, n.Public))
 	}
-	return fmt.Sprintf("Cluster %s: %s", inv.Cluster, strings.Join(hosts, ", "))
+	return fmt.Sprintf("Cluster %s: %s", inv.Cluster, strings.Join(slices.Compact(hosts), ", "))
 }

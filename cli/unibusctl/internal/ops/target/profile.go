@@ -19,15 +19,28 @@ import (
 // Heading names the cluster of the settings and its hosts, for the plans and questions of commands that read no inventory.
 func (s Settings) Heading() string {
 	if s.Profile.Dir != "" && slices.Equal(s.Reach.API, s.Profile.APIURLs) {
-		return fmt.Sprintf("Cluster of profile %s: %s", s.Profile.Name, hostsOf(s.Reach.API))
+		return fmt.Sprintf("Cluster of profile %s: %s", s.Profile.Name, hostNames(s.Reach.API))
 	}
 	if len(s.Reach.API) == 0 {
-		return "Cluster: " + hostsOf(s.Reach.NATS)
+		return "Cluster: " + hostNames(s.Reach.NATS)
 	}
-	return "Cluster: " + hostsOf(s.Reach.API)
+	return "Cluster: " + hostNames(s.Reach.API)
 }
 
-func hostsOf(urls []string) string {
+// hostNames leaves out the ports, so that a heading is the same with and without --direct.
+func hostNames(urls []string) string {
+	var names []string
+	for _, u := range urls {
+		name := remote.HostPort(nodes.WithoutUserinfo(u))
+		if host, _, err := net.SplitHostPort(name); err == nil {
+			name = host
+		}
+		names = append(names, name)
+	}
+	return strings.Join(slices.Compact(names), ", ")
+}
+
+func addressesOf(urls []string) string {
 	var hosts []string
 	for _, u := range urls {
 		hosts = append(hosts, remote.HostPort(nodes.WithoutUserinfo(u)))

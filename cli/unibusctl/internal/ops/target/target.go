@@ -121,7 +121,7 @@ func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
 		if own := inventoryBeside(s.Profile.OpsSeed); own != "" {
 			next = bus.Command("leave out the profile, or add --inventory %s", own)
 		}
-		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s", s.Profile.Name, hostsOf(s.Profile.APIURLs), c.Inventory, c.describe())
+		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s", s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
 		return &term.UsageError{Problem: problem, Next: next}
 	case isBesideLocal && !c.IsNamed && scope == AnyCluster:
 		return term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
@@ -134,7 +134,7 @@ func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
 }
 
 func (c *Cluster) describe() string {
-	return fmt.Sprintf("the cluster %s at %s", c.Parsed.Cluster, hostsOf(c.Reach(c.Parsed).API))
+	return fmt.Sprintf("the cluster %s at %s", c.Parsed.Cluster, addressesOf(c.Reach(c.Parsed).API))
 }
 
 // Reach returns the addresses of an inventory, with the keys of the cluster directory.
