@@ -67,7 +67,8 @@ func TestEveryVariableOfTheProgramsIsKnown(t *testing.T) {
 		var environ []string
 		tree := os.DirFS(dir)
 		err := fs.WalkDir(tree, ".", func(path string, _ fs.DirEntry, err error) error {
-			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			isOfTests := strings.HasSuffix(path, "_test.go") || strings.Contains(path, "/cmdtest/")
+			if err != nil || !strings.HasSuffix(path, ".go") || isOfTests {
 				return err
 			}
 			text, err := fs.ReadFile(tree, path)
