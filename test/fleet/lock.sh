@@ -99,7 +99,7 @@ on_empty_machines() {
 	ends 0 alice $init --yes --timeout 5m
 	ends 0 alice account set idle --streams 200 # its own edit needs no question
 	mkdir "$work/copies"
-	find "$work"/n?/root/var/lib -name '*.backup' -exec cp -t "$work/copies" {} +
+	find "$work/n1/root/var/lib/unibus-backup" -name '*.backup' -exec cp -t "$work/copies" {} +
 	step "installed"
 }
 

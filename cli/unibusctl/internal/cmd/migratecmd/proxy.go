@@ -41,7 +41,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&options.RaisesReplicas, parseProxyReplicas),
 			},
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
-				Name: "listen", Value: &listen, Usage: "`ADDRESS:PORT` for the programs (repeat; default " + proxy.DefaultAddress + ")",
+				Name: "listen", Value: &listen, Usage: "`ADDRESS:PORT` for the programs, which may be repeated (default " + proxy.DefaultAddress + ")",
 			}},
 			&cli.BoolFlag{Name: "no-advertise", Usage: "tell programs no address, as when they come through a tunnel", Destination: &options.NoAdvertise},
 			&cli.IntFlag{
