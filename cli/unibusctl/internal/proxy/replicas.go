@@ -188,5 +188,6 @@ func (r *raiser) reportFallback(f *fallback) {
 		r.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream, because one was refused", f.stream)
 		return
 	}
-	r.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d)", f.stream, f.cause.Description, f.cause.Code)
+	r.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d); see unibusctl help proxy",
+		f.stream, f.cause.Description, f.cause.Code)
 }
