@@ -189,6 +189,8 @@ linters:
           list-mode: lax
           allow:
             - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health
+            - unibus.internal/cli/unibusctl/internal/ops/inventory # for addresses
+            - unibus.internal/cli/unibusctl/internal/ops/pki # join checks the CA
             - unibus.internal/internal/applimit
             - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard

@@ -10,7 +10,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -206,7 +205,7 @@ func nodeNames(all []nodes.NodeVerdict) []string {
 // nameFromURL returns a name for a node that has never reported its own: the first part
 // of its host name, or its port.
 func nameFromURL(url string) string {
-	host, port, _ := strings.Cut(remote.HostPort(url), ":")
+	host, port, _ := strings.Cut(nodes.HostPort(url), ":")
 	if net.ParseIP(host) == nil {
 		first, _, _ := strings.Cut(host, ".")
 		return first

@@ -11,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
 // clusterReportTTL is how long the web UI keeps showing the nodes' last report about each other when no newer one arrives.
@@ -49,7 +48,7 @@ func newClusterMonitor(s *server) *clusterMonitor {
 		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false),
 	}
 	for _, u := range s.Reach.API {
-		host, _, _ := strings.Cut(remote.HostPort(u), ":")
+		host, _, _ := strings.Cut(nodes.HostPort(u), ":")
 		m.local = m.local && inventory.IsLoopback(host)
 	}
 	return m

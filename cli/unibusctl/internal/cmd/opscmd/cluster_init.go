@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -249,7 +250,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
 				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
 	}
-	if note := inventory.ExtraNodesNote(len(inv.Nodes)); note != "" {
+	if note := nodes.ExtraNodesNote(len(inv.Nodes)); note != "" {
 		lines = append(lines, note)
 	}
 	return lines

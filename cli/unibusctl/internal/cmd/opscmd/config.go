@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
@@ -206,7 +207,7 @@ func runConfigRender(a *cmdutil.App, r nodeconf.Node, out string, dryRun bool) e
 		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
 	inventory.WarnOfIndirectShares(&a.Console, nil, r.Inventory.Shares)
-	if note := inventory.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
+	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
 		a.Infof("%s", note)
 	}
 	if !a.JSON {

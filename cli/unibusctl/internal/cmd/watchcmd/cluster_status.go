@@ -14,7 +14,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -96,7 +95,7 @@ func printClusterNotes(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 			a.Infof("%s", cmdutil.NewHintRewriter(a)("", next))
 		}
 	}
-	if note := inventory.ExtraNodesNote(max(count, len(a.Endpoints().NATS))); note != "" {
+	if note := nodes.ExtraNodesNote(max(count, len(a.Endpoints().NATS))); note != "" {
 		a.Infof("%s", note)
 	}
 }

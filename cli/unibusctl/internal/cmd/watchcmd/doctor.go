@@ -113,7 +113,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		r.Checks[i].Reworded = rewrite(c.Node, c.Reworded)
 		r.Checks[i].Hint = rewrite(c.Node, c.Hint)
 	}
-	if note := inventory.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
+	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)
 	}
 	took := a.Now().Sub(started)

@@ -37,7 +37,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
 	began := time.Now()
-	info, err := sys.ReadInfo(ctx, remote.HostPort(n.natsURL))
+	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
 		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errSilent, err))
 		return
@@ -55,9 +55,9 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	case !info.TLSRequired:
 		err = newViolation("does not require TLS")
 	default:
-		err = c.tryHandshake(ctx, remote.HostPort(n.natsURL))
+		err = c.tryHandshake(ctx, nodes.HostPort(n.natsURL))
 	}
-	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", remote.HostPort(n.natsURL)),
+	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
 		"TLS, signed by the CA of --ca", err)
 	why := ""
 	if !sys.VersionAllowed(info.Version) {
@@ -98,7 +98,7 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	work.Go(func() { c.checkAPI(ctx, n) })
 	if n.apiURL != "" {
 		work.Go(func() {
-			c.checkCertificate(ctx, n, "cert.api", remote.Port{Address: remote.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
+			c.checkCertificate(ctx, n, "cert.api", remote.Port{Address: nodes.HostPort(n.apiURL), CertRole: string(pki.APILeaf)})
 		})
 	}
 	if n.inventoryEntry != nil {
@@ -109,7 +109,7 @@ func (c *checker) checkNode(ctx context.Context, n *targetNode) {
 	}
 	if n.info.ID != "" {
 		work.Go(func() {
-			c.checkCertificate(ctx, n, "cert.client", remote.Port{Address: remote.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
+			c.checkCertificate(ctx, n, "cert.client", remote.Port{Address: nodes.HostPort(n.natsURL), CertRole: string(pki.ServerLeaf)})
 		})
 		work.Go(func() { c.checkRejectsUnauthenticated(n) })
 		work.Go(func() { c.checkVarz(ctx, n) })

@@ -268,3 +268,11 @@ func WebSocketURLs(apiURLs []string) string {
 func WithoutUserinfo(urls string) string { return userinfoPattern.ReplaceAllString(urls, "//xxxxx@") }
 
 var userinfoPattern = regexp.MustCompile(`//[^/,]*@`)
+
+// HostPort returns the host:port of a URL.
+func HostPort(raw string) string {
+	if u, err := url.Parse(raw); err == nil && u.Host != "" {
+		return u.Host
+	}
+	return raw
+}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"time"
 
 	"unibus.internal/bus"
@@ -50,20 +49,12 @@ func TLSPorts(inv *inventory.Inventory, n inventory.Node, by Access) []Port {
 func EndpointPorts(r nodes.Reach) []Port {
 	var out []Port
 	for _, u := range r.NATS {
-		out = append(out, Port{Address: HostPort(u), CertRole: "server"})
+		out = append(out, Port{Address: nodes.HostPort(u), CertRole: "server"})
 	}
 	for _, u := range r.API {
-		out = append(out, Port{Address: HostPort(u), CertRole: "api"})
+		out = append(out, Port{Address: nodes.HostPort(u), CertRole: "api"})
 	}
 	return out
-}
-
-// HostPort returns the host:port of a URL.
-func HostPort(raw string) string {
-	if u, err := url.Parse(raw); err == nil && u.Host != "" {
-		return u.Host
-	}
-	return raw
 }
 
 const (

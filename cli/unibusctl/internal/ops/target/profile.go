@@ -12,7 +12,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -31,7 +30,7 @@ func (s Settings) Heading() string {
 func hostNames(urls []string) string {
 	var names []string
 	for _, u := range urls {
-		name := remote.HostPort(nodes.WithoutUserinfo(u))
+		name := nodes.HostPort(nodes.WithoutUserinfo(u))
 		if host, _, err := net.SplitHostPort(name); err == nil {
 			name = host
 		}
@@ -43,7 +42,7 @@ func hostNames(urls []string) string {
 func addressesOf(urls []string) string {
 	var hosts []string
 	for _, u := range urls {
-		hosts = append(hosts, remote.HostPort(nodes.WithoutUserinfo(u)))
+		hosts = append(hosts, nodes.HostPort(nodes.WithoutUserinfo(u)))
 	}
 	return strings.Join(hosts, ", ")
 }
@@ -113,6 +112,6 @@ func listsAny(inv *inventory.Inventory, apiURLs []string) bool {
 	}
 	normalize := func(address string) string { return strings.ToLower(strings.TrimSuffix(address, ":443")) }
 	return slices.ContainsFunc(apiURLs, func(url string) bool {
-		return slices.ContainsFunc(own, func(address string) bool { return normalize(address) == normalize(remote.HostPort(url)) })
+		return slices.ContainsFunc(own, func(address string) bool { return normalize(address) == normalize(nodes.HostPort(url)) })
 	})
 }
