@@ -149,7 +149,9 @@ func TestOpenEndedSessionIsRenewedBeforeItsOldExpiry(t *testing.T) {
 				<-time.After(day)
 			}
 			<-time.After(13 * time.Hour)
+			w.mu.Lock() // timers have read it
 			w.hasLease = hasLease
+			w.mu.Unlock()
 			sweep()
 			<-time.After(wait - 3*time.Second)
 			w.wantSent(t)
