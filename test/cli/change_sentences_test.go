@@ -41,12 +41,13 @@ func TestChangesOfNodesReadAsSentences(t *testing.T) {
 			}
 		}
 	}
-	says(admin, "user add dan --machine "+newKey(), "Added user dan as member")
+	firstKey := newKey()
+	says(admin, "user add dan --machine "+firstKey, "Added user dan as member")
 	says(admin, "user suspend dan", "Suspended dan", "No change: dan is already suspended")
 	says(admin, "user resume dan", "Resumed dan", "No change: dan is already active")
 	says(admin, "user set dan --expires 30d", "Updated user dan: member until")
 	says(admin, "user set dan --expires never", "Updated user dan: member, no expiry", "No change: dan already has these settings")
-	says(admin, "user rotate dan --sign-pub "+newKey(), "Gave dan the new key", "No change: dan already has the new key")
+	says(admin, "user rotate "+firstKey+" --sign-pub "+newKey(), "Gave dan the new key", "No change: dan already has the new key")
 	says(admin, "conn kick dan", "Closed 0 connections of dan")
 
 	says(admin, "room create log --durable", "Created durable room log")
