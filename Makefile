@@ -139,10 +139,14 @@ EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEv
 	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
 	GrantSequences HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
 	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
-SKIP_EXHAUSTIVE = -skip "^Test($$(tr ' ' '|' <<<'$(EXHAUSTIVE)'))$$"
+# These are of the same kind, but quick enough for each make test.
+SEQUENTIAL := GrantModel HandMadeSharing HelpUsesTheGlossary HintsNameTheNewestCommand MessagesNameRealFlags PlanChecksLimits \
+	SharesAreOnlyAsRendered SyntaxMatchesTheCommands WarnsOfDisruptiveReloads WorkloadModel WrappedExamplesCanBePasted
+# $(call skip,TESTS)
+skip = -skip "^Test($$(tr ' ' '|' <<<'$(1)'))$$"
 
 test-units: report
-	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(SKIP_EXHAUSTIVE)))
+	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(call skip,$(EXHAUSTIVE))))
 
 QUICK = $(call declaring,tier\.Quick)
 test-clusters: binaries report
@@ -174,7 +178,7 @@ race-compile:
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
 race-units: tools report
-	$(call units,$(RACE) -count=1 $(SKIP_EXHAUSTIVE))
+	$(call units,$(RACE) -count=1 $(call skip,$(EXHAUSTIVE) $(SEQUENTIAL)))
 
 # A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
 RACES := $(BIN)/races
