@@ -237,6 +237,25 @@ func TestCommandsPickTheSameCluster(t *testing.T) {
 	}
 }
 
+// An inventory from a pipe is checked against the profile, and still leads to its nodes.
+func TestInventoryFromAPipe(t *testing.T) {
+	l := newLaptop(t, `echo "$@" >>"$CALLS"; exit 255`)
+	t.Chdir(l.path("elsewhere"))
+	for profile, wantsLogin := range map[string]bool{"prod": true, "staging": false} {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = r.Close() })
+		must(w.Write(must(os.ReadFile(l.path("prod/nodes.env")))(t)))(t)
+		_ = w.Close()
+		_, code, stderr := l.run(nil, fmt.Sprintf("deploy status --profile %s --inventory /dev/fd/%d", profile, r.Fd()))
+		if logins := l.takeCalls(); strings.Contains(logins, "root@prod1") != wantsLogin || (code == term.ExitUsage) == wantsLogin {
+			t.Errorf("profile %s: exit %d after the logins %q: %s", profile, code, logins, stderr)
+		}
+	}
+}
+
 // While another run holds the lock, each command that changes nodes names its cluster, refuses, and has only read from the nodes.
 // A scenario on booted systems tries each of them against a cluster that changes while the question is open.
 func TestCommandsRespectTheLock(t *testing.T) {

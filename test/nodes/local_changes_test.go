@@ -102,11 +102,20 @@ func TestLocalChangesAreConfirmedAndAudited(t *testing.T) {
 		run(0, line, "")
 	}
 	addRow(`SHARE_1="from=shop to=stats subjects=cards.>"`)
-	run(2, "account set stats --streams 300", "add the share from account shop to account stats")
+	run(2, "account set stats --streams 300 --quiet", "add the share from account shop to account stats")
+	stop := func() { run(0, "local node server n2 stop", "") }
+	code, out := confirmAfter(r, "account set stats --streams 300", stop)
+	if code != 1 || !strings.Contains(out, "have changed since that plan") {
+		t.Fatalf("a node has stopped during the question: exit %d: %s", code, out)
+	}
 	if out := run(0, "share list", ""); strings.Contains(out, "cards") {
 		t.Fatalf("a raised limit has opened a share:\n%s", out)
 	}
-	run(0, "account set stats --streams 300 --yes", "")
+	run(0, "local node server n2 start", "")
+	run(0, "cluster gate", "")
+	if code, out := confirmAfter(r, "account set stats --streams 300", func() {}); code != 0 {
+		t.Fatalf("a confirmed change: exit %d: %s", code, out)
+	}
 	run(1, "cluster apply --dry-run", "unibusctl local up")
 	run(0, "pki renew --all --yes", "")
 

@@ -53,6 +53,8 @@ type Console struct {
 
 	// Heading names the cluster and its hosts. It precedes the first plan or question.
 	Heading string
+	// AroundQuestion lets a command free its lock while ask waits for the answer. It may be nil.
+	AroundQuestion func(ask func() error) error
 
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
 	stdinSpoolPath string

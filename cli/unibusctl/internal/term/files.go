@@ -68,3 +68,10 @@ func Exists(path string) bool {
 func ExistsError(path string) error {
 	return bus.E(bus.Conflict, "%s exists already", path).WithHint("the same command with --force, if it may be lost")
 }
+
+// IsSameFile reports whether two paths exist, and lead to one file.
+func IsSameFile(a, b string) bool {
+	x, errX := os.Stat(a)
+	y, errY := os.Stat(b)
+	return errX == nil && errY == nil && os.SameFile(x, y)
+}

@@ -192,7 +192,13 @@ func (c *Console) WatchEnterKey(ctx context.Context) <-chan struct{} {
 
 // PrintHeading prints c.Heading on stderr, once.
 func (c *Console) PrintHeading() {
-	if c.Heading != "" && !c.Quiet {
+	if !c.Quiet {
+		c.printHeading()
+	}
+}
+
+func (c *Console) printHeading() {
+	if c.Heading != "" {
 		c.printStderr("%s", c.Heading)
 		c.Heading = ""
 	}
@@ -207,10 +213,25 @@ func (c *Console) Confirm(prompt string) error {
 	if !c.CanConfirm() {
 		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
 	}
-	if c.Heading != "" { // a question is asked despite --quiet
-		c.printStderr("%s", c.Heading)
-		c.Heading = ""
+	c.printHeading() // a question is asked despite --quiet
+	if c.AroundQuestion != nil {
+		return c.AroundQuestion(func() error { return c.ask(prompt) })
 	}
+	return c.ask(prompt)
+}
+
+// ConfirmPlan is like Confirm, after the lines of a plan. --quiet hides them only if nobody is asked.
+func (c *Console) ConfirmPlan(lines []string, prompt string) error {
+	if !c.Quiet || !c.Yes {
+		c.printHeading()
+		for _, line := range lines {
+			c.printStderr("%s", line)
+		}
+	}
+	return c.Confirm(prompt)
+}
+
+func (c *Console) ask(prompt string) error {
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
 		return err
 	}

@@ -39,19 +39,20 @@ func (a *App) FindCluster(r target.Request) (*target.Cluster, error) {
 	if c.Parsed != nil {
 		a.Heading = c.Parsed.Heading()
 	}
-	if c.IsProfileForeign {
-		a.Infof("Note: this command follows %s. Your selected profile %s is for another cluster.", c.Inventory, a.Settings.Profile.Name)
+	switch profile := a.Settings.Profile.Name; {
+	case !c.IsProfileForeign:
+	case term.Exists(c.Reach(c.Parsed).OpsSeed):
+		a.Infof("Note: this command follows %s. Your selected profile %s is for another cluster.", c.Inventory, profile)
 		a.replaceProfile(c.Reach(c.Parsed))
+	default: // the profile may lead to the same cluster through a tunnel
+		a.Infof("Note: %s lists no address of your selected profile %s. It has no keys beside it, so the profile's settings stay in use.",
+			c.Inventory, profile)
 	}
 	return c, nil
 }
 
-// replaceProfile takes from reach what no flag or variable has set. Without keys there it keeps the profile, which may lead to the
-// same cluster through a tunnel.
+// replaceProfile takes from reach what no flag or variable has set.
 func (a *App) replaceProfile(reach nodes.Reach) {
-	if !term.Exists(reach.OpsSeed) {
-		return
-	}
 	replace := func(name string, setting *string, value string) {
 		if source := a.SettingSource(name); source == "default" || strings.HasPrefix(source, "profile ") {
 			*setting = value

@@ -90,11 +90,11 @@ func natsConfPath(inventoryPath string) string {
 // ReadFiles reads an inventory and the nats.conf beside it. A missing file is empty.
 func ReadFiles(inventoryPath string) (f Files, err error) {
 	for path, to := range map[string]*string{inventoryPath: &f.Inventory, natsConfPath(inventoryPath): &f.NATSConf} {
-		text, err := bus.ReadText(path)
+		data, err := inventory.ReadBytes(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return f, bus.E(bus.Invalid, "cannot read %s: %w", path, err)
 		}
-		*to = string(text)
+		*to = string(bus.NormalizeText(data))
 	}
 	return f, nil
 }

@@ -8,7 +8,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -168,7 +167,7 @@ func (p *Ports) ByName() map[string]*int {
 // and line. The addresses end up in certificates, routes and firewall rules,
 // where a forgotten placeholder would be noticed much later.
 func Read(path string) (*Inventory, error) {
-	data, err := os.ReadFile(path)
+	data, err := ReadBytes(path)
 	if err != nil {
 		return nil, unreadableInventoryError(err)
 	}

@@ -25,7 +25,7 @@ type File struct {
 
 // Open reads an inventory for editing.
 func Open(path string) (*File, error) {
-	data, err := os.ReadFile(path)
+	data, err := ReadBytes(path)
 	if err != nil {
 		return nil, unreadableInventoryError(err)
 	}

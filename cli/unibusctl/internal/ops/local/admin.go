@@ -122,7 +122,7 @@ func (c *Cluster) linkProfile() (name string, err error) {
 		} else if err != nil {
 			return "", err
 		}
-		if isSameFile(link, c.Dir) {
+		if term.IsSameFile(link, c.Dir) {
 			break
 		}
 	}
@@ -137,12 +137,6 @@ func numberedName(base string, n int) string {
 		return base
 	}
 	return fmt.Sprintf("%s-%d", base, n)
-}
-
-func isSameFile(a, b string) bool {
-	x, errX := os.Stat(a)
-	y, errY := os.Stat(b)
-	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
 // opsReach returns how the operator connects to the nodes on this machine.

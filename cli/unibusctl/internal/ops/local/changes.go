@@ -1,7 +1,6 @@
 package local
 
 import (
-	"cmp"
 	"context"
 	"os"
 	"slices"
@@ -61,15 +60,14 @@ func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Ch
 
 func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {
 	// Nobody should confirm what is then refused.
-	if err := cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx)); err != nil {
+	if err := c.checkDeclarations(ctx, inv); err != nil {
 		return err
 	}
-	c.PrintHeading()
-	c.Infof("The files have other changes that were never applied. Together:")
+	plan := []string{"The files have other changes that were never applied. Together:"}
 	for _, change := range changes {
-		c.Infof("- %s", change.Text)
+		plan = append(plan, "- "+change.Text)
 	}
-	if err := c.Confirm("apply this?"); err != nil {
+	if err := c.ConfirmPlan(plan, "apply this?"); err != nil {
 		return err
 	}
 	now, err := c.unrenderedChanges(inv)
@@ -104,8 +102,14 @@ func (c *Cluster) auditStart(ctx context.Context) error {
 	if len(c.state.Unaudited) == 0 {
 		return nil
 	}
-	return c.Log.At(c.opsReach()).Record(ctx, applyAction, operation.Plan{Changes: c.state.Unaudited}, func() error {
+	plan := operation.Plan{Changes: c.state.Unaudited, NeedsAudit: true}
+	err := c.Log.At(c.opsReach()).Record(ctx, applyAction, plan, func() error {
 		c.state.Unaudited = nil
 		return c.saveState()
 	})
+	if len(c.state.Unaudited) > 0 {
+		c.WarnAlways("the audit log lacks the changes that were made while the cluster was stopped. The next unibusctl local up writes them.")
+		return nil
+	}
+	return err
 }

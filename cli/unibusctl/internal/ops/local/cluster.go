@@ -42,6 +42,7 @@ type Cluster struct {
 
 	inventory *inventory.Inventory // nil until the first Up
 	state     state
+	lockFile  *os.File
 	programs  map[service]string
 	refusals  map[string]error // by node: why this command has not started its server
 }

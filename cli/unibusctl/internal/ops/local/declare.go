@@ -25,6 +25,8 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
 		}
 		c.Heading = c.inventory.Heading()
+		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
+		defer func() { c.AroundQuestion = nil }()
 		c.warnOfEditedShares()
 		d, err := declare.Edit(c.Console, c, c.inventory.Path, edit)
 		if err != nil {
@@ -134,13 +136,17 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	return c.warnOfLeftovers(ctx)
 }
 
+// checkDeclarations refuses accounts and shares that the cluster cannot take, as after somebody has deleted a row.
+func (c *Cluster) checkDeclarations(ctx context.Context, inv *inventory.Inventory) error {
+	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx))
+}
+
 // saveAndRender writes the inventory and the configuration. If they are refused, both stay as they were.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
 	earlier := c.inventory
 	installed := c.installedSpace()
 	if c.inventory, err = file.Parse(); err == nil {
-		err = cmp.Or(c.checkAccountsKept(ctx, c.inventory.AccountNames()), // somebody may have deleted a row
-			c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx))
+		err = c.checkDeclarations(ctx, c.inventory)
 	}
 	if err == nil {
 		err = file.Save()

@@ -110,7 +110,7 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 	if g.home, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
 		return nil, err
 	}
-	if isSameFile(g.home, c.Dir) {
+	if term.IsSameFile(g.home, c.Dir) {
 		return nil, term.Usagef("the inventory of the three machines must be outside of %s, which is no longer needed afterwards", c.Dir)
 	}
 	if g.target, err = inventory.Read(o.Inventory); err != nil {

@@ -165,7 +165,7 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 		}
 	}
 	selected := client.SelectedProfile(g.Getenv)
-	if selected == "" || isSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
+	if selected == "" || term.IsSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
 		return p.Name, client.SelectProfile(g.Getenv, p.Name)
 	}
 	return p.Name, nil

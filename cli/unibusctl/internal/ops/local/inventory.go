@@ -82,9 +82,12 @@ func (c *Cluster) localNode(name string) (inventory.Node, error) {
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
 func IsInventory(path string) bool {
-	text, _ := bus.ReadText(path) // whoever reads it next reports the error
 	hasRun := term.Exists(filepath.Join(filepath.Dir(path), stateFile))
-	return hasRun && filepath.Base(path) == inventoryFile && bytes.HasPrefix(text, []byte(inventoryMark))
+	if !hasRun || filepath.Base(path) != inventoryFile {
+		return false
+	}
+	text, _ := bus.ReadText(path) // whoever reads it next reports the error
+	return bytes.HasPrefix(text, []byte(inventoryMark))
 }
 
 // loadInventory reads the inventory, if there is one. It refuses a directory that holds something else than a local cluster.

@@ -18,6 +18,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -94,11 +95,23 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	if err := c.checkOwner(); err != nil {
 		return err
 	}
+	defer c.unlock()
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	if err := c.loadState(); err != nil {
+		return err
+	}
+	return work()
+}
+
+// lock waits for the lock of the cluster. Call unlock also if it fails.
+func (c *Cluster) lock(ctx context.Context) error {
 	f, err := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
-	defer f.Close() //nolint:errcheck // nothing was written
+	c.lockFile = f
 	waiting, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 	busy := poll(waiting, func() error {
@@ -114,10 +127,31 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	if err != nil {
 		return fmt.Errorf("lock %s: %w", f.Name(), err)
 	}
-	if err := c.loadState(); err != nil {
+	return nil
+}
+
+func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
+
+// askUnlocked frees the lock during a question, because the supervisor needs it to restart a process. The answer does not count if
+// a process was started or stopped meanwhile, or the inventory was edited.
+func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
+	read := func() string {
+		state, _ := os.ReadFile(c.path(stateFile)) // a file that has vanished is a change too
+		declared, _ := os.ReadFile(c.path(inventoryFile))
+		return fmt.Sprint(string(state), string(declared), len(c.runningServers()))
+	}
+	before := read()
+	c.unlock()
+	if err := ask(); err != nil {
 		return err
 	}
-	return work()
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	if read() != before {
+		return operation.OutdatedPlanError()
+	}
+	return nil
 }
 
 // isTrustedOwner reports whether the caller may change a cluster in a directory of owner. Another user could have prepared it so

@@ -48,7 +48,7 @@ func (l *Log) Operator(ctx context.Context) string {
 	if _, err := l.Key(); err != nil {
 		return remote.Operator()
 	}
-	live, err := l.Open(ctx, l.Reach)
+	live, err := l.open(ctx)
 	if err != nil {
 		return remote.Operator()
 	}
@@ -101,13 +101,9 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 
 // write stores an entry for each change. Its actor is the ops seed: the operator's name is their own claim, and so only a detail.
 func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditEntry, changes []string) error {
-	reach := l.Reach
-	if reach.OpsSeed == "" { // some commands need only the sys seed
-		reach.OpsSeed = filepath.Join(filepath.Dir(reach.SysSeed), "ops.nk")
-	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	live, err := l.Open(ctx, reach)
+	live, err := l.open(ctx)
 	if err != nil {
 		return err
 	}
@@ -126,4 +122,12 @@ func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditE
 		}
 	}
 	return nil
+}
+
+func (l *Log) open(ctx context.Context) (*admin.Live, error) {
+	reach := l.Reach
+	if reach.OpsSeed == "" { // some commands need only the sys seed
+		reach.OpsSeed = filepath.Join(filepath.Dir(reach.SysSeed), "ops.nk")
+	}
+	return l.Open(ctx, reach)
 }

@@ -95,7 +95,7 @@ func isForeign(p client.Profile, c *Cluster) bool {
 	if c.Parsed == nil || len(p.APIURLs) == 0 {
 		return false
 	}
-	return !isSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
+	return !term.IsSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
 }
 
 // listsAny reports whether one of the URLs of an API leads to a node of inv, or to its load balancer.

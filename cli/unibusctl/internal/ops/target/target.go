@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -91,9 +90,6 @@ func (c *Cluster) complete(console *term.Console) {
 	dir := filepath.Dir(c.Inventory)
 	c.Secrets = cmp.Or(c.Secrets, filepath.Join(dir, "secrets"))
 	c.PKI = cmp.Or(c.PKI, filepath.Join(dir, "pki"))
-	if info, err := os.Stat(c.Inventory); err != nil || !info.Mode().IsRegular() { // a pipe can be read only once
-		return
-	}
 	if inv, err := inventory.Read(c.Inventory); err == nil {
 		c.Parsed = inv
 	}
@@ -104,7 +100,7 @@ func (c *Cluster) complete(console *term.Console) {
 	isOnlyVariable := c.LocalDir == console.Getenv("UNIBUS_LOCAL")
 	hasLogin := func(n inventory.Node) bool { return n.SSH != "" }
 	knowsItsPlace := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasLogin))
-	if isOnlyVariable && knowsItsPlace && !isSameFile(dir, c.LocalDir) {
+	if isOnlyVariable && knowsItsPlace && !term.IsSameFile(dir, c.LocalDir) {
 		c.LocalDir = ""
 	}
 	if c.Local != nil {
@@ -114,7 +110,7 @@ func (c *Cluster) complete(console *term.Console) {
 
 // check refuses a command line that could mean two clusters, or a cluster on which the command cannot work. inUse may be nil.
 func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
-	isBesideLocal := inUse != nil && !isSameFile(c.Inventory, inUse.InventoryFile())
+	isBesideLocal := inUse != nil && !term.IsSameFile(c.Inventory, inUse.InventoryFile())
 	switch {
 	case c.IsProfileForeign && s.IsProfileNamed:
 		next := "leave out the profile, or name its inventory with --inventory FILE"
@@ -142,10 +138,4 @@ func (f Files) Reach(inv *inventory.Inventory) nodes.Reach {
 	return nodes.Reach{
 		CA: pki.Dir(f.PKI).CACert(pki.ClientCA), OpsSeed: filepath.Join(f.Secrets, "ops.nk"), SysSeed: filepath.Join(f.Secrets, "sys.nk"),
 	}.ForInventory(inv)
-}
-
-func isSameFile(a, b string) bool {
-	x, errX := os.Stat(a)
-	y, errY := os.Stat(b)
-	return errX == nil && errY == nil && os.SameFile(x, y)
 }
