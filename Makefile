@@ -5,7 +5,7 @@ SHELL         := bash
 .SHELLFLAGS   := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-MODULES := bus cli/unibusctl deploy/monitoring docs internal services/authcallout services/membership test
+MODULES := bus cli/unibusctl deploy/monitoring deploy/systemd docs internal services/authcallout services/membership test
 UNITS   := $(filter-out test,$(MODULES))
 BIN     := $(CURDIR)/bin
 TOOLS   := $(CURDIR)/bin/tools
@@ -339,7 +339,7 @@ site: ## [manual] The manual with navigation and search in bin/site/; it needs n
 FLEET_FULL ?= 1
 .PHONY: fleet fleet-base
 fleet-base:
-	$(call want,systemd-nspawn mmdebstrap ip ssh rsync rclone age jq script)
+	$(call want,systemd-nspawn mmdebstrap ip nft mkfs.ext4 git ssh rsync rclone age jq script)
 	@test/fleet/fleet.sh --base
 
 fleet: package fleet-base ## [long] The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)

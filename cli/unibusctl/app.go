@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/accesscmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/cmd/migratecmd"
@@ -16,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/roomcmd"
 	"unibus.internal/cli/unibusctl/internal/cmd/watchcmd"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -85,6 +87,7 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 	a.CompleteArg = func(ctx context.Context, command, noun string, before []string) []string {
 		return completeNames(ctx, a, command, noun, before)
 	}
+	ctx = remote.WithOwnLogins(ctx, client.ProfilesDir(a.Getenv))
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
 		if err := a.Configure(c); err != nil {
 			return err
@@ -108,6 +111,7 @@ func rootCommand(a *cmdutil.App) *cli.Command { return newRootCommand(a, allComm
 
 func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 	cmdutil.InstallParsers(commands)
+	cmdutil.InstallGitWarnings(a, commands)
 	return &cli.Command{
 		Name:        term.Program,
 		Usage:       "use and operate unibus, a NATS cluster with user management",

@@ -24,6 +24,7 @@ require (
 	rsc.io/qr v0.2.0
 	unibus.internal/bus v0.0.0
 	unibus.internal/deploy/monitoring v0.0.0
+	unibus.internal/deploy/systemd v0.0.0
 	unibus.internal/docs v0.0.0
 	unibus.internal/internal v0.0.0
 )
@@ -48,6 +49,8 @@ require (
 replace unibus.internal/bus => ../../bus
 
 replace unibus.internal/deploy/monitoring => ../../deploy/monitoring
+
+replace unibus.internal/deploy/systemd => ../../deploy/systemd
 
 replace unibus.internal/docs => ../../docs
 

@@ -60,6 +60,7 @@ var operatorCommands = map[string]operatorCommand{
 	"cluster fetch":           {"", findsIt, changesNoNode},
 	"cluster gate":            {"", findsIt, changesNoNode},
 	"cluster init":            {"", makesDirectory, locksAfterChecks},
+	"cluster login":           {"", findsIt, changesNoNode},
 	"cluster logs":            {"", findsIt, changesNoNode},
 	"cluster recover":         {"n1 --stream ROOM_ops", findsIt, locks},
 	"cluster refill":          {"n1", findsIt, locks},
@@ -277,7 +278,7 @@ func TestCommandsRespectTheLock(t *testing.T) {
 		runs.Go(func() {
 			_, code, stderr := l.run(nil, line)
 			isRefused := code == 3 && strings.Contains(stderr, "another run is changing the nodes: bob runs a rollout")
-			hasHeading := strings.HasPrefix(stderr, "Cluster unibus: root@staging1, root@staging2, root@staging3\n")
+			hasHeading := strings.HasPrefix(stderr, "Cluster unibus: staging1, staging2, staging3\n")
 			if isRefused != (c.lock == locks) || (isRefused && !hasHeading) {
 				t.Errorf("%s: exit %d: %s", name, code, stderr)
 			}

@@ -98,7 +98,7 @@ func commandGroups() map[string][]term.Group {
 			group("Keys", "rotate", "verify", "context"),
 		},
 		"cluster": {
-			group("Install and change", "init", "apply", "fetch", "replace", "balance"),
+			group("Install and change", "init", "apply", "fetch", "login", "replace", "balance"),
 			group("Health", "status", "logs", "check"),
 			group("Repairs that status advises", "refill", "recover", "repair", "accept", "accept-disk"),
 			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),

@@ -15,7 +15,7 @@ trap 'rm -rf "$work"' EXIT
 
 (cd test && GOOS='' GOARCH='' go build -o "$work/modzip" ./cmd/modzip)
 # Each module comes after those that it needs.
-for module in bus docs deploy/monitoring internal cli/unibusctl; do
+for module in bus docs deploy/monitoring deploy/systemd internal cli/unibusctl; do
 	source=$work/${module##*/} at=$out/unibus.internal/$module/@v
 	cp -r "$module" "$source"
 	# go install refuses a module that replaces another, and no proxy has the version v0.0.0.

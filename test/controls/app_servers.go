@@ -13,6 +13,11 @@ var appServerControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestWhoMayJoin", WantMessage: "a living node"}},
 	},
 	{
+		"git-allow-list", "Git takes a secret that the operator has put into the cluster directory",
+		[]Edit{{"cli/unibusctl/internal/gitguard/ignore.go", "return err == nil && !slices", "return err != nil && !slices"}},
+		[]Test{{Dir: "cli/unibusctl/internal/gitguard", Name: "TestWhatGitTakes", WantMessage: "Git takes"}},
+	},
+	{
 		"replace-last-copies", "a script gives up the only copy of a stream",
 		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `len(j.lostCopies) > 0 && !j.mayLose`, "false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestWhoMayJoin", WantMessage: "last copies"}},

@@ -6,6 +6,9 @@
 # shellcheck source=/dev/null
 source "$repo/test/fleet/operators.sh"
 
+# shellcheck disable=SC2034 # for fleet.sh
+older_release=yes
+
 scenario() {
 	local was units=(--units "$repo/deploy/systemd")
 	was=$(older b70c1212)

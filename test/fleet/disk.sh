@@ -7,6 +7,9 @@
 # shellcheck source=/dev/null
 source "$repo/test/fleet/operators.sh"
 
+# shellcheck disable=SC2034 # for fleet.sh
+data_disks='' older_release=yes
+
 scenario() {
 	local was
 	was=$(older 94523d4f)

@@ -5,9 +5,12 @@
 # network namespace, and runs the operations of docs/operate on them. It
 # reaches them only by ssh. It checks every step, and stops at the first failure.
 #
+# The systems are like rented machines: each has a firewall, a separate data disk, logins for alice
+# and bob beside a shared one, a shell that prints at login, and no rsync.
+#
 # It needs root, network namespaces and, the first time, a Debian mirror
 # (mmdebstrap). If something is missing, it prints SKIP with the reason and exits
-# with 0. cluster init wants 16 GiB free in TMPDIR (default: /var/tmp), of which it uses little.
+# with 0. The systems and their disks are in TMPDIR (default: /var/tmp).
 # FLEET_SCENARIO  NAME: run the function scenario of NAME.sh on empty machines. The default, pages,
 #              follows the five operator pages; life has the steps by hand; hold keeps the machines for you
 # FLEET_FULL   not empty: pages also runs the commands for which .ci/run has no time
@@ -16,6 +19,7 @@
 # FLEET_GROW   not empty: grow a cluster from one machine to three by docs/operate/one-machine.md,
 #              instead of a scenario
 # FLEET_VERBOSE  not empty: pages and the scenarios about cluster apply print their commands' output
+# FLEET_UUTILS  N: that machine has Debian 13, with uutils for its coreutils
 # FLEET_BIN    directory with the programs and their packages (default: bin)
 # FLEET_CACHE  directory for the base system (default: unibus-fleet in the user's
 #              cache directory)
@@ -34,22 +38,29 @@ work=
 pids=()
 began=$SECONDS
 [[ -n ${FLEET_FROM:-}${FLEET_GROW:-} ]] || FLEET_SCENARIO=${FLEET_SCENARIO:-pages}
+# A scenario may change these at its top, before the systems are made.
+data_disks=yes
+uutils_machine=${FLEET_UUTILS:-}
+older_release=${FLEET_FROM:-} # not empty: the systems have rsync and silent logins, which earlier releases need
 
 skip() { echo "SKIP fleet: $*"; exit 0; }
 step() { printf '%4d s  %s\n' $((SECONDS - began)) "$*"; }
 fail() { echo "FAIL fleet: $*" >&2; exit 1; }
 
 [[ $(uname -s) == Linux && $(id -u) == 0 ]] || skip "only root can boot systems and make network namespaces"
-for program in systemd-nspawn mmdebstrap ip ssh ssh-keygen rsync; do
+for program in systemd-nspawn mmdebstrap ip nft mkfs.ext4 ssh ssh-keygen; do
 	command -v "$program" >/dev/null || skip "there is no $program: make fleet installs it"
 done
 
+# base_system [SUITE PACKAGE]
 base_system() {
+	local suite=${1:-bookworm}
+	local base=$cache/$suite-1
 	[[ -d $base ]] && return
 	mkdir -p "$cache"
 	step "mmdebstrap, once"
 	rm -rf "$base.new"
-	mmdebstrap --variant=minbase --include=$packages bookworm "$base.new" >"$cache/mmdebstrap.log" 2>&1 ||
+	mmdebstrap --variant=minbase --include="$packages${2:+,$2}" "$suite" "$base.new" >"$cache/mmdebstrap.log" 2>&1 ||
 		skip "mmdebstrap failed: $(tail -n 1 "$cache/mmdebstrap.log")"
 	mv "$base.new" "$base"
 }
@@ -79,14 +90,14 @@ cleanup() {
 	for ns in sw op n1 n2 n3 n4; do ip netns del "$id-$ns" 2>/dev/null || true; done
 	cgroups | while read -r group; do find "$group/$id" -depth -type d -delete 2>/dev/null || true; done
 	if [[ -n $work ]]; then
-		for host in op n1 n2 n3 n4; do umount "$work/$host/root" 2>/dev/null || true; done
+		for host in op n1 n2 n3 n4; do umount -R "$work/$host/root" 2>/dev/null || true; done
 		if [[ ${keep:-} == yes ]]; then echo "kept: $work"; else rm -rf --one-file-system "$work"; fi
 	fi
 	exit "$status"
 }
 
 # leader PID: prints the first process inside the system that this nspawn runs.
-leader() { cut -d' ' -f1 <"/proc/$1/task/$1/children" 2>/dev/null || true; }
+leader() { cut -d' ' -f1 "/proc/$1/task/$1/children" 2>/dev/null || true; }
 
 # within SECONDS COMMAND...: repeats the command until it succeeds. SECONDS is enough for
 # an idle machine, and a slow one gets three times as long.
@@ -118,7 +129,7 @@ refuses() {
 }
 
 operator() { ip netns exec "$id-op" "$@"; }
-ctl() { operator env -i PATH="$bin:/usr/bin:/bin" HOME="$work" UNIBUS_CA="$work/pki/client-ca.crt" \
+ctl() { operator env -i PATH="$work/path:$bin:/usr/bin:/bin" HOME="$work" UNIBUS_CA="$work/pki/client-ca.crt" \
 	UNIBUS_API_URL="$api" UNIBUS_NATS_URL="$nats" UNIBUS_IDENTITY="$work/admin.nk" UNIBUS_OPS_SEED="$work/secrets/ops.nk" \
 	unibusctl "$@"; }
 # laptop NAME COMMAND...: runs a command as the operator NAME, in their directory $work/NAME/cluster.
@@ -129,12 +140,40 @@ laptop() {
 	mkdir -p "$home/cluster"
 	operator env -i -C "$home/cluster" PATH="$work/path:$bin:/usr/bin:/bin" HOME="$home" XDG_CONFIG_HOME="$home/.config" "$@"
 }
-on() { operator ssh -F "$work/ssh_config" "n$1" "$2"; }
+on() { operator ssh -F "$work/ssh_config" -o SetEnv=LC_SILENT=1 "n$1" "$2"; }
+
+# own_login NAME [LINE...]: from now on, the laptop of alice or bob has only their own ssh key, and no alias.
+# The lines begin its ssh configuration.
+own_login() {
+	mkdir -p "$work/$1/.ssh"
+	{
+		printf '%s\n' "${@:2}"
+		sed -n "s|$work/key|$work/key-$1|; /^Host \*/,\$p" "$work/ssh_config"
+	} >"$work/$1/.ssh/config"
+}
+
+# firewall N [RULE...]: lets in what docs/operate/requirements.md lists, unless one of these rules of nftables decides first.
+firewall() {
+	ip netns exec "$id-n$1" nft -f - <<-END
+		flush ruleset
+		table inet firewall {
+			chain input {
+				type filter hook input priority 0; policy drop
+				iif lo accept
+				ct state established,related accept
+				$(printf '%s\n' "${@:2}")
+				tcp dport { 22, 4250, 8470 } accept
+				tcp dport 6250 ip saddr { 10.77.0.1-10.77.0.4, 10.88.0.1-10.88.0.4 } accept
+			}
+		}
+	END
+}
+
 deploy() {
 	local verb=$1
 	shift
 	local more=()
-	case $verb in plan | stage) more=(--secrets "${secrets:-$work/secrets}" --pki "${authorities:-$work/pki}" --bin "$bin" --units "$repo/deploy/systemd") ;; esac
+	case $verb in plan | stage) more=(--secrets "${secrets:-$work/secrets}" --pki "${authorities:-$work/pki}" --bin "$bin") ;; esac
 	ctl deploy "$verb" --inventory "$work/nodes.env" --ssh-config "$work/ssh_config" "${more[@]}" "$@"
 }
 
@@ -165,32 +204,71 @@ network() {
 disk() {
 	local dir=$work/$1
 	mkdir -p "$dir"/{upper,tmp,root}
-	mount -t overlay overlay -o "lowerdir=$base,upperdir=$dir/upper,workdir=$dir/tmp" "$dir/root" 2>/dev/null || cp -a "$base/." "$dir/root"
+	mount -t overlay overlay -o "lowerdir=$base,upperdir=$dir/upper,workdir=$dir/tmp" "$dir/root" 2>/dev/null ||
+		{ cp -a "$base/." "$dir/root" && mount --bind "$dir/root" "$dir/root"; }
 }
 
-# machine N: makes a system with its own disk, and with the operator's key. The third one
-# has a user with sudo instead of a root login.
+# data_disk N: mounts an empty file system for the store. A system that is powered off leaves its writes
+# with the kernel, so barriers would only cost time.
+data_disk() {
+	local image=$work/n$1/data.img store=$work/n$1/root/var/lib/unibus
+	mkdir "$store"
+	truncate -s 40G "$image"
+	mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 "$image"
+	mount -o loop,nobarrier,noinit_itable "$image" "$store" 2>/dev/null && return
+	step "no loop device: the data disk of n$1 is a bind mount"
+	mkdir "$work/n$1/data"
+	mount --bind "$work/n$1/data" "$store"
+}
+
+# add_login ROOT USER KEY SHELL: lets the key log in, as root or with sudo.
+add_login() {
+	local home=/root
+	if [[ $2 != root ]]; then
+		home=/home/$2
+		chroot "$1" useradd -m -s "$4" "$2"
+		echo "$2 ALL=(root) NOPASSWD: ALL" >"$1/etc/sudoers.d/$2"
+	fi
+	(umask 077 && mkdir -p "$1$home/.ssh")
+	cp "$3.pub" "$1$home/.ssh/authorized_keys"
+	chroot "$1" chown -R "$2:" "$home/.ssh"
+	[[ -n $older_release ]] || cat >"$1$home/.bashrc" <<-'END'
+		[ -n "$LC_SILENT" ] || { echo 'Authorized use only.' >&2; printf 'Welcome!\nLoad: 0.1'; }
+	END
+}
+
+use_uutils() {
+	local program
+	for program in "$1"/usr/lib/cargo/bin/coreutils/*; do
+		[[ ! -e $1/usr/bin/${program##*/} ]] || ln -sf "${program#"$1"}" "$1/usr/bin/"
+	done
+}
+
+# machine N: makes a system with its own disks. The shared key logs in as root, but on the third one as deploy.
 machine() {
-	local root=$work/n$1/root home=root
-	disk "n$1"
+	local root=$work/n$1/root user
+	if [[ $1 == "$uutils_machine" ]]; then
+		base_system trixie rust-coreutils
+		base=$cache/trixie-1 disk "n$1"
+	else
+		disk "n$1"
+	fi
+	[[ -z $data_disks ]] || data_disk "$1"
+	[[ -n $older_release ]] || rm "$root/usr/bin/rsync"
+	firewall "$1" || skip "this kernel has no nftables"
 	echo "n$1" >"$root/etc/hostname"
 	echo "10.77.0.$1 n$1" >>"$root/etc/hosts"
 	od -An -N16 -tx1 /dev/urandom | tr -d ' \n' >"$root/etc/machine-id"
 	rm -f "$root"/etc/ssh/ssh_host_*
 	ssh-keygen -q -t ed25519 -N '' -f "$root/etc/ssh/ssh_host_ed25519_key"
 	echo "10.77.0.$1 $(cut -d' ' -f1,2 "$root/etc/ssh/ssh_host_ed25519_key.pub")" >>"$work/known_hosts"
-	if [[ $1 == 3 ]]; then
-		home=home/deploy
-		chroot "$root" useradd -m -s /bin/sh deploy
-		echo 'deploy ALL=(root) NOPASSWD: ALL' >"$root/etc/sudoers.d/deploy"
-	fi
-	(umask 077 && mkdir -p "$root/$home/.ssh")
-	cp "$work/key.pub" "$root/$home/.ssh/authorized_keys"
-	[[ $1 != 3 ]] || chroot "$root" sh -c 'chown -R deploy: ~deploy/.ssh'
+	add_login "$root" "$([[ $1 == 3 ]] && echo deploy || echo root)" "$work/key" /bin/sh
+	for user in alice bob; do add_login "$root" "$user" "$work/key-$user" /bin/bash; done
 	# An older cluster may run on the same host; unibus must not touch it.
 	printf '[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n' >"$root/etc/systemd/system/nats-server.service"
-	chroot "$root" systemctl -q enable nats-server ssh
+	chroot "$root" systemctl -q enable nats-server ssh 2>/dev/null # a newer one warns that /proc is missing
 	chroot "$root" systemctl -q mask systemd-networkd systemd-resolved systemd-timesyncd 2>/dev/null || true
+	[[ $1 != "$uutils_machine" ]] || use_uutils "$root"
 }
 
 # cgroups: prints the directories of this script's control groups in the hierarchies that systemd uses.
@@ -226,14 +304,14 @@ comes_up() {
 
 # power_off N: ends a system without a shutdown.
 power_off() {
-	kill -KILL "$(leader "${pids[$1]}")"
+	kill -KILL "$(leader "${pids[$1]}")" 2>/dev/null || true # it may have ended by itself
 	wait "${pids[$1]}" 2>/dev/null || true
 	unset "pids[$1]"
 }
 
 # anew N: replaces a powered-off system by an empty one of the same name.
 anew() {
-	umount "$work/n$1/root" 2>/dev/null || true
+	umount -R "$work/n$1/root" 2>/dev/null || true
 	rm -rf --one-file-system "$work/n$1"
 	sed -i "/^10\.77\.0\.$1 /d" "$work/known_hosts"
 	machine "$1"
@@ -279,8 +357,7 @@ main() {
 	trap 'exit 130' INT TERM HUP
 	api=https://10.77.0.1:8470,https://10.77.0.2:8470,https://10.77.0.3:8470
 	nats=tls://10.77.0.1:4250,tls://10.77.0.2:4250,tls://10.77.0.3:4250
-	ssh-keygen -q -t ed25519 -N '' -f "$work/key"
-	ssh-keygen -q -t ed25519 -N '' -f "$work/wrong"
+	for key in key key-alice key-bob wrong; do ssh-keygen -q -t ed25519 -N '' -f "$work/$key"; done
 	cat >"$work/ssh_config" <<-END
 		Host n1
 		  HostName 10.77.0.1
@@ -305,16 +382,22 @@ main() {
 	END
 	# ssh looks for its configuration in the home of the user, whatever HOME says.
 	mkdir "$work/path"
-	printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$work/ssh_config" >"$work/path/ssh"
+	cat >"$work/path/ssh" <<-END
+		#!/bin/sh
+		config=\$HOME/.ssh/config
+		case \$config in $work/*) [ -f "\$config" ] ;; *) false ;; esac || config=$work/ssh_config
+		exec $(command -v ssh) -F "\$config" "\$@"
+	END
 	chmod +x "$work/path/ssh"
+	# shellcheck source=/dev/null
+	[[ -z ${FLEET_SCENARIO:-} ]] || source "$repo/test/fleet/$FLEET_SCENARIO.sh"
+	[[ -n $older_release ]] || ln -s /bin/false "$work/path/rsync"
 	network
 	for n in 1 2 3; do machine "$n"; boot "$n"; done
 	# unibus is not installed yet, so a failed boot is a problem of this machine.
 	for n in 1 2 3; do comes_up "$n" || skip "a system does not boot here: $(tr -d '\r' <"$work/n$n.console" | grep . | tail -n 1)"; done
 	step "three systems are up, reached by ssh"
 	if [[ -n ${FLEET_SCENARIO:-} ]]; then
-		# shellcheck source=/dev/null
-		source "$repo/test/fleet/$FLEET_SCENARIO.sh"
 		scenario
 		step "done"
 	elif [[ -n ${FLEET_GROW:-} ]]; then

@@ -37,3 +37,8 @@ func TestFleetBackups(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=backups")
 }
+
+func TestFleetServesATeam(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=team")
+}

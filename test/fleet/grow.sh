@@ -130,7 +130,7 @@ grow() {
 	refuses 'only n1 can stay' on 1 "cd bus && sed 's/bus1/busX/g; s/bus2/bus1/g; s/busX/bus2/g' nodes.env >swapped.env && ${line/nodes.env/swapped.env}"
 	node 2 'mkdir -p /var/lib/unibus/jetstream/jetstream/CTRL'
 	refuses 'already has data' on 1 "cd bus && $line"
-	node 2 'rm -r /var/lib/unibus'
+	node 2 'rm -r /var/lib/unibus/jetstream'
 	node 1 "cd ~/bus && ${line% --yes}"
 	! on 1 'ls -d bus/secrets /etc/unibus/node.env' 2>/dev/null | grep . || fail "without --yes something was written"
 

@@ -43,9 +43,9 @@ unfit_machines() {
 	refuses 'cannot ask for a passphrase' laptop alice unibusctl cluster init "${logins[@]}" --yes </dev/null
 	refuses 'are the same machine' init alice n1 n2 root@10.77.0.1
 	occupy 2 4250
-	on 1 'mkdir /var/lib/unibus && mount -t tmpfs -o size=1G none /var/lib/unibus'
+	on 1 'mount -t tmpfs -o size=1G none /var/lib/unibus'
 	refuses 'n1: it has 1.0 GiB for /var/lib/unibus, and needs 16.0 GiB; n2: another program listens on port 4250' init alice "${logins[@]}"
-	on 1 'umount /var/lib/unibus && rmdir /var/lib/unibus'
+	on 1 'umount /var/lib/unibus'
 	on 2 'systemctl stop occupy-4250.socket'
 	ip -n "$id-sw" link set private-n3 nomaster
 	prints 'for clients 10.77.0.2, for nodes 10.77.0.2' init alice "${logins[@]}" --dry-run
@@ -167,7 +167,7 @@ killed_in_each_phase() {
 	kill_when printed '] Making the first backup'
 	prints 'is ready' init carol "${logins[@]}" "${offsite[@]}"
 	sha256sum --quiet -c "$work/keys.sums" || fail "a key was replaced"
-	[[ $(ls "$work/carol/.config/unibus") == unibus ]] || fail "there is more than one profile"
+	[[ $(cd "$work/carol/.config/unibus" && echo */) == unibus/ ]] || fail "there is more than one profile"
 	! compgen -G "$work/carol/cluster/.unfinished-*" || fail "files of the killed runs are left"
 	compgen -G "$work/n?/*/var/lib/unibus-backup/copy-*" >/dev/null || fail "the command has got no backup"
 	laptop carol unibusctl cluster apply --check >/dev/null
@@ -179,8 +179,9 @@ has_admin() { printed '] Making you the first admin' && laptop carol unibusctl w
 
 # Alice has a profile of this name already, and has made the CAs beforehand.
 from_a_written_inventory() {
-	local before
+	local before n
 	empty_machines 1 2 3
+	for n in 1 2 3; do firewall "$n" 'tcp dport 4222 accept'; done
 	laptop alice mkdir second
 	printf '%s\r\n' $'\xef\xbb\xbf# by hand' UNIBUS_CLUSTER=unibus ROUTE_NETWORK=public NATS_PORT=4222 \
 		'NODE_1="a ssh=n1 public=10.77.0.1"' 'NODE_2="b ssh=n2 public=10.77.0.2"' 'NODE_3="c ssh=n3 public=10.77.0.3"' \

@@ -10,7 +10,7 @@ command -v openssl >/dev/null || skip "there is no openssl"
 
 files=(--inventory nodes.env --secrets secrets --pki pki)
 of_pki=(--inventory nodes.env --dir pki)
-stage_files() { alice deploy stage "${files[@]}" --units "$repo/deploy/systemd" --yes; }
+stage_files() { alice deploy stage "${files[@]}" --yes; }
 
 # company_ca NAME DAYS [FLAG...]
 company_ca() {

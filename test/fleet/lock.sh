@@ -46,7 +46,7 @@ refuses_while_locked() {
 	for line in "${@:2}"; do
 		# shellcheck disable=SC2086 # a command line
 		ends 3 "$1" $line --yes
-		said 'Cluster ' 'root@10.77.0.1, ' 'another run is changing the nodes: bob runs a rollout'
+		said 'Cluster ' ': 10.77.0.1, ' 'another run is changing the nodes: bob runs a rollout'
 	done
 	as_root 1 'systemctl stop holder && rm /run/unibus-deploy/renewed'
 }
@@ -80,6 +80,9 @@ spares_occupied_machine() {
 	as_root 3 'rm -r /var/lib/unibus'
 	on 1 'test ! -e /etc/unibus' || fail "$2 has installed something"
 }
+
+# shellcheck disable=SC2034 # for fleet.sh
+data_disks='' # this scenario mounts one by hand
 
 mount_disk() { on 2 'mkdir -p /srv/disk /var/lib/unibus && mount --bind /srv/disk /var/lib/unibus'; }
 

@@ -6,7 +6,7 @@
 # .ci/run runs this beside other tests, so it waits for all that it reads. A command that changes the nodes gets one try.
 # Each such command costs much processor time, so some run only with FLEET_FULL.
 
-for part in operators safe offsite; do
+for part in operators safe offsite git; do
 	# shellcheck source=/dev/null
 	source "$repo/test/fleet/$part.sh"
 done
@@ -35,7 +35,7 @@ take() {
 	line=${commands[0]:-}
 	[[ $line == *"$1"* ]] || fail "pages.sh expects '$1' as the next command of $page, which has '$line'"
 	commands=("${commands[@]:1}")
-	line=${line//root@bus3/deploy@10.77.0.3}
+	line=${line//root@/alice@}
 	line=$(sed -E 's/\b(bus|host)([1-4])\b/10.77.0.\2/g' <<<"$line")
 }
 
@@ -55,6 +55,8 @@ only_in_full() {
 enter() {
 	laptop alice env -C "$here" bash -ec "$1 \"\$@\"" bash "${@:2}" >"$work/said" 2>&1 </dev/null || fail "$*: $(<"$work/said")"
 	[[ -z ${FLEET_VERBOSE:-} ]] || { step "\$ $*"; cat "$work/said"; }
+	stages_no_secret "$directory" "$1"
+	stages_no_secret "$work/alice/cluster" "$1" # a new laptop has its files there
 }
 
 # run_next WORDS [ARGUMENT...]
@@ -154,7 +156,7 @@ runs_new_program() {
 new_programs() {
 	local n
 	another_build "$work/release"
-	run_next 'cluster apply --programs' --bin "$work/release" --units "$repo/deploy/systemd" "${confirmed[@]}"
+	run_next 'cluster apply --programs' --bin "$work/release" "${confirmed[@]}"
 	for n in 1 2 3; do runs_new_program "$n"; done
 	step "change: every node runs a new program"
 }
@@ -194,6 +196,7 @@ recover_page() {
 	last_full_backup
 	deleted_stream
 	only_in_full new_laptop 'recovery use'
+	second_operator
 	lost_machines
 }
 
@@ -237,6 +240,7 @@ deleted_stream() {
 
 new_laptop() {
 	mv "$work/alice" "$work/lost"
+	own_login alice
 	laptop alice cp "$safe/recovery.age" .
 	run_next 'recovery use' --passphrase-file "$safe/passphrase" "${confirmed[@]}"
 	cmp "$work/lost/cluster/bus/nodes.env" "$work/alice/cluster/nodes.env" || fail "the new laptop has another inventory"
@@ -244,14 +248,26 @@ new_laptop() {
 	step "recover: a new laptop has taken over"
 }
 
+second_operator() {
+	local n
+	for n in 1 2 4; do on "$n" 'userdel -f alice' 2>/dev/null; done
+	own_login bob 'User bob'
+	ends 0 bob recovery use "$safe/recovery.age" --handle bob --passphrase-file "$safe/passphrase" "${confirmed[@]}"
+	said 'n3: 10.77.0.4,'
+	stages_no_secret "$work/bob/cluster" 'recovery use'
+	within 30 ends 0 bob deploy status
+	step "recover: Alice's login is deleted, and Bob has taken over with the recovery file alone"
+}
+
 lost_machines() {
 	local n
-	within 30 ends 0 alice user revoke leaver --yes
+	within 30 ends 0 bob user revoke leaver --yes
 	# The first call may only wait for a run that the timer has begun.
 	within 30 on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
 	for n in 1 2 4; do power_off "$n"; done
 	for n in 1 2 3; do anew "$n"; done
 	rm -rf "$work/alice" "$work/lost"
+	own_login alice
 	laptop alice cp "$safe/recovery.age" .
 	take 'age -d'
 	# age takes a passphrase only from a terminal.
@@ -270,6 +286,7 @@ lost_machines() {
 }
 
 scenario() {
+	own_login alice
 	other_site
 	install_rclone 1 2 3
 	follow install

@@ -96,7 +96,7 @@ lose_everything() {
 }
 
 # Each node gets another address.
-restore=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice --units "$repo/deploy/systemd")
+restore=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice)
 
 # kill_at_step NUMBER: kills the restore when it begins that step.
 kill_at_step() {

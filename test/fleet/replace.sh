@@ -42,7 +42,7 @@ install_cluster() {
 	another_build "$work/release"
 	(umask 077 && echo 'a passphrase for this test' >"$work/passphrase")
 	does cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --yes --recovery-passphrase-file "$work/passphrase" \
-		--bin "$work/release" --units "$repo/deploy/systemd"
+		--bin "$work/release"
 	rm -r "$work/release"
 	started 1 unibus-nats >"$work/first-start"
 	step "the cluster is installed"

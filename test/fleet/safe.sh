@@ -15,7 +15,7 @@ with_file() { laptop "$1" unibusctl recovery "${@:2}" --passphrase-file "$safe/p
 
 # install_cluster FLAG...
 install_cluster() {
-	alice cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --handle alice --units "$repo/deploy/systemd" --yes \
+	alice cluster init root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --handle alice --yes \
 		--recovery-file "$safe/first.age" --recovery-passphrase-file "$safe/passphrase" "$@"
 }
 

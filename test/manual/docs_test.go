@@ -47,6 +47,7 @@ var notRun = []rule{
 	},
 	{`unibusctl backup (declare|now)|^copy=.rclone `, "needs ssh to three machines; test/fleet/backups.sh does the same"},
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
+	{`unibusctl cluster login`, "needs ssh to three machines; test/fleet/team.sh does the same"},
 	{
 		`^unibusctl (cluster init|account add shop --disk 3GB|token create billing --account shop --expires never --out)|tls://bus1:`,
 		"needs ssh to three machines; make fleet runs those of install.md and connect.md",
@@ -57,7 +58,7 @@ var notRun = []rule{
 	{`unibusctl config recover`, "needs ssh to a node"},
 	{`^unibusctl logs$`, "needs ssh to the nodes, or a local cluster; TestWhyProgramsFail runs it"},
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
-	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; test/fleet/upgrade.sh runs those of upgrade.md and uninstall.md as they stand"},
+	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user|! mountpoint) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; test/fleet/upgrade.sh runs those of upgrade.md and uninstall.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},

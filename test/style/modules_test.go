@@ -15,9 +15,10 @@ func TestModulesRequireOnlyThoseBelowThem(t *testing.T) {
 	for module, allowed := range map[string][]string{
 		"bus":                  nil,
 		"deploy/monitoring":    nil,
+"deploy/systemd": nil,
 		"docs":                 nil,
 		"internal":             {"bus"},
-		"cli/unibusctl":        {"bus", "deploy/monitoring", "docs", "internal"},
+		"cli/unibusctl":        {"bus", "deploy/monitoring", "deploy/systemd", "docs", "internal"},
 		"services/authcallout": {"bus", "internal"},
 		"services/membership":  {"bus", "internal"},
 	} {

@@ -22,6 +22,7 @@ func ClusterCommand(a *cmdutil.App, status, check, wait *cli.Command) *cli.Comma
 			clusterInitCommand(a),
 			clusterApplyCommand(a),
 			clusterFetchCommand(a),
+			clusterLoginCommand(a),
 			clusterReplaceCommand(a),
 			check,
 			wait,

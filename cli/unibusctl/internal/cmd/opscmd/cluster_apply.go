@@ -30,6 +30,8 @@ type applyOptions struct {
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
+	Moves              bool
+	SkipsChecks        bool
 }
 
 func clusterApplyCommand(a *cmdutil.App) *cli.Command {
@@ -39,6 +41,7 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 		&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the nodes differ from the files", Destination: &o.Check},
 		&cli.BoolFlag{Name: "programs", Usage: "also install the programs of this release, or those of --bin", Destination: &o.Programs},
 		overwriteFlag(&o.Overwrite),
+		skipChecksFlag(&o.SkipsChecks),
 	}
 	return &cli.Command{
 		Name: "apply", Usage: "make the nodes match nodes.env and nats.conf",
@@ -76,7 +79,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	log := newAuditLog(a, o.reach(a, inv))
 	options := rollout.ApplyOptions{
 		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: log.Reach, GateTimeout: a.Timeout, Live: a.OpenPatiently},
-		Files:   o.Options, Sources: o.Sources, Lost: o.Lost,
+		Files:   o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.Moves, SkipsChecks: o.SkipsChecks,
 	}
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	a.PrintHeading()

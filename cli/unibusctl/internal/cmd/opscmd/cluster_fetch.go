@@ -2,11 +2,13 @@ package opscmd
 
 import (
 	"context"
+	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -20,7 +22,7 @@ const shownRevisions = 5
 
 type clusterFetchOptions struct {
 	clusterFiles
-	from   string
+	from   []string
 	dryRun bool
 }
 
@@ -42,7 +44,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl cluster fetch\n   unibusctl cluster fetch --dry-run\n   unibusctl cluster fetch --from root@bus1.lan",
 		Flags: []cli.Flag{
 			term.DryRunFlag(&o.dryRun),
-			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of a node, if you have no inventory", Destination: &o.from},
+			fromFlag(&o.from),
 			cmdutil.InventoryFlag(&o.Inventory),
 			o.sshFlag(),
 		},
@@ -50,9 +52,24 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+func fromFlag(logins *[]string) cli.Flag {
+	parse := func(login string) (string, error) {
+		if !inventory.IsLogin(login) {
+			return "", term.Usagef("--from %s is not [USER@]HOST", term.Quote(login))
+		}
+		return login, nil
+	}
+	return &cli.StringSliceFlag{
+		Name: "from", Usage: "your ssh login `USER@HOST` to a node; that user is tried on the others (repeat)",
+		Action: func(c *cli.Context, values []string) error {
+			return cmdutil.ParseIntoList(logins, parse)(c, slices.DeleteFunc(values, func(v string) bool { return v == "" }))
+		},
+	}
+}
+
 func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions) error {
 	scope := target.Deployed
-	if o.from != "" {
+	if len(o.from) > 0 {
 		scope = target.NewDirectory
 	}
 	if err := o.resolve(a, scope); err != nil {
@@ -75,7 +92,7 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		result.Changes = append(result.Changes, applied.Diff(texts.Items(inv), record.Files.Items(recorded))...)
 	}
 	if !o.dryRun {
-		copies, err := record.WriteFiles(o.Inventory)
+		copies, err := o.writeFiles(ctx, a, record)
 		if err != nil {
 			return err
 		}
@@ -92,17 +109,34 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 }
 
 func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*applied.Record, error) {
-	if o.from == "" {
+	if len(o.from) == 0 {
 		if _, _, err := o.ReadFiles(); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err).WithHint("name a node instead: unibusctl cluster fetch --from USER@HOST")
 		}
 		return deploy.FetchRecord(ctx, &a.Console, o.Options)
 	}
-	h, err := remote.HostAt(o.from, remote.Access{SSHConfig: o.SSHConfig})
-	if err != nil {
-		return nil, err
+	by := remote.Access{SSHConfig: o.SSHConfig}
+	var hosts []*remote.Host
+	for _, login := range o.from {
+		h, err := remote.HostAt(login, by)
+		if err != nil {
+			return nil, err
+		}
+		hosts = append(hosts, h)
 	}
-	return deploy.FetchRecordFrom(ctx, &a.Console, []*remote.Host{h})
+	return deploy.FetchRecordFrom(ctx, &a.Console, hosts, by)
+}
+
+func (o clusterFetchOptions) writeFiles(ctx context.Context, a *cmdutil.App, record *applied.Record) (copies []string, err error) {
+	if err := remote.SaveLogins(ctx); err != nil {
+		a.WarnAlways("%v", err)
+	}
+	if !term.Exists(o.Inventory) {
+		if err := gitguard.Protect(o.Inventory, gitguard.Secrets{Made: []string{o.Secrets, o.PKI}}); err != nil {
+			return nil, err
+		}
+	}
+	return record.WriteFiles(o.Inventory)
 }
 
 func printFetched(a *cmdutil.App, result clusterFetchResult) error {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -63,7 +62,7 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			},
 			term.DryRunFlag(&c.dryRun),
 			&cli.BoolFlag{Name: "inventory-only", Usage: "only write the inventory, so that you can edit it first", Destination: &c.inventoryOnly},
-			&cli.BoolFlag{Name: "skip-checks", Usage: "do not check system, clock, memory, disk and ports", Destination: &c.skipsChecks},
+			skipChecksFlag(&c.skipsChecks),
 		}, c.backups.flags(), c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&c.logins, cmdutil.ParseString)),
 		Action: func(line *cli.Context) error {
@@ -85,6 +84,10 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+func skipChecksFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{Name: "skip-checks", Usage: "do not check a new machine's system, clock, memory, disk and ports", Destination: to}
+}
+
 func parseClusterName(s string) (string, error) {
 	if !inventory.IsName(s) {
 		return "", term.Usagef("%s is not a name of up to 32 small letters, digits and dashes", term.Quote(s))
@@ -99,6 +102,9 @@ func (c *clusterInit) run(ctx context.Context) error {
 	}
 	if err := c.findInventory(ctx); err != nil {
 		return err
+	}
+	if len(c.logins) > 0 {
+		remote.UseWrittenLogins(ctx, c.cluster.Inventory)
 	}
 	a.Heading = c.cluster.Inventory.Heading()
 	if err := c.cluster.Inspect(ctx); err != nil {
@@ -123,8 +129,12 @@ func (c *clusterInit) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if c.addsBackups() { // the check of the disks counts them
+	if c.addsBackups() { // the checks of the machines count them
 		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
+		c.cluster.Inventory.Backup.Command = c.backups.command
+	}
+	if err := c.cluster.CheckPrograms(); err != nil {
+		return err
 	}
 	if !c.skipsChecks {
 		if err := c.cluster.Check(ctx); err != nil {
@@ -217,8 +227,8 @@ func (c *clusterInit) writeInventoryOnly() error {
 	case c.dryRun:
 		return c.app.PrintPlan("write "+path, c.describeNodes()...)
 	}
-	if err := os.MkdirAll(c.files.dir(), 0o755); err != nil {
-		return fmt.Errorf("make the cluster directory: %w", err)
+	if err := c.protectDirectory(); err != nil {
+		return err
 	}
 	if err := term.WriteFile(path, c.newInventory, 0o644, false); err != nil {
 		return err

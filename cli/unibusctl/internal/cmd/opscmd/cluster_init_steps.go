@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
@@ -60,7 +60,7 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 			return err
 		}
 	}
-	if err := install.IgnoreKeys(c.files.dir(), c.secretPaths()...); err != nil {
+	if err := c.protectDirectory(); err != nil {
 		return err
 	}
 	const note = "unibusctl cluster init has not finished here. Repeat it.\n"
@@ -93,10 +93,12 @@ func (c *clusterInit) writeFiles(context.Context) error {
 	return c.declareBackups()
 }
 
-// secretPaths returns what must stay out of Git.
-func (c *clusterInit) secretPaths() []string {
-	paths := append([]string{c.files.Secrets, c.files.PKI, c.recovery.file, c.recovery.passphraseFile}, c.backups.secrets.Value()...)
-	return slices.DeleteFunc(paths, func(path string) bool { return path == "" })
+// protectDirectory makes the cluster directory, with its .gitignore.
+func (c *clusterInit) protectDirectory() error {
+	return gitguard.Protect(c.files.Inventory, gitguard.Secrets{
+		Made:  []string{c.files.Secrets, c.files.PKI, c.recovery.path(c.files)},
+		Given: append([]string{c.recovery.passphraseFile}, c.backups.secrets.Value()...),
+	})
 }
 
 // needsRecoveryFile is false once a node has started: the file was written before, and the operator may have taken it away.

@@ -27,18 +27,21 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 			Name: "private", Usage: "its `ADDRESS` for the other nodes; default: the one in their network",
 			Action: cmdutil.ParseInto(&given.Private, parseNodeAddress),
 		},
-		&cli.BoolFlag{Name: "discard-last-copies", Usage: "with --yes: give up streams that only the lost node had", Destination: &o.DiscardsLastCopies},
+		&cli.BoolFlag{Name: "move", Usage: "NODE still runs: stop it once the new machine is prepared", Destination: &o.Moves},
+		&cli.BoolFlag{Name: "discard-last-copies", Usage: "with --yes or --move: give up streams that only NODE has", Destination: &o.DiscardsLastCopies},
 		term.DryRunFlag(&o.DryRun),
 		&cli.BoolFlag{Name: "programs", Usage: "give all nodes the programs of this release, or those of --bin", Destination: &o.Programs},
 		overwriteFlag(&o.Overwrite),
+		skipChecksFlag(&o.SkipsChecks),
 	}
 	return &cli.Command{
-		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a lost node by an empty machine",
+		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a lost node, or move one to another machine",
 		Description: "HOST is the [USER@]HOST of the new machine for ssh, at the old address or another. It gets the programs\n" +
-			"of the other nodes, and copies their data while they serve. The command refuses while NODE answers or\n" +
-			"another node is unhealthy. It names the streams that only NODE had, and has you confirm that the old\n" +
-			"machine stays off. After an interruption, repeat it.\n\n" +
-			"   unibusctl cluster replace n3 root@host4\n   unibusctl cluster replace n3 root@host4 --name n4",
+			"of the other nodes, and copies their data while they serve. The command refuses while another node is\n" +
+			"unhealthy, and names the streams that only NODE has. Without --move, NODE must be off, and stay off.\n" +
+			"After an interruption, repeat it.\n\n" +
+			"   unibusctl cluster replace n3 root@host4\n   unibusctl cluster replace n3 root@host4 --name n4\n" +
+			"   unibusctl cluster replace n3 root@host4 --move",
 		Flags:  append(flags, append(o.flags(), o.programFlags()...)...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&lost, parseNode), cmdutil.StringArg(&given.SSH)),
 		Action: func(c *cli.Context) error { return runClusterReplace(c.Context, a, o, lost, given) },
@@ -71,7 +74,7 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 	for _, row := range inv.Nodes {
-		if row.Name != lost && row.SSH != next.SSH {
+		if row.Name != lost && row.SSHHost() != next.SSHHost() {
 			continue
 		}
 		if err := o.Draft.ReplaceNode(row, next); err != nil {
@@ -80,6 +83,10 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 	}
 	o.Lost = old
 	o.Successor = next.Name
+	if o.Moves {
+		o.Question = fmt.Sprintf("move %s to %s? Confirm that nobody starts it on the old machine again", lost, next.SSHHost())
+		return applyCluster(ctx, a, o)
+	}
 	o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
 	o.Question = fmt.Sprintf("replace %s? Confirm that the old machine stays off, or that its disk is erased", lost)
 	return applyCluster(ctx, a, o)

@@ -384,6 +384,7 @@ func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions)
 			return err
 		}
 	}
+	listMadeDirectly(ctx, a, o)
 	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
 	if a.Yes {
 		a.Infof("Next: unibusctl cluster apply. Then go on with the next stage, if one is left")

@@ -14,10 +14,10 @@ import (
 
 func DeployCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "deploy", Usage: "install on the nodes, over your own ssh and rsync",
+		Name: "deploy", Usage: "install on the nodes, over your own ssh",
 		Description: "These are the single steps of `cluster init` and `cluster apply`, and also work while the cluster is down.\n" +
-			"plan only shows the changes. The other commands do the same without --yes. A node is reached as its\n" +
-			"row in the inventory says (ssh=USER@HOST), by root or by a user who may sudo without a password.\n" +
+			"plan only shows the changes. The other commands do the same without --yes. A node is reached as\n" +
+			"`cluster login` shows, by root or by a user who may sudo without a password.\n" +
 			"Only `deploy start` starts units, and it does not restart running ones.\n\n" +
 			"   unibusctl deploy plan\n" +
 			"   unibusctl deploy stage --yes\n" +

@@ -11,7 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
@@ -74,7 +74,8 @@ func (o *newOperator) printPlan(what string, details []string) {
 
 // writeKeys writes the keys of the recovery file, where Git ignores them.
 func (o *newOperator) writeKeys() error {
-	if err := install.IgnoreKeys(o.files.dir(), o.files.Secrets, o.files.PKI); err != nil {
+	secrets := gitguard.Secrets{Made: []string{o.files.Secrets, o.files.PKI}, Given: []string{o.source.path, o.source.passphraseFile}}
+	if err := gitguard.Protect(o.files.Inventory, secrets); err != nil {
 		return err
 	}
 	if _, err := preserveKeys(o.app, o.files.Secrets, func() error { return o.file.Secrets.Install(o.files.Secrets) }); err != nil {

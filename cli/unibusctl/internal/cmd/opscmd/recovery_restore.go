@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/install"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -210,6 +211,9 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 	if r.filesOnly {
 		return nil
 	}
+	if len(r.logins) > 0 {
+		remote.UseWrittenLogins(ctx, inv)
+	}
 	a.Infof("Checking the machines.")
 	if err := r.cluster.Inspect(ctx); err != nil {
 		return err
@@ -222,8 +226,8 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 		return bus.E(bus.Conflict, "%s is left from a restore on other machines, whose backups this one would pass over", r.progressFile()).
 			WithHint("choose an empty --dir")
 	}
-	if r.skipsChecks {
-		return nil
+	if err := r.cluster.CheckPrograms(); err != nil || r.skipsChecks {
+		return err
 	}
 	return r.cluster.Check(ctx)
 }

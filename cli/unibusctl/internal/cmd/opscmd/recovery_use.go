@@ -20,12 +20,13 @@ import (
 // takeover is one run of recovery use.
 type takeover struct {
 	newOperator
-	from        string
+	from        []string
 	replacesKey bool
 
 	hasInventory bool            // the directory has one, from Git or an earlier run
 	record       *applied.Record // nil if the nodes keep none
 	inventory    *inventory.Inventory
+	hosts        []*remote.Host
 	nodeFiles    recovery.NodeFiles
 }
 
@@ -36,18 +37,13 @@ func recoveryUseCommand(a *cmdutil.App) *cli.Command {
 		Description: "For a new laptop, a second operator, or new keys. It unpacks the keys, gets the inventory and the\n" +
 			"certificates from the nodes over ssh, and makes you an admin with a key and a profile of your own.\n" +
 			"An inventory that is there already, as in a Git checkout, stays. An outdated file is refused.\n\n" +
-			"   unibusctl recovery use recovery.age --handle bob\n" +
+			"   unibusctl recovery use recovery.age --handle bob --from bob@bus1\n" +
 			"   unibusctl recovery use recovery.age --handle alice --replace-key",
 		Flags: append(t.flags(),
 			&cli.BoolFlag{Name: "replace-key", Usage: "revoke the key that this admin has so far", Destination: &t.replacesKey},
-			&cli.StringFlag{Name: "from", Usage: "`USER@HOST` of one node, if all have moved", Destination: &t.from}),
+			fromFlag(&t.from)),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&t.source.path)),
-		Action: func(c *cli.Context) error {
-			if t.from != "" && !inventory.IsLogin(t.from) {
-				return term.Usagef("--from %s is not [USER@]HOST", term.Quote(t.from))
-			}
-			return t.run(c.Context)
-		},
+		Action: func(c *cli.Context) error { return t.run(c.Context) },
 	}
 }
 
@@ -63,7 +59,7 @@ func (t *takeover) run(ctx context.Context) error {
 		return err
 	}
 	a.Heading = t.inventory.Heading()
-	what, details := t.describePlan()
+	what, details := t.describePlan(ctx)
 	if t.dryRun {
 		return a.PrintPlan(what, details...)
 	}
@@ -74,6 +70,9 @@ func (t *takeover) run(ctx context.Context) error {
 		return err
 	}
 	if err := t.useProfile(t.inventory); err != nil {
+		return err
+	}
+	if err := remote.SaveLogins(ctx); err != nil {
 		return err
 	}
 	action, err := t.becomeAdmin(ctx, t.replacesKey)
@@ -94,6 +93,7 @@ func (t *takeover) run(ctx context.Context) error {
 
 // askNodes learns from any known node where all are now, and reads their keys.
 func (t *takeover) askNodes(ctx context.Context) error {
+	remote.SearchLogins(ctx, t.from)
 	t.hasInventory = term.Exists(t.files.Inventory)
 	text := t.file.Inventory
 	var err error
@@ -111,11 +111,10 @@ func (t *takeover) askNodes(ctx context.Context) error {
 	if t.inventory, err = inventory.Parse(t.files.Inventory, text); err != nil {
 		return err
 	}
-	hosts, err := remote.Hosts(t.inventory, t.access())
-	if err != nil {
+	if t.hosts, err = remote.Hosts(t.inventory, t.access()); err != nil {
 		return err
 	}
-	t.nodeFiles, err = recovery.ReadNodes(ctx, &t.app.Console, hosts)
+	t.nodeFiles, err = recovery.ReadNodes(ctx, &t.app.Console, t.hosts)
 	return err
 }
 
@@ -125,9 +124,9 @@ func (t *takeover) fetchRecord(ctx context.Context, text []byte) (*applied.Recor
 	return fetch.fetchRecord(ctx, t.app)
 }
 
-func (t *takeover) describePlan() (what string, details []string) {
-	for _, n := range t.inventory.Nodes {
-		details = append(details, fmt.Sprintf("%s: %s, for clients %s", n.Name, n.SSH, n.Public))
+func (t *takeover) describePlan(ctx context.Context) (what string, details []string) {
+	for _, h := range t.hosts {
+		details = append(details, fmt.Sprintf("%s: %s, for clients %s", h.Name, h.Login(ctx), h.Public))
 	}
 	inventory := "write %s as it was last applied"
 	switch {

@@ -56,6 +56,7 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 			o.Reach = a.Endpoints()
 			o.Live = a.OpenLiveAt
 			o.Now = a.Now
+			o.ChecksPorts = true
 			o.Reach.SysSeed = sysSeed
 			return runDoctor(c.Context, a, o, inventoryPath)
 		},

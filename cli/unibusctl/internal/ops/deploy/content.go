@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -18,6 +19,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/deploy/systemd"
 )
 
 // Sources names the directories with the files for the nodes.
@@ -25,7 +27,7 @@ type Sources struct {
 	Secrets string // the output of config init
 	PKI     string // the output of pki init and pki issue
 	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
-	Units   string // empty: deploy/systemd, here or beside the directory of the programs, or the installed package
+	Units   string // empty: deploy/systemd, here or beside the directory of the programs, or else those of this release
 
 	KeepsPrograms bool // programs and units stay as they are on the nodes
 
@@ -78,13 +80,23 @@ func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 		}
 		bin = filepath.Dir(self)
 	}
-	for name, target := range programPaths {
+	programs, arch, err := s.readPrograms(bin)
+	if err != nil {
+		return nil, "", unfitProgramsError{err}
+	}
+	units, err := s.readUnits(bin)
+	return append(programs, units...), arch, err
+}
+
+func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err error) {
+	for _, name := range slices.Sorted(maps.Keys(programPaths)) {
+		target := programPaths[name]
 		f, err := readFile(filepath.Join(bin, name), target, 0o755)
 		if errors.Is(err, fs.ErrNotExist) && s.Bin == "" { // the package puts each program where a node has it
 			f, err = readFile(s.installedPath(target), target, 0o755)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, "", bus.E(bus.NotFound, "%s is missing", filepath.Join(bin, name)).WithHint("make build, or --bin DIR")
+			return nil, "", bus.E(bus.NotFound, "the nodes need programs, and %s is missing", filepath.Join(bin, name))
 		}
 		if err != nil {
 			return nil, "", err
@@ -92,47 +104,50 @@ func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 		machine, err := binaryArch(f.Data)
 		switch {
 		case err != nil:
-			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err).WithHint("build it with GOOS=linux")
+			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err)
 		case arch != "" && machine != arch:
-			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch,
-				machine).WithHint("make build")
+			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch, machine)
 		}
 		arch = machine
 		files = append(files, f)
 	}
-	units := cmp.Or(s.Units, DefaultUnitsDir)
-	if beside := filepath.Join(bin, "..", DefaultUnitsDir); s.Units == "" && !term.Exists(units) && term.Exists(beside) {
-		units = beside
+	return files, arch, nil
+}
+
+// findUnits prefers the units that come with the programs in bin, which may be of another release.
+func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
+	if s.Units != "" {
+		return os.DirFS(s.Units), s.Units
 	}
-	for _, u := range unitFiles {
-		dir := units
-		pattern := u.pattern
-		if _, err := os.Stat(dir); s.Units == "" && errors.Is(err, fs.ErrNotExist) {
-			dir = s.installedPath(u.dir)
-			pattern = path.Base(u.pattern)
-			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
-				pattern = strings.Replace(pattern, "*", "unibus*", 1)
-			}
+	for _, dir := range []string{DefaultUnitsDir, filepath.Join(bin, "..", DefaultUnitsDir)} {
+		if term.Exists(filepath.Join(dir, "unibus.target")) {
+			return os.DirFS(dir), dir
 		}
-		names, err := fs.Glob(os.DirFS(dir), pattern) // the path may have brackets
+	}
+	return systemd.Units, DefaultUnitsDir
+}
+
+func (s Sources) readUnits(bin string) (files []remote.File, err error) {
+	units, dir := s.findUnits(bin)
+	for _, u := range unitFiles {
+		names, err := fs.Glob(units, u.pattern)
 		if err != nil {
-			return nil, "", fmt.Errorf("find the units: %w", err)
+			return nil, fmt.Errorf("find the units: %w", err)
 		}
 		hasUnit := func(f remote.File) bool { return f.Name+".d" == u.dir }
 		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
 		if len(names) == 0 && !isOptional {
-			return nil, "", bus.E(bus.NotFound, "there is no %s",
-				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
+			return nil, bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, u.pattern)).WithHint("--units DIR: deploy/systemd of a release")
 		}
 		for _, name := range names {
-			f, err := readFile(filepath.Join(dir, name), path.Join(u.dir, path.Base(name)), 0o644)
+			data, err := fs.ReadFile(units, name)
 			if err != nil {
-				return nil, "", err
+				return nil, fmt.Errorf("read a unit in %s: %w", dir, err)
 			}
-			files = append(files, f)
+			files = append(files, remote.File{Name: path.Join(u.dir, path.Base(name)), Mode: 0o644, Data: data})
 		}
 	}
-	return files, arch, nil
+	return files, nil
 }
 
 // Version names the release of the programs. own is that of the running unibusctl.

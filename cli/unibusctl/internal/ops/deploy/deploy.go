@@ -216,9 +216,10 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 func (d *deployment) preflight() error {
 	machines := map[string]string{}
 	for _, h := range d.reached() {
-		if d.arch != "" && h.probe.Arch != d.arch {
-			return bus.E(bus.Invalid, "%s has the architecture %s, but the programs are for %s", h.Name, h.probe.Arch,
-				d.arch).WithHint("build for that architecture, then deploy with --bin DIR --node %s", h.Name)
+		if d.arch != "" {
+			if err := checkArch(h.Name, h.probe.Arch, d.arch, d.Version); err != nil {
+				return err
+			}
 		}
 		if err := h.CheckDeployable(h.probe); err != nil {
 			return err

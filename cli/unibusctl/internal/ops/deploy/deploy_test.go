@@ -60,12 +60,12 @@ func TestDeployFit(t *testing.T) {
 	}{
 		{"", func(*host) {}},
 		{"n3 has the architecture aarch64, but the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
-		{"n3 has no rsync, flock", func(h *host) { h.probe.MissingPrograms = []string{"rsync", "flock"} }},
+		{"n3 has no gzip, flock", func(h *host) { h.probe.MissingPrograms = []string{"gzip", "flock"} }},
 		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
 		{"n1 and n3 are the same machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
 		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.FreeBytes["/var/lib"] = 63 * mib }},
 	} {
-		d := &deployment{inventory: &inventory.Inventory{Path: "nodes.env"}, arch: "x86_64"}
+		d := &deployment{Console: quietConsole(), inventory: &inventory.Inventory{Path: "nodes.env"}, arch: "x86_64"}
 		for i, name := range []string{"n1", "n2", "n3"} {
 			d.inventory.Nodes = append(d.inventory.Nodes, inventory.Node{Name: name, SSH: "root@" + name, Line: 3 + i})
 		}
@@ -231,8 +231,7 @@ func TestRollbackContinues(t *testing.T) {
 	}
 }
 
-// Deploy can take its files from the installed package, where each has the same path as on a node. Files of other
-// packages are not deployed.
+// Deploy can take its programs from the installed package, where each has the same path as on a node. It has all units built in.
 func TestDeployFromThePackage(t *testing.T) {
 	program, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -248,18 +247,13 @@ func TestDeployFromThePackage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want := []string{
-		"/usr/lib/systemd/system/unibus.target", "/usr/lib/sysusers.d/unibus.conf",
-		"/usr/lib/tmpfiles.d/unibus.conf", "/usr/share/unibus/dropins/nats-limits.conf",
+	units, err := Sources{Units: "../../../../../deploy/systemd"}.readUnits("")
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, unit := range []string{
-		"nats.service", "halt.path", "backup.timer", "authcallout.service.d/keys.conf",
-		"membership.service.d/keys.conf", "backup.service.d/keys.conf",
-	} {
-		want = append(want, "/usr/lib/systemd/system/unibus-"+unit)
-	}
-	for _, target := range want {
-		write(target, nil)
+	var want []string
+	for _, f := range units {
+		want = append(want, f.Name)
 	}
 	for _, target := range programPaths {
 		write(target, program)
@@ -359,5 +353,29 @@ func TestRollbackOfTheFirstStage(t *testing.T) {
 	if err := h.checkKeepsConfig("unibus-nats",
 		[]fileChange{{"/etc/unibus/node.env", "restore"}, {"/etc/unibus/new.conf", "remove"}}); err != nil {
 		t.Errorf("a later stage: %v", err)
+	}
+}
+
+func TestStatusTellsSilentNodesFromStoppedOnes(t *testing.T) {
+	denied := errors.New("denied")
+	for want, err := range map[string]error{
+		"<nil>":                                  unitsError(nil, nil, nil),
+		"some units of n1, n3 are not running":   unitsError([]string{"n1", "n3"}, nil, nil),
+		"the state of n1, n2 is unknown: denied": unitsError(nil, []string{"n1", "n2"}, denied),
+		"some units of n1 are not running; the state of n2 is unknown: denied": unitsError([]string{"n1"}, []string{"n2"}, denied),
+	} {
+		if fmt.Sprint(err) != want {
+			t.Errorf("%v, want %s", err, want)
+		}
+	}
+}
+
+func TestUnfitProgramsNameTheArchive(t *testing.T) {
+	const want = "unpack unibus-1.2.3-linux-arm64.tar.gz of the release, and add --bin unibus-1.2.3-linux-arm64/bin"
+	machines := []*remote.Machine{{Probe: remote.Probe{Arch: "aarch64"}, Host: &remote.Host{}}}
+	for _, err := range []error{Sources{Bin: t.TempDir()}.CheckPrograms(machines, "v1.2.3"), checkArch("n1", "aarch64", "x86_64", "v1.2.3")} {
+		if e := new(bus.Error); !errors.As(err, &e) || e.Hint != want {
+			t.Errorf("%v, with the hint %q", err, e.Hint)
+		}
 	}
 }

@@ -50,7 +50,7 @@ func levelsOf(files []remote.File) programLevels {
 
 // readPrograms examines the programs on a node, or those that a rollback to a backup would restore.
 func readPrograms(ctx context.Context, h *remote.Host, backup string) (levels programLevels, version string, err error) {
-	marks := strings.Join(slices.Collect(maps.Values(levelMarks)), "\n")
+	marks := strings.Join(slices.Sorted(maps.Values(levelMarks)), "\n")
 	output, err := h.Run(ctx, append([]string{"program_marks", backup, marks}, recordReaders...)...)
 	levels = programLevels{}
 	for _, line := range output.All("marks") {

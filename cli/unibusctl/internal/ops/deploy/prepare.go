@@ -139,7 +139,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	}
 	if !sources.KeepsPrograms {
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
-			return err
+			return withArchiveHint(err, d.Version, d.askArch(ctx))
 		}
 	}
 	if err := d.readNodes(ctx); err != nil {
@@ -293,6 +293,9 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 			return bus.E(bus.Unavailable, "%s could not be locked against other runs, so no file was installed", h.Name).
 				WithHint("repeat the command; if that does not help, see whether /run on %s is full", h.Name)
 		}
+	}
+	if err := remote.SaveLogins(ctx); err != nil {
+		d.WarnAlways("%v", err)
 	}
 	if err := d.sendAll(ctx, lock); err != nil {
 		return err

@@ -164,18 +164,18 @@ func FetchRecord(ctx context.Context, c *term.Console, o Options) (*applied.Reco
 	if err != nil {
 		return nil, err
 	}
-	return FetchRecordFrom(ctx, c, d.allHosts)
+	return FetchRecordFrom(ctx, c, d.allHosts, remote.Access{SSHConfig: o.SSHConfig})
 }
 
 // FetchRecordFrom is like FetchRecord. It also asks the nodes that only the record names, because hosts may be out of date.
-func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host) (*applied.Record, error) {
+func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host, by remote.Access) (*applied.Record, error) {
 	newest, failures := askForRecords(ctx, hosts)
 	if len(failures) == len(hosts) {
 		return nil, failures[0]
 	}
 	if newest != nil {
-		others := slices.DeleteFunc(recordedHosts(newest, hosts[0].Access()), func(h *remote.Host) bool {
-			return slices.ContainsFunc(hosts, func(asked *remote.Host) bool { return asked.SSH == h.SSH })
+		others := slices.DeleteFunc(recordedHosts(newest, by), func(h *remote.Host) bool {
+			return slices.ContainsFunc(hosts, func(asked *remote.Host) bool { return asked.Login(ctx) == h.Login(ctx) })
 		})
 		theirs, more := askForRecords(ctx, others)
 		newest = applied.Newest(newest, theirs)
@@ -202,11 +202,24 @@ func askForRecords(ctx context.Context, hosts []*remote.Host) (newest *applied.R
 		if err != nil {
 			return nil, err
 		}
-		return parseRecord(output)
+		record, err := parseRecord(output)
+		if record != nil {
+			keepLogin(ctx, record, output.Get("node"), h.Login(ctx))
+		}
+		return record, err
 	})
 	var joined interface{ Unwrap() []error }
 	if errors.As(err, &joined) {
 		failures = joined.Unwrap()
 	}
 	return applied.Newest(records...), failures
+}
+
+// keepLogin makes the login by which a node has sent its record the operator's own, so that the one in the record cannot replace it.
+func keepLogin(ctx context.Context, record *applied.Record, node, login string) {
+	for _, h := range recordedHosts(record, remote.Access{}) {
+		if h.Name == node {
+			remote.UseLogin(ctx, h.Node, login)
+		}
+	}
 }

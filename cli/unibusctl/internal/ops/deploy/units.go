@@ -1,7 +1,10 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -98,12 +101,14 @@ type unitReport struct {
 // reportUnits prints the state of each node's systemd units. An unreachable node gets a row too.
 func (d *deployment) reportUnits(ctx context.Context) error {
 	all := []unitReport{}
-	faultyNode := ""
+	var stopped, unasked []string
+	var firstFailure error
 	for _, h := range d.hosts {
 		response, err := h.Run(ctx, "report")
 		if err != nil {
 			all = append(all, unitReport{h.Name, remote.Unit{Name: "-", State: "unreachable", Status: term.OneLine(err.Error())}})
-			faultyNode = h.Name
+			unasked = append(unasked, h.Name)
+			firstFailure = cmp.Or(firstFailure, err)
 			continue
 		}
 		if id := response.Get("unfinished"); id != "" {
@@ -111,7 +116,7 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 		}
 		for _, u := range response.Units() {
 			if u.State != "active" {
-				faultyNode = h.Name
+				stopped = append(stopped, h.Name)
 			}
 			all = append(all, unitReport{h.Name, u})
 		}
@@ -122,8 +127,24 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.StaleReason, u.Status})
 		}
 	})
-	if err == nil && faultyNode != "" {
-		return bus.E(bus.Unavailable, "some units of %s are not running", faultyNode).WithHint("on the node: journalctl -u 'unibus-*'")
+	return cmp.Or(err, unitsError(slices.Compact(stopped), unasked, firstFailure))
+}
+
+// unitsError names the nodes with a unit that does not run, and those that could not be asked. It returns nil if there are none.
+func unitsError(stopped, unasked []string, firstFailure error) error {
+	var problems, hints []string
+	if len(stopped) > 0 {
+		problems = append(problems, fmt.Sprintf("some units of %s are not running", strings.Join(stopped, ", ")))
+		hints = append(hints, "on the node: journalctl -u 'unibus-*'")
 	}
-	return err
+	if len(unasked) > 0 {
+		problems = append(problems, fmt.Sprintf("the state of %s is unknown: %v", strings.Join(unasked, ", "), firstFailure))
+	}
+	if known, ok := errors.AsType[*bus.Error](firstFailure); ok && known.Hint != "" {
+		hints = append(hints, known.Hint)
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "%s", strings.Join(problems, "; ")).WithHint("%s", bus.ShellLiteral(strings.Join(hints, "; ")))
 }

@@ -63,6 +63,7 @@ func guaranteesByCheck() map[string]string {
 		"room.across":      "a message reaches members on every node",
 		"websocket":        "the same rights hold over WebSocket, where only users can log in",
 		"route.tls":        "a server cannot join the cluster without a certificate of the cluster CA",
+		"ports":            "no firewall keeps you or the other nodes from the node",
 		"cert.client":      "clients will trust the server tomorrow too",
 		"cert.api":         "clients and load balancers will trust the API tomorrow too",
 		"cert.route":       "the nodes will trust each other tomorrow too",
@@ -99,6 +100,7 @@ type Options struct {
 	Access remote.Access // for route ports that this machine does not reach
 	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
 	MaySkipRoutes bool
+	ChecksPorts   bool // also try the ports between the nodes, which needs ssh
 
 	Backups func(context.Context) *bus.BackupStatus // it and its result may be nil
 }
@@ -241,6 +243,7 @@ func (c *checker) runChecks(ctx context.Context) {
 		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
 	})
 	work.Go(func() { c.checkStreams(ctx) })
+	work.Go(func() { c.checkPorts(ctx) })
 	probes, err := deriveProbes(c.Reach.OpsSeed)
 	if err != nil {
 		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)

@@ -272,9 +272,9 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	case !errors.Is(err, remote.ErrNoTunnel):
 		c.addError(term.Critical, n.name, check, "systemctl status unibus-nats, on the node", err)
 	case c.MaySkipRoutes:
-		c.addSkipped("the route port of " + n.name + ": it needs the login " + bus.Command("ssh %s", n.inventoryEntry.SSH))
+		c.addSkipped("the route port of " + n.name + ": it needs your ssh login there")
 	default:
-		c.addError(term.Critical, n.name, check, bus.Command("ssh %s true", n.inventoryEntry.SSH), err)
+		c.addError(term.Critical, n.name, check, "unibusctl cluster login", err)
 	}
 }
 

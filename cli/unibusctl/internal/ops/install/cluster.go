@@ -2,11 +2,9 @@ package install
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"syscall"
 	"time"
 
 	"unibus.internal/bus"
@@ -122,45 +120,25 @@ func (c *Cluster) Check(ctx context.Context) error {
 	var findings term.Findings
 	for _, m := range c.Machines {
 		findings = append(findings, m.Check(c.Inventory)...)
-	}
-	for _, port := range []struct {
-		address  func(inventory.Node) string
-		severity term.Severity
-	}{
-		{c.Inventory.RouteAddress, term.Critical},
-		{inventory.Node.APIAddress, term.Warning}, // a healthy cluster does without
-	} {
-		blocked, err := blockedLinks(ctx, c.Machines, func(i int) string { return port.address(c.Inventory.Nodes[i]) })
+		lacking, err := m.CheckBackupPrograms(ctx, c.Inventory, term.Warning) // it must not hold up a recovery
 		if err != nil {
 			return err
 		}
-		for _, l := range blocked {
-			findings = append(findings, term.Finding{
-				Severity: port.severity, File: l.from, Problem: "it does not reach " + l.to,
-				Fix: "check that address, and open the port to the other nodes",
-			})
-		}
+		findings = append(findings, lacking...)
 	}
-	return remote.ReportMachines(c.Console, append(findings, c.checkPublicPorts(ctx)...))
+	closed, err := findClosedPorts(ctx, c.Machines, remote.NeededPorts(c.Inventory))
+	if err != nil {
+		return err
+	}
+	return remote.ReportMachines(c.Console, append(findings, remote.LinkFindings(closed)...))
 }
 
-// checkPublicPorts finds the ports for clients that this machine does not reach. Nothing listens yet, so a refusal is good.
-func (c *Cluster) checkPublicPorts(ctx context.Context) term.Findings {
-	findings, _ := nodes.MapConcurrently(c.Inventory.Nodes, func(n inventory.Node) (blocked term.Findings, _ error) {
-		for _, address := range []string{n.NATSAddress(), n.APIAddress()} {
-			switch conn, err := (remote.Port{Address: address}).Dial(ctx); {
-			case err == nil:
-				_ = conn.Close()
-			case !errors.Is(err, syscall.ECONNREFUSED):
-				blocked = append(blocked, term.Finding{
-					Severity: term.Critical, File: n.Name, Problem: "your machine does not reach " + address,
-					Fix: "open that port to your machine and your users",
-				})
-			}
-		}
-		return blocked, nil
-	})
-	return slices.Concat(findings...)
+// CheckPrograms returns an error unless this machine has programs that run on all of the nodes.
+func (c *Cluster) CheckPrograms() error {
+	if c.HasStarted() {
+		return nil
+	}
+	return c.Sources.CheckPrograms(c.Machines, c.Version)
 }
 
 // Run shows a plan, asks, and runs steps under the lock, unless a machine has changed since Inspect. There is no audit log yet.

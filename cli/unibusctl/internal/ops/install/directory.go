@@ -1,12 +1,9 @@
 package install
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -23,7 +20,8 @@ const inventoryFormat = `# The inventory of this cluster. It holds no secret: ke
 UNIBUS_CLUSTER=%s
 
 # Clients use a node's public address. The nodes connect to each other at the
-# addresses that ROUTE_NETWORK names: private or public.
+# addresses that ROUTE_NETWORK names: private or public. ssh= is only a default:
+# each operator has their own logins, which unibusctl cluster login shows and sets.
 ROUTE_NETWORK=%s
 %s
 # The last three ports listen on 127.0.0.1 only.
@@ -47,45 +45,6 @@ func (n Network) Inventory(name string) []byte {
 	p := n.Nodes[0].Ports
 	return fmt.Appendf(nil, inventoryFormat, name, n.RouteNetwork, rows.String(),
 		p.NATS, p.Route, p.API, p.Monitor, p.MembershipAdmin, p.AuthcalloutAdmin)
-}
-
-var gitPatternEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, ` `, `\ `)
-
-// IgnoreKeys creates dir if necessary, and completes its .gitignore with the usual names of secrets, and those of the paths that
-// are inside dir.
-func IgnoreKeys(dir string, paths ...string) error {
-	dir, err := filepath.Abs(dir)
-	if err != nil {
-		return err
-	}
-	var patterns []string
-	for _, path := range paths {
-		if path, err = filepath.Abs(path); err != nil {
-			return err
-		}
-		if inside, err := filepath.Rel(dir, path); err == nil && filepath.IsLocal(inside) && inside != "." {
-			patterns = append(patterns, "/"+gitPatternEscaper.Replace(filepath.ToSlash(inside)))
-		}
-	}
-	patterns = append(patterns, "*.nk", "*.key", "*.pass", "*.age", "*.token", "*.credential", "*.before-fetch*", UnfinishedPrefix+"*")
-	file := filepath.Join(dir, ".gitignore")
-	text, err := os.ReadFile(file)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("keep the keys out of Git: %w", err)
-	}
-	lines := strings.Split(strings.ReplaceAll(string(text), "\r\n", "\n"), "\n")
-	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return slices.Contains(lines, pattern) })
-	if len(patterns) == 0 {
-		return nil
-	}
-	if len(text) > 0 {
-		text = append(text, '\n')
-	}
-	text = fmt.Appendf(text, "# The keys of unibus stay out of Git.\n%s\n", strings.Join(patterns, "\n"))
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("make the cluster directory: %w", err)
-	}
-	return term.WriteFile(file, text, 0o644, true)
 }
 
 // MakeKeys makes the secrets, the CAs and the nodes' certificates, as far as they are missing.

@@ -91,18 +91,3 @@ func TestKeysAppearWholeAndOnce(t *testing.T) {
 		t.Errorf("the key was replaced: %q", got)
 	}
 }
-
-func TestIgnoreKeysCompletesTheFileOnce(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, ".gitignore")
-	if err := os.WriteFile(file, []byte("*.key\r\nnotes"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const want = "*.key\r\nnotes\n# The keys of unibus stay out of Git.\n/my\\ \\[keys]\n*.nk\n*.pass\n*.age\n*.token\n*.credential\n*.before-fetch*\n.unfinished-*\n"
-	for range 2 {
-		err := IgnoreKeys(dir, filepath.Join(dir, "my [keys]"), t.TempDir())
-		if got, _ := os.ReadFile(file); err != nil || string(got) != want {
-			t.Fatalf("%q, %v", got, err)
-		}
-	}
-}

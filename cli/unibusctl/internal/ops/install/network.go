@@ -53,14 +53,16 @@ func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []
 		return found, nil
 	}
 	for _, addresses := range privateNetworks(machines, resolve(ctx, found.Nodes[0].Public)) {
-		blocked, err := blockedLinks(ctx, machines, func(i int) string {
+		routeAddress := func(n inventory.Node) string {
+			i := slices.IndexFunc(found.Nodes, func(other inventory.Node) bool { return other.Name == n.Name })
 			return net.JoinHostPort(addresses[i].String(), strconv.Itoa(ports.Route))
-		})
+		}
+		blocked, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}})
 		if err != nil {
 			return Network{}, err
 		}
 		if len(blocked) > 0 {
-			c.Infof("The private network of %s is not used: %s does not reach %s.", addresses[0], blocked[0].from, blocked[0].to)
+			c.Infof("The private network of %s is not used: %s.", addresses[0], blocked[0])
 			continue
 		}
 		found.RouteNetwork = "private"
@@ -106,7 +108,7 @@ func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []i
 			return nil, term.Usagef("%s is named twice: each node needs its own machine", n.SSH)
 		}
 	}
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: list}, by)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: list}, by.Typed())
 	if err != nil {
 		return nil, err
 	}
@@ -240,23 +242,15 @@ func resolve(ctx context.Context, host string) []string {
 	return addresses
 }
 
-// link is the way from a node to a host:port of another.
-type link struct{ from, to string }
-
-// blockedLinks has each machine try one port of every other. address returns that of machine i.
-func blockedLinks(ctx context.Context, machines []*remote.Machine, address func(i int) string) ([]link, error) {
-	blocked, err := nodes.MapConcurrently(machines, func(m *remote.Machine) (links []link, _ error) {
-		var others []string
-		for i, other := range machines {
-			if other != m {
-				others = append(others, address(i))
-			}
+// findClosedPorts checks the firewalls of machines on which no node runs yet.
+func findClosedPorts(ctx context.Context, machines []*remote.Machine, ports []remote.NeededPort) ([]remote.Link, error) {
+	check := remote.PortCheck{Ports: ports}
+	for _, m := range machines {
+		if m.HasStore { // Inspect decides about it; a listener could take the port from its node
+			return nil, nil
 		}
-		missed, err := m.Host.Unreachable(ctx, others)
-		for _, to := range missed {
-			links = append(links, link{m.Host.Name, to})
-		}
-		return links, err
-	})
-	return slices.Concat(blocked...), err
+		check.Hosts = append(check.Hosts, m.Host)
+	}
+	check.Empty = check.Hosts
+	return check.FindClosed(ctx)
 }

@@ -18,7 +18,7 @@ func FindSuccessor(
 ) (old, next inventory.Node, err error) {
 	old, err = inv.Node(lost)
 	next = old
-	listed := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSH == given.SSH })
+	listed := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSHHost() == given.SSHHost() })
 	switch {
 	case err != nil && listed < 0:
 		return old, next, err
@@ -28,7 +28,11 @@ func FindSuccessor(
 	case listed >= 0 && inv.Nodes[listed].Name != lost:
 		return old, next, bus.E(bus.Conflict, "%s is node %s already", given.SSH, inv.Nodes[listed].Name).WithHint("name an empty machine")
 	}
+	if !inventory.IsLogin(given.SSH) {
+		return old, next, term.Usagef("%s is not [USER@]HOST", term.Quote(given.SSH))
+	}
 	next.Name = cmp.Or(given.Name, next.Name)
+	next.SSH = given.SSH
 	if listed < 0 {
 		network := *inv
 		if given.Private != "" {
@@ -41,13 +45,13 @@ func FindSuccessor(
 		if err != nil {
 			return old, next, err
 		}
-		next.SSH = found.SSH
 		next.Public = found.Public
 		next.Private = found.Private
 	}
 	next.Public = cmp.Or(given.Public, next.Public)
 	next.Private = cmp.Or(given.Private, next.Private)
-	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{next}}, by)
+	remote.UseLogin(ctx, next, next.SSH)
+	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{next}}, by.Typed())
 	if err != nil {
 		return old, next, err
 	}

@@ -58,7 +58,7 @@ const minStorageGB = 16
 // ports differ.
 type Node struct {
 	Name     string // server name, certificate SAN and directory name
-	SSH      string // user@host; empty if the node is not deployed by ssh
+	SSH      string // [USER@]HOST, for operators without a login of their own; empty if the node is not deployed by ssh
 	Public   string // IP address or DNS name that clients and load balancers use
 	Private  string // IP address or DNS name for other nodes; may be empty if routes are public
 	AltNames string // more names and IP addresses that clients use, separated by commas
@@ -581,11 +581,23 @@ func (p *inventoryParser) checkCollisions() error {
 // IsLogin reports whether s has the form [USER@]HOST.
 func IsLogin(s string) bool { return sshPattern.MatchString(s) }
 
+// SplitLogin returns the parts of [USER@]HOST. The user keeps its @, so that another host can follow it.
+func SplitLogin(login string) (userAt, host string) {
+	at := strings.LastIndexByte(login, '@') // a domain user's name contains an @ too
+	return login[:at+1], login[at+1:]
+}
+
+// SSHHost returns the machine of the node's login, without the user.
+func (n Node) SSHHost() string {
+	_, host := SplitLogin(n.SSH)
+	return host
+}
+
 // Heading names the cluster and its hosts, for the first line of a plan.
 func (inv *Inventory) Heading() string {
 	var hosts []string
 	for _, n := range inv.Nodes {
-		hosts = append(hosts, cmp.Or(n.SSH, n.Public))
+		hosts = append(hosts, cmp.Or(n.SSHHost(), n.Public))
 	}
 	return fmt.Sprintf("Cluster %s: %s", inv.Cluster, strings.Join(slices.Compact(hosts), ", "))
 }

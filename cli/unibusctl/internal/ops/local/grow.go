@@ -13,10 +13,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -220,7 +220,7 @@ func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool)
 	case connectErr == nil:
 		return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", earlier.Name, earlier.SSH).
 			WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
-	case errors.Is(connectErr, syscall.ECONNREFUSED), isDeclaredDead:
+	case remote.IsRefused(connectErr), isDeclaredDead:
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s has moved to %s, and may still run there: %w", earlier.Name, earlier.SSH, connectErr).
@@ -301,6 +301,9 @@ func (g *growth) withResumeHint(err error, h *remote.Host) error {
 
 // stage installs programs and configuration on all machines. It starts nothing.
 func (g *growth) stage(ctx context.Context) error {
+	if err := gitguard.Protect(g.Inventory, gitguard.Secrets{Made: []string{g.inHome("secrets"), g.inHome("pki")}}); err != nil {
+		return err
+	}
 	if err := g.copyKeys(); err != nil {
 		return err
 	}

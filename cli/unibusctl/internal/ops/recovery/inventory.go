@@ -10,13 +10,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// MoveNode returns the row of a lost node on the machine found. Behind the same login it keeps its public address. Otherwise a
+// MoveNode returns the row of a lost node on the machine found. Behind the same host it keeps its public address. Otherwise a
 // DNS name stays in its certificates, so that clients follow when the name is moved.
 func MoveNode(lost, found inventory.Node) inventory.Node {
 	moved := lost
 	moved.SSH = found.SSH
 	moved.Private = found.Private
-	if lost.SSH == found.SSH {
+	if lost.SSHHost() == found.SSHHost() {
 		return moved
 	}
 	moved.Public = found.Public

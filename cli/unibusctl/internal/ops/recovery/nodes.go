@@ -44,7 +44,7 @@ func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (Node
 // NoNodeError says how to go on if no node was found.
 func NoNodeError(cause error) error {
 	return bus.E(bus.CodeOf(cause), "%w", cause).
-		WithHint("check your ssh login. If the nodes have moved, name one: --from USER@HOST. If all are lost: unibusctl help recover")
+		WithHint("name your own ssh login to a node: --from USER@HOST. If all are lost: unibusctl help recover")
 }
 
 // CheckCurrent returns an error unless most of the nodes have exactly the keys of the file. The next change from a directory with

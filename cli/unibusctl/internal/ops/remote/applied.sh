@@ -2,8 +2,11 @@
 # shellcheck disable=SC2154 # node.sh has the variables
 # What a node knows about the changes that were applied to it: see package applied.
 
-# applied_record: prints the node's record.
-applied_record() { [ ! -f "$etc/applied.json" ] || echo "record $(base64 -w0 <"$etc/applied.json")"; }
+# applied_record: prints the node's name and its record.
+applied_record() {
+	echo "node ${is:-}"
+	[ ! -f "$etc/applied.json" ] || echo "record $(base64 -w0 <"$etc/applied.json")"
+}
 
 # applied_state: prints the record, and how the node differs from it. It changes nothing.
 applied_state() {
@@ -13,10 +16,10 @@ applied_state() {
 	join_state
 	[ -f "$base/installed" ] || return 0
 	interrupted=$base/backups/$(cat "$base/unfinished" 2>/dev/null || echo none)/entries
-	while read -r want path; do
-		[ ! -f "$path" ] || [ "$(sum "$path")" = "$want" ] ||
-			grep -qsxF -e "kept $path" -e "absent $path" "$interrupted" || echo "drifted $path"
-	done <"$base/installed"
+	# shellcheck disable=SC2046 # paths have no spaces
+	sums $(cut -d' ' -f2 "$base/installed") | grep -vxFf "$base/installed" | while read -r _ path; do
+		grep -qsxF -e "kept $path" -e "absent $path" "$interrupted" || echo "drifted $path"
+	done
 }
 
 # store_level: prints the level of the data. It reads the store, because the cluster may be down.
@@ -25,6 +28,8 @@ store_level() {
 	grep -ahso '"unibus-layout": *"[0-9]*"' "$(storedir)"/jetstream/CTRL/streams/KV_UNIBUS_users/meta.inf |
 		sed 's/.*"\([0-9]*\)"$/level \1/'
 }
+
+marks_in() { LC_ALL=C grep -aoF -e "$2" "$1" | sort -u | tr '\n' ' '; }
 
 # program_marks BACKUP MARKS PATH...: prints which lines of MARKS each program contains. With a
 # BACKUP it examines the programs that a rollback would restore.
@@ -35,7 +40,7 @@ program_marks() {
 	for path; do
 		file=$path
 		[ -z "$to" ] || file=$base/backups/$(since | sed -n "s|^kept \(.*\) $path\$|\1|p")/tree$path
-		[ ! -f "$file" ] || echo "marks $path $(LC_ALL=C grep -aoF -e "$marks" "$file" | sort -u | tr '\n' ' ')"
+		[ ! -f "$file" ] || echo "marks $path $(remembered marks_in "$file" "$marks")"
 	done
 	[ -n "$to" ] || echo "version $(/usr/bin/unibusctl --version 2>/dev/null | cut -d' ' -f2)"
 }
@@ -59,7 +64,7 @@ applied_reached() {
 note_installed() {
 	mkdir -p "$base"
 	{
-		for path; do [ ! -f "$path" ] || echo "$(sum "$path") $path"; done
+		sums "$@"
 		cat "$base/installed" 2>/dev/null || true
 	} | (umask 077 && LC_ALL=C sort -s -u -k 2 >"$base/installed.new") && mv -f "$base/installed.new" "$base/installed"
 }

@@ -21,6 +21,14 @@ import (
 type Access struct {
 	SSHConfig string // file for ssh -F; empty: the operator's own
 	Local     string // a directory of this machine with the nodes' files in Local/NODE; empty: use ssh
+
+	isTyped bool
+}
+
+// Typed returns the access to machines whose logins are from the command line, so that no saved login replaces them.
+func (a Access) Typed() Access {
+	a.isTyped = true
+	return a
 }
 
 // Host gives access to the files of one node, over ssh or in a directory of this
@@ -29,7 +37,8 @@ type Host struct {
 	inventory.Node
 	EtcDir, State string // directories for configuration and data
 	transport     Access
-	inventoryPath string // path of the inventory, for error messages
+	inventoryPath string           // path of the inventory, for error messages
+	peers         []inventory.Node // all nodes of the inventory
 }
 
 // Hosts returns all nodes in the order of the inventory. It does not connect to
@@ -38,7 +47,7 @@ func Hosts(inv *inventory.Inventory, by Access) ([]*Host, error) {
 	var out []*Host
 	seen := map[string]string{}
 	for _, n := range inv.Nodes {
-		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: by, inventoryPath: inv.Path}
+		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: by, inventoryPath: inv.Path, peers: inv.Nodes}
 		out = append(out, h)
 		if by.Local != "" {
 			h.EtcDir = filepath.Join(by.Local, n.Name, "etc")
@@ -67,7 +76,7 @@ func HostAt(address string, by Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
 		return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(address))
 	}
-	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: by}, nil
+	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: by.Typed()}, nil
 }
 
 // IsLocal reports whether the node is a directory of this machine. Such a node has
@@ -252,7 +261,7 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 func (h *Host) CheckDeployable(p *Probe) error {
 	switch {
 	case len(p.MissingPrograms) > 0:
-		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
+		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("install that with its package manager")
 	case p.Name != "" && p.Name != h.Name:
 		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: running its data under two names would split the cluster",
 			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).

@@ -248,25 +248,6 @@ func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	}
 }
 
-// rsync hands each word to ssh as it is, whatever characters the path of a file has.
-func TestRsyncShell(t *testing.T) {
-	if _, err := exec.LookPath("rsync"); err != nil {
-		t.Skip("there is no rsync")
-	}
-	dir := filepath.Join(t.TempDir(), "Büro (2) [alt] 'x'")
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	shell, config := filepath.Join(dir, "ssh"), filepath.Join(dir, `con"fig`)
-	if err := os.WriteFile(shell, []byte("#!/bin/sh\nprintf '<%s>' \"$@\" >&2\nexit 1\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	out, _ := exec.CommandContext(t.Context(), "rsync", "-e", rsyncShell([]string{shell, "-F", config}), shell, "host:/").CombinedOutput()
-	if want := "<-F><" + config + "><host>"; !strings.HasPrefix(string(out), want) {
-		t.Errorf("%s, want %s", out, want)
-	}
-}
-
 // hostWithFakeSSH puts a program ssh into the PATH. It runs shell, which gets what ssh would run on
 // the node as $command, and the script on stdin.
 func hostWithFakeSSH(t *testing.T, shell string) *Host {
@@ -290,7 +271,7 @@ func TestLoginShells(t *testing.T) {
 		if _, err := exec.LookPath(shell); err != nil {
 			continue
 		}
-		h := hostWithFakeSSH(t, `printf 'Welcome!\nfault you have mail\nend'; echo; exec `+shell+` -c "$command"`)
+		h := hostWithFakeSSH(t, `printf 'Welcome!\nfault you have mail\nend'; `+shell+` -c "$command"; echo Goodbye`)
 		output, err := h.Run(t.Context(), "contents", "/etc/hostname")
 		if err != nil || len(output) != 1 || !strings.HasPrefix(output[0], "content /etc/hostname ") {
 			t.Errorf("%s: %q, %v", shell, output, err)

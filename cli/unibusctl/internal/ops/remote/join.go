@@ -54,20 +54,20 @@ func (h *Host) ListFiles(ctx context.Context, patterns []string) (files []Listed
 // Download returns files of the node, and checks that they are as listed. Unlike Read, it takes large ones, and has no time limit.
 func (h *Host) Download(ctx context.Context, listed []ListedFile) (files []File, err error) {
 	var paths []string
-	var stdout limitedBuffer
+	stdout := limitedBuffer{limit: maxStderrBytes} // for what the login prints
 	for _, f := range listed {
 		paths = append(paths, f.Path)
 		stdout.limit += f.Size
 	}
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	cmd := h.sshCommand(ctx, rootShellCommand)
-	cmd.Stdin = strings.NewReader(bus.Command("exec cat -- %s", paths) + "\n")
+	cmd.Stdin = strings.NewReader(bus.Command("echo; echo begin; exec cat -- %s", paths) + "\n")
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		return nil, h.commandError(ctx, "ssh", err, stderr.String())
 	}
-	rest := stdout.String()
+	_, rest, _ := strings.Cut(stdout.String(), beginMark)
 	for _, want := range listed {
 		f := File{Name: want.Path, Data: []byte(rest[:min(want.Size, len(rest))])}
 		if f.checksum() != want.SHA256 {

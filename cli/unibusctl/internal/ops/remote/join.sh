@@ -21,8 +21,25 @@ join_end() { rm -f "$base/joining"; }
 
 # join_list PATTERN...: prints checksum, size and path of each file that matches.
 join_list() {
-	# shellcheck disable=SC2048 # the patterns are to be expanded
-	for path in $*; do
-		[ ! -f "$path" ] || echo "listed $(sum "$path") $(stat -L -c %s "$path") $path"
+	# shellcheck disable=SC2048,SC2086 # the patterns are to be expanded
+	sums $* | while read -r checksum path; do
+		echo "listed $checksum $(stat -L -c %s "$path") $path"
 	done
+}
+
+# retire: stops a node that moves to another machine, also for later boots. Its data stay.
+retire() {
+	systemctl disable --quiet unibus.target || fault "unibus.target cannot be disabled"
+	touch "$base/retired" || true # a full disk is a reason to move
+	sync
+	for unit in unibus-halt.path unibus-membership unibus-authcallout unibus-nats unibus.target; do
+		systemctl stop "$unit" || fault "$unit did not stop"
+	done
+}
+
+# refuse_if_retired FUNCTION: keeps an outdated inventory or login from starting a node a second time.
+refuse_if_retired() {
+	case $1 in probe | join_state | streams | retire) return 0 ;; esac
+	[ ! -e "$base/retired" ] || systemctl --quiet is-enabled unibus.target ||
+		fault "cluster replace --move has stopped the node on this machine: finish that command, or get the new inventory"
 }

@@ -118,6 +118,12 @@ func (h LockedHost) EndJoin(ctx context.Context) error {
 	return err
 }
 
+// Retire stops the node on a machine that it leaves, also for later boots. Its data stay.
+func (h LockedHost) Retire(ctx context.Context) error {
+	_, err := h.Change(ctx, "retire")
+	return err
+}
+
 // runLocal runs `unibusctl local node VERB` for a node that lives in a local directory, and so has no systemd units.
 func (h LockedHost) runLocal(ctx context.Context, verb string, args ...string) error {
 	_, err := h.outputOfLocal(ctx, verb, args...)

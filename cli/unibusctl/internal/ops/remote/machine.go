@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"net/netip"
 	"os/exec"
 	"slices"
@@ -75,9 +74,9 @@ func (m *Machine) isAnotherNode() bool { return m.Name != "" && m.Name != m.Host
 
 // readFacts parses what the machine has printed between the local times began and ended.
 func (m *Machine) readFacts(output ScriptOutput, began, ended time.Time) error {
-	var unixMilli int64
+	var unixSeconds int64
 	for kind, fields := range map[string][]any{
-		"time":    {&unixMilli},
+		"time":    {&unixSeconds},
 		"memory":  {&m.MemoryBytes},
 		"disk":    {&m.Store.SizeBytes, &m.Store.FreeBytes, &m.Store.HeldBytes, &m.Store.Device},
 		"backups": {&m.Backups.SizeBytes, &m.Backups.FreeBytes, &m.Backups.HeldBytes, &m.Backups.Device},
@@ -92,8 +91,8 @@ func (m *Machine) readFacts(output ScriptOutput, began, ended time.Time) error {
 		disk.FreeBytes <<= 10
 		disk.HeldBytes <<= 10
 	}
-	clock := time.UnixMilli(unixMilli)
-	m.ClockOffset = max(clock.Sub(ended), 0) + min(clock.Sub(began), 0)
+	clock := time.Unix(unixSeconds, 0) // rounded down: not every date prints fractions alike
+	m.ClockOffset = max(clock.Sub(ended), 0) + min(clock.Add(time.Second).Sub(began), 0)
 	m.System = output.Get("system")
 	m.Systemd, _ = strconv.Atoi(output.Get("systemd"))
 	m.HasStore = output.Get("store") != ""
@@ -113,25 +112,6 @@ func (m *Machine) readFacts(output ScriptOutput, began, ended time.Time) error {
 		}
 	}
 	return nil
-}
-
-// Unreachable returns those of the addresses, each host:port, to which the node's packets do not get through. Nothing needs to
-// listen there.
-func (h *Host) Unreachable(ctx context.Context, addresses []string) ([]string, error) {
-	target := func(address string) string {
-		host, port, _ := net.SplitHostPort(address)
-		return host + "/" + port
-	}
-	words := []string{"machine_reach"}
-	for _, address := range addresses {
-		words = append(words, target(address))
-	}
-	output, err := h.Run(ctx, words...)
-	if err != nil {
-		return nil, err
-	}
-	isReached := func(address string) bool { return slices.Contains(output, "reaches "+target(address)) }
-	return slices.DeleteFunc(slices.Clone(addresses), isReached), nil
 }
 
 // LoginAddress returns the name or address to which ssh connects for this node. h.SSH may be an alias, which only ssh knows.
@@ -156,5 +136,5 @@ func (h *Host) sshSettings(ctx context.Context) (ScriptOutput, error) {
 // node reports a failure.
 func (h *Host) ConfirmHostKey(ctx context.Context) {
 	options := []string{"-o", "BatchMode=no", "-o", "NumberOfPasswordPrompts=0"} // the first value of an option counts
-	_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, h.sshOptions(), []string{"--", h.SSH, "true"})...).Run()
+	_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, h.sshOptions(), []string{"--", h.Login(ctx), "true"})...).Run()
 }

@@ -24,17 +24,52 @@ machine_facts() {
 		case $rest in *temporary* | *deprecated*) ;; *) echo "address $device $address" ;; esac
 	done
 	echo "synchronized $(timeout 5 timedatectl show -P NTPSynchronized 2>/dev/null)"
-	echo "time $(date +%s%3N)"
+	echo "time $(date +%s)"
 }
 
-# machine_reach HOST/PORT...: prints each port to which packets get through. Before the
-# installation nothing listens, so a refusal counts.
+# machine_programs NAME...: prints those that are not installed.
+machine_programs() {
+	for program; do
+		command -v "$program" >/dev/null || echo "missing $program"
+	done
+}
+
+# machine_listen PORT...: accepts and closes connections until this shell ends. Only with a listener
+# does an open port differ from one that a firewall rejects.
+machine_listen() {
+	listeners=
+	trap 'kill $listeners 2>/dev/null || true; wait' EXIT
+	trap exit HUP PIPE
+	command -v systemd-socket-activate >/dev/null
+	for port; do
+		systemd-socket-activate --accept --listen "$port" true </dev/null >/dev/null 2>&1 &
+		listeners="$listeners $!"
+	done
+	# A laptop may vanish without closing its connection. The timeout of uutils would not pass on the signal above.
+	# shellcheck disable=SC2086 # a list
+	(sleep 120 && kill $listeners) </dev/null >/dev/null 2>&1 &
+	listeners="$listeners $!"
+	tries=0
+	for port; do
+		until grep -qs ":$(printf %04X "$port") [0:]* 0A " /proc/net/tcp /proc/net/tcp6; do
+			tries=$((tries + 1))
+			[ "$tries" -lt 200 ] || exit 1
+			sleep 0.05
+		done
+	done
+	printf '\nlistening\n'
+}
+
+# machine_reach HOST/PORT...: prints the ports that accept a connection, and those that refuse it.
 machine_reach() {
 	for target; do
 		(
 			# shellcheck disable=SC2016 # for bash
 			said=$(LC_ALL=C timeout 5 bash -c 'exec 3<>"/dev/tcp/$0" && echo accepted' "$target" 2>&1) || true
-			case $said in *accepted | *"Connection refused") echo "reaches $target" ;; esac
+			case $said in
+			*accepted) echo "$target accepted" ;;
+			*"Connection refused") echo "$target refused" ;;
+			esac
 		) &
 	done
 	wait

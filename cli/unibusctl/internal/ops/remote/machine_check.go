@@ -142,11 +142,14 @@ func ReportMachines(c *term.Console, findings term.Findings) error {
 	}
 	var problems, fixes []string
 	for _, f := range merged {
+		if f.File != "" {
+			f.Problem = f.File + ": " + f.Problem
+		}
 		if f.Severity != term.Critical {
-			c.Infof("WARNING: %s: %s: %s", f.File, f.Problem, f.Fix)
+			c.Infof("WARNING: %s: %s", f.Problem, f.Fix)
 			continue
 		}
-		problems = append(problems, f.File+": "+f.Problem)
+		problems = append(problems, f.Problem)
 		if !slices.Contains(fixes, f.Fix) {
 			fixes = append(fixes, f.Fix)
 		}

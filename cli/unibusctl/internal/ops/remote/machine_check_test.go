@@ -17,7 +17,7 @@ backups 104857600 94371840 0 7
 listens 0016
 address eth0 10.0.0.1/24
 synchronized yes
-time 1001000`
+time 1001`
 
 func TestMachineCheck(t *testing.T) {
 	inv := &inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}}
@@ -29,10 +29,11 @@ func TestMachineCheck(t *testing.T) {
 		{"", term.OK, ""},
 		{"systemd 249", term.Critical, "systemd 249, and needs 252"},
 		{"systemd ", term.Critical, "does not run systemd"},
-		{"missing rsync", term.Critical, "has no rsync"},
-		{"time 1009000", term.OK, ""}, // a slow login explains it
-		{"time 1013000", term.Critical, "3s ahead"},
-		{"time 997000", term.Critical, "3s behind"},
+		{"missing gzip", term.Critical, "has no gzip"},
+		{"time 1009", term.OK, ""}, // a slow login explains it
+		{"time 1013", term.Critical, "3s ahead"},
+		{"time 997", term.OK, ""}, // it may be nearly 998
+		{"time 996", term.Critical, "3s behind"},
 		{"synchronized no", term.Warning, "not synchronized"},
 		{"memory 1000000", term.Warning, "of memory"},
 		{"memory 500000", term.Critical, "of memory"},
@@ -64,4 +65,17 @@ func FuzzMachineFacts(f *testing.F) {
 			m.Check(&inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}})
 		}
 	})
+}
+
+func TestProgramsOfBackupCommands(t *testing.T) {
+	for line, want := range map[string]string{
+		`rclone --config rclone.conf rcat offsite:$NAME`:    "rclone",
+		`ssh host "cat >$NAME.new && rename it; sync"`:      "ssh",
+		`. ./env; KEY="a b" /opt/aws s3 cp - x 2>&1 | tail`: "/opt/aws tail",
+		`KEY=$(cat key file) ./upload`:                      "",
+	} {
+		if got := strings.Join(programsOf(line), " "); got != want {
+			t.Errorf("%s: %q, want %q", line, got, want)
+		}
+	}
 }

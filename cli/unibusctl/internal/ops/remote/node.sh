@@ -2,12 +2,11 @@
 # This part of unibusctl runs on a node, as root. ssh passes it to sh on the
 # standard input, and unibusctl appends a call of main. The answers are lines on
 # stdout; a line "fault ..." gives the reason of a failure. The script uses only
-# plain sh and coreutils, so a node needs no extra package but rsync.
+# plain sh and what GNU coreutils and uutils have in common.
 set -eu
 
 base=/var/lib/unibus-deploy
 incoming=$base/incoming
-# shellcheck disable=SC2034 # the scripts beside this one use it
 volatile=$(echo "$base" | sed 's|^/var/lib/|/run/|') # also works on a full disk
 self=/etc/unibus/node.env
 etc=${self%/*}
@@ -19,6 +18,33 @@ fault() {
 
 sum() { sha256sum <"$1" | cut -d' ' -f1; }
 
+# remembered FUNCTION FILE [ARGUMENT]: prints what the function prints. It calls it again only after
+# a write to the file or a boot, because reading all programs takes seconds. No program can set a ctime.
+remembered() {
+	memo=$volatile/remembered/$1$2
+	stamp="$(stat -L -c '%d %i %s %z' "$2") ${3:-}="
+	known=$(cat "$memo" 2>/dev/null) || true
+	if [ "${known#"$stamp"}" = "$known" ]; then
+		known=$stamp$("$@")
+		(umask 077 && mkdir -p "${memo%/*}" && printf %s "$known" >"$memo.$$" && mv -f "$memo.$$" "$memo") 2>/dev/null || true
+	fi
+	printf '%s\n' "${known#"$stamp"}"
+}
+
+# sums PATH...: prints the checksum and the path of each of these files that exists.
+sums() {
+	small=
+	for path; do
+		[ -f "$path" ] || continue
+		case $path in
+		*/usr/bin/* | */usr/sbin/* | */usr/lib/unibus/*) echo "$(remembered sum "$path") $path" ;;
+		*) small="$small $path" ;;
+		esac
+	done
+	# shellcheck disable=SC2086 # paths have no spaces
+	[ -z "$small" ] || sha256sum $small | tr -s ' '
+}
+
 storedir() { sed -n 's/^JETSTREAM_DIR: *"\(.*\)"$/\1/p' "$etc/nats/node.conf"; }
 
 # probe PATH...: prints the state of the node and of these files. It changes
@@ -27,7 +53,7 @@ probe() {
 	echo "arch $(uname -m)"
 	echo "now $(date +%s)"
 	echo "machine $(cat /etc/machine-id 2>/dev/null || echo unknown)"
-	for program in rsync sha256sum systemctl systemd-sysusers systemd-tmpfiles flock; do
+	for program in gzip sha256sum systemctl systemd-sysusers systemd-tmpfiles flock; do
 		command -v "$program" >/dev/null || echo "missing $program"
 	done
 	[ ! -e "$self" ] || sed -n 's/^UNIBUS_NODE=/node /p' "$self"
@@ -64,11 +90,25 @@ contents() {
 	done
 }
 
-# prepare: makes the directory for incoming files, and prints the user's id.
-prepare() {
+# receive [CHECKSUM MODE OWNER PATH CONTENT]...: stores the files that place is to install. With - for
+# its content, a file is uploaded afterwards, unless an interrupted run has done that.
+receive() {
 	umask 077
 	mkdir -p "$base/backups" "$incoming"
-	echo "uid ${SUDO_UID:-0}"
+	echo "tree $incoming/tree"
+	: >"$incoming/manifest"
+	while [ $# -gt 0 ]; do
+		file=$incoming/tree$4
+		[ -d "${file%/*}" ] || mkdir -p "${file%/*}"
+		if [ "$5" != - ]; then
+			printf %s "$5" | base64 -d >"$file"
+		elif [ ! -f "$file" ] || [ "$(sum "$file")" != "$1" ]; then
+			rm -f "$file" # the upload of a killed run may still write to it
+			echo "lacks $4"
+		fi
+		echo "$1 $2 $3 $4" >>"$incoming/manifest"
+		shift 5
+	done
 }
 
 lock() {
@@ -415,10 +455,11 @@ violations() {
 main() {
 	node=$1
 	shift
-	echo begin # before it, the profile of the login shell may have said something
+	printf '\nbegin\n' # before it, the profile of the login shell may have said something
 	is=$(sed -n 's/^UNIBUS_NODE=//p' "$self" 2>/dev/null) || true
 	[ "$1" = probe ] || [ "$1" = applied_record ] || [ "${is:-$node}" = "$node" ] ||
 		fault "this machine is node $is: correct the address of $node in the inventory"
+	refuse_if_retired "$1"
 	[ -z "${lock_token:-}" ] || lock_check "$lock_token"
 	"$@" </dev/null
 	echo end

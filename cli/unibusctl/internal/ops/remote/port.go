@@ -31,7 +31,7 @@ type Port struct {
 func RoutePort(inv *inventory.Inventory, n inventory.Node, by Access) Port {
 	p := Port{Address: inv.RouteAddress(n), CertRole: "route"}
 	if n.SSH != "" && by.Local == "" {
-		p.through = &Host{Node: n, transport: by}
+		p.through = &Host{Node: n, transport: by, peers: inv.Nodes}
 	}
 	return p
 }
@@ -84,7 +84,7 @@ func (p Port) Dial(ctx context.Context) (net.Conn, error) {
 			return conn, nil
 		}
 	}
-	return nil, fmt.Errorf("%s cannot be reached, either directly or through %s: %w", p.Address, p.through.SSH, err)
+	return nil, fmt.Errorf("%s cannot be reached, either directly or through %s: %w", p.Address, p.through.Login(ctx), err)
 }
 
 // Access returns how the node is reached.

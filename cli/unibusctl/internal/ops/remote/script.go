@@ -27,7 +27,7 @@ func joinScripts() string {
 func IsReadOnly(function string) bool {
 	return slices.Contains([]string{
 		"applied_record", "applied_state", "backup_newest", "backup_units", "backup_wait", "contents", "digest", "disk_show", "due",
-		"entries", "join_list", "join_state", "machine_facts", "machine_reach", "probe", "program_marks", "report", "statuses",
-		"stored", "streams", "trial", "violations",
+		"entries", "join_list", "join_state", "machine_facts", "machine_programs", "machine_reach", "probe", "program_marks",
+		"report", "statuses", "stored", "streams", "trial", "violations",
 	}, function)
 }

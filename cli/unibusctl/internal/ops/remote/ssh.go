@@ -6,10 +6,9 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path"
-	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,6 +26,9 @@ const exitSSHFailed = 255
 // none of it appears in the node's process list. The login shell may be fish or csh, so the command is only a program with a
 // single-quoted argument.
 const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
+
+// beginMark separates an answer from what the profile of the login shell has printed, perhaps without a line break.
+const beginMark = "\nbegin\n"
 
 // Limits on the output read from a node. They protect the operator's machine from a compromised node; legitimate output
 // contains at most configuration files.
@@ -91,7 +93,7 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
 			maxStdoutBytes>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
 	}
-	preamble, text, begun := strings.Cut("\n"+stdout.String(), "\nbegin\n")
+	preamble, text, begun := strings.Cut("\n"+stdout.String(), beginMark)
 	if !begun {
 		text = stdout.String()
 	}
@@ -99,14 +101,15 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 	if why := output.Get("fault"); why != "" {
 		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, why)
 	}
-	// A complete answer ends with "end".
-	if err != nil || output[len(output)-1] != "end" {
+	// A complete answer ends with "end". The login shell may print more as it exits.
+	end := slices.Index(output, "end")
+	if err != nil || end < 0 {
 		if begun {
 			preamble = ""
 		}
 		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String()) // cloud images print the permitted login user on stdout
 	}
-	return output[:len(output)-1], nil
+	return output[:end], nil
 }
 
 // limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which ends the program;
@@ -141,15 +144,12 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 	}
 	lines := strings.Split(strings.TrimSpace(output), "\n")
 	detail := lines[len(lines)-1]
-	for _, l := range lines { // rsync prints the reason before its last line, and ssh may print a warning behind it
+	for _, l := range lines { // ssh may print a warning behind the reason
 		switch {
 		case strings.Contains(l, "lease login as"):
 			return bus.E(bus.Unavailable, "%s: %s", h.Name,
 				term.OneLine(l)).
-				WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
-		case strings.Contains(l, "is your shell clean"):
-			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which breaks rsync's protocol", h.Name).
-				WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
+				WithHint("%s", h.loginHint("log in as that user, who needs sudo without a password"))
 		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
 			detail = l
 		}
@@ -158,10 +158,19 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 		detail = err.Error()
 	}
 	if errors.As(err, &exit) && exit.ExitCode() == exitSSHFailed {
-		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, h.SSH, detail).WithHint("ssh %s true", h.SSH)
+		login := h.Login(ctx)
+		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, login, detail).
+			WithHint("%s", h.loginHint(bus.Command("ssh %s true", login)))
 	}
 	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,
 		detail).WithHint("correct that on %s, and repeat the command to continue", h.Name)
+}
+
+func (h *Host) loginHint(first string) bus.ShellLiteral {
+	if h.transport.isTyped {
+		return bus.ShellLiteral(first)
+	}
+	return bus.ShellLiteral(first + bus.Command("; to set your own login: unibusctl cluster login %s USER@HOST", h.Name))
 }
 
 func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
@@ -193,71 +202,4 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		}
 	}
 	return out, nil
-}
-
-// Send copies the changed files into the node's incoming directory, which no
-// program reads. After an interruption a new call continues the transfer. For a
-// directory of this machine Send does nothing.
-func (h LockedHost) Send(ctx context.Context, changes []Change) error {
-	if h.IsLocal() {
-		return nil
-	}
-	dir, err := os.MkdirTemp("", "unibus-send-")
-	if err != nil {
-		return fmt.Errorf("make a working directory: %w", err)
-	}
-	defer os.RemoveAll(dir) //nolint:errcheck // mode 0700, and the system cleans its temporary directory
-	var manifest strings.Builder
-	for _, c := range changes {
-		target := filepath.Join(dir, "tree", filepath.FromSlash(c.Target.Path))
-		if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
-			return fmt.Errorf("prepare the files to send: %w", err)
-		}
-		if err := os.WriteFile(target, c.Data, 0o600); err != nil {
-			return fmt.Errorf("prepare the files to send: %w", err)
-		}
-		fmt.Fprintf(&manifest, "%s %04o %s %s\n", c.checksum(), c.Target.Mode, c.Target.Owner, c.Target.Path)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "manifest"), []byte(manifest.String()), 0o600); err != nil {
-		return fmt.Errorf("prepare the files to send: %w", err)
-	}
-	output, err := h.Change(ctx, "prepare")
-	if err != nil {
-		return err
-	}
-	ssh := append([]string{"ssh"}, h.sharedOptions(ctx)...)
-	args := []string{"-rt", "-z", "--checksum", "--partial", "--delete", "--chmod=D700,F600", "--timeout=60", "-e", rsyncShell(ssh)}
-	if output.Get("uid") != "0" {
-		args = append(args, "--rsync-path", "sudo -n rsync")
-	}
-	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
-	cmd := exec.CommandContext(ctx, "rsync", append(args, dir+"/", rsyncHost(h.SSH)+":/var/lib/unibus-deploy/incoming/")...)
-	cmd.Stderr = &stderr
-	cmd.WaitDelay = sshWaitDelay
-	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return h.commandError(ctx, "rsync", err, stderr.String())
-	}
-	return nil
-}
-
-// rsyncShell joins words into a command for rsync's -e option, quoting each so that paths may contain spaces and quotes.
-// Inside quotes, rsync reads two single quotes as one.
-func rsyncShell(words []string) string {
-	quoted := make([]string, len(words))
-	for i, w := range words {
-		quoted[i] = "'" + strings.ReplaceAll(w, "'", "''") + "'"
-	}
-	return strings.Join(quoted, " ")
-}
-
-// rsyncHost converts an ssh destination to rsync's syntax by putting an IPv6 address in brackets, which ssh itself does not
-// accept.
-func rsyncHost(ssh string) string {
-	at := strings.LastIndexByte(ssh, '@') // a domain user's name contains an @ too
-	user := ssh[:at+1]
-	host := ssh[at+1:]
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	return user + host
 }

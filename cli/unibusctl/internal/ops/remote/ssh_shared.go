@@ -47,9 +47,9 @@ func (h *Host) sharedOptions(ctx context.Context) []string {
 	if !ok || runtime.GOOS == "windows" {
 		return h.sshOptions()
 	}
+	key := login{h.transport.SSHConfig, h.SSH}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	key := login{h.transport.SSHConfig, h.SSH}
 	if _, isKnown := s.options[key]; !isKnown {
 		s.options[key] = s.newOptions(ctx, h)
 	}
@@ -87,7 +87,8 @@ func (s *sharedLogins) close(ctx context.Context) {
 
 // sshCommand returns the command that runs remote in the node's login shell.
 func (h *Host) sshCommand(ctx context.Context, remote string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "ssh", append(h.sharedOptions(ctx), "--", h.SSH, remote)...)
+	own := h.At(h.Login(ctx))
+	cmd := exec.CommandContext(ctx, "ssh", append(own.sharedOptions(ctx), "--", own.SSH, remote)...)
 	cmd.WaitDelay = sshWaitDelay
 	return cmd
 }

@@ -23,6 +23,9 @@ type ApplyOptions struct {
 	Files   deploy.Options
 	Sources deploy.Sources
 	Lost    inventory.Node // the node that Files.Successor replaces
+
+	Moves       bool // Lost may still run, and is then stopped
+	SkipsChecks bool // of the machine that joins
 }
 
 // Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.

@@ -136,8 +136,8 @@ func makePlan(f clusterFacts) (Plan, error) {
 		}
 	}
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
-	if f.join != nil && len(f.join.lostCopies) > 0 {
-		p.Warnings = append(p.Warnings, f.join.describeLosses())
+	if f.join != nil {
+		p.Warnings = append(p.Warnings, f.join.warnings()...)
 		p.lostCopies = slices.Sorted(slices.Values(f.join.lostCopies))
 	}
 	var refusal error

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
@@ -27,20 +28,25 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
 		return nil, err
 	}
-	if j.signOfLife != "" || j.HasStore { // it is refused, or has passed the rest before
+	if j.HasStore { // it is refused, or has passed the rest before
 		return j, nil
 	}
-	if err := a.checkOthersWhole(ctx, j.host.Name); err != nil {
+	if j.signOfLife != "" {
+		if err := a.gatherMoveFacts(ctx, j); err != nil || j.leaving == nil {
+			return j, err
+		}
+	}
+	if err := a.checkOthersWhole(ctx, j); err != nil {
 		return nil, err
 	}
 	machine, err := j.host.Inspect(ctx, a.Now)
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(remote.ReportMachines(a.Console, machine.Check(a.inventory)), a.checkRoutes(ctx, j.host)); err != nil {
+	if err := a.checkMachine(ctx, machine); err != nil {
 		return nil, err
 	}
-	if j.lost != "" {
+	if j.lost != "" && j.leaving == nil {
 		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
 	}
 	if a.options.Sources.KeepsPrograms {
@@ -84,16 +90,17 @@ func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string,
 		_ = conn.Close() // nothing was written
 		return "it accepts connections at " + old.NATSAddress(), nil
 	}
-	if hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{old}}, a.Access); err == nil && old.SSH != j.host.SSH {
-		if state, _ := hosts[0].JoinState(ctx); state.StartsAtBoot {
-			return old.SSH + " would start it at its next boot", nil
+	if h := a.formerHost(); h != nil {
+		if state, _ := h.JoinState(ctx); state.StartsAtBoot {
+			return old.SSHHost() + " would start it at its next boot", nil
 		}
 	}
 	return "", nil
 }
 
 // checkOthersWhole returns an error if a new node could copy a loss from the others.
-func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error {
+func (g *healthGate) checkOthersWhole(ctx context.Context, j *joinFacts) error {
+	joining := j.host.Name
 	others := g.without(joining)
 	health, err := others.endpoints.Health(ctx)
 	if err != nil {
@@ -105,7 +112,11 @@ func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error
 			why = "damage was found on " + n.Name()
 		}
 	}
-	stores, err := others.storeFaults(ctx)
+	answering := others
+	if j.leaving != nil { // its server answers too
+		answering = g
+	}
+	stores, err := answering.storeFaults(ctx)
 	if err != nil {
 		return err
 	}
@@ -115,24 +126,24 @@ func (g *healthGate) checkOthersWhole(ctx context.Context, joining string) error
 	return nil
 }
 
-// checkRoutes returns an error unless a new machine and the nodes reach each other's route ports.
-func (a *Application) checkRoutes(ctx context.Context, joining *remote.Host) error {
-	for _, n := range a.staging.Nodes() {
-		if n.Joins {
-			continue
-		}
-		for _, link := range []struct{ from, to *remote.Host }{{joining, n.Host}, {n.Host, joining}} {
-			blocked, err := link.from.Unreachable(ctx, []string{a.inventory.RouteAddress(link.to.Node)})
-			if err != nil {
-				return err
-			}
-			if len(blocked) > 0 {
-				return bus.E(bus.Conflict, "%s does not reach %s at %s", link.from.Name, link.to.Name, blocked[0]).
-					WithHint("check that address, and open the port between the machines")
-			}
-		}
+// checkMachine prints warnings about a new machine and its network, and returns an error if a node would not work there.
+func (a *Application) checkMachine(ctx context.Context, m *remote.Machine) error {
+	if a.options.SkipsChecks {
+		return nil
 	}
-	return nil
+	ports := remote.PortCheck{Ports: remote.NeededPorts(a.inventory), Empty: []*remote.Host{m.Host}}
+	for _, n := range a.staging.Nodes() {
+		ports.Hosts = append(ports.Hosts, n.Host)
+	}
+	closed, err := ports.FindClosed(ctx)
+	if err != nil {
+		return err
+	}
+	lacking, err := m.CheckBackupPrograms(ctx, a.inventory, term.Critical) // no later step would notice
+	if err != nil {
+		return err
+	}
+	return remote.ReportMachines(a.Console, slices.Concat(m.Check(a.inventory), lacking, remote.LinkFindings(closed)))
 }
 
 // findLostCopies returns the streams that the accounts have, and of which no running server has a replica. What it cannot find
@@ -169,6 +180,11 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	}
 	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
 		return err
+	}
+	if j.leaving != nil {
+		if err := a.stopLeaving(ctx, lock, j); err != nil {
+			return err
+		}
 	}
 	switch sign, err := a.findSignOfLife(ctx, j); { // the copy may have taken minutes
 	case err != nil:

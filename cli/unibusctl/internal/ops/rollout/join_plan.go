@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/appstream"
 )
 
 // This file decides whether a machine may join the cluster, as a further node or in place of a lost one. It does no I/O.
@@ -22,8 +23,9 @@ type joinFacts struct {
 	host *remote.Host
 	lost string // the node that the operator gives up in this run; empty for cluster apply
 
-	signOfLife string   // why the node whose place it takes is not dead, or ""
-	lostCopies []string // streams that only that node had
+	signOfLife string       // why the node whose place it takes is not dead, or ""
+	lostCopies []string     // streams that only that node had
+	leaving    *remote.Host // its machine, if this run stops it there
 	mayLose    bool
 	programs   deploy.ClusterPrograms
 }
@@ -83,6 +85,8 @@ func (f clusterFacts) checkJoin() error {
 	switch {
 	case j.signOfLife != "":
 		return stillAnswersError(old, j.signOfLife)
+	case j.leaving != nil && !j.mayLose && len(j.lostCopies) > 0:
+		return leftBehindError(old, j.lostCopies)
 	case j.HasStore && j.Replaces != old:
 		return j.host.StoreInUseError()
 	case f.members == nil:
@@ -107,10 +111,33 @@ func (f clusterFacts) checkJoin() error {
 
 func stillAnswersError(node, signOfLife string) error {
 	return bus.E(bus.Conflict, "%s still answers: %s", node, signOfLife).
-		WithHint("to give it up, switch it off, or run there: systemctl disable --now unibus.target unibus-nats")
+		WithHint("to move it to another address, add --move. To give it up, switch it off, or run there: systemctl disable --now unibus.target unibus-nats")
+}
+
+// howToSave says how a stream with one replica outlasts the move of its node.
+const howToSave = appstream.BeforeScaleUp + "; then in its account: nats stream edit STREAM --replicas 3"
+
+func leftBehindError(node string, streams []string) error {
+	return bus.E(bus.Conflict, "%s has the only copy of %s, which would not move with it", node, strings.Join(streams, ", ")).
+		WithHint(howToSave + ". Or give those messages up with --discard-last-copies")
+}
+
+// warnings returns what the join takes away.
+func (j *joinFacts) warnings() (warnings []string) {
+	if j.leaving != nil {
+		warnings = append(warnings, fmt.Sprintf("%s stops on %s; its clients move to the other nodes", j.lost, j.leaving.SSHHost()))
+	}
+	if len(j.lostCopies) > 0 {
+		warnings = append(warnings, j.describeLosses())
+	}
+	return warnings
 }
 
 func (j *joinFacts) describeLosses() string {
+	if j.signOfLife != "" || j.leaving != nil {
+		return fmt.Sprintf("%s has the only copy of %s, which would be lost. To save a stream while %[1]s runs: %[3]s",
+			j.lost, strings.Join(j.lostCopies, ", "), howToSave)
+	}
 	return fmt.Sprintf("%s had the only copy of %s: those messages are lost", j.lost, strings.Join(j.lostCopies, ", "))
 }
 

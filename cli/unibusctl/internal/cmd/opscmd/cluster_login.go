@@ -1,0 +1,71 @@
+package opscmd
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// nodeLogin is one node in the JSON of `cluster login`.
+type nodeLogin struct {
+	Node  string `json:"node"`
+	Login string `json:"login"`
+}
+
+type clusterLoginOptions struct {
+	clusterFiles
+	node  string
+	login string
+}
+
+func clusterLoginCommand(a *cmdutil.App) *cli.Command {
+	var o clusterLoginOptions
+	return &cli.Command{
+		Name: "login", ArgsUsage: "[NODE] [HOST]", Usage: "show or set your own ssh logins to the nodes",
+		Description: "HOST is [USER@]HOST, or an alias of your ssh configuration, which can have a port and a jump host. The\n" +
+			"command tries it, and saves it beside your profiles. It then counts instead of ssh= in the inventory.\n" +
+			"On a node for which you have set none, the users of your other logins are tried first.\n\n" +
+			"   unibusctl cluster login\n   unibusctl cluster login n1 bob@bus1",
+		Flags:  []cli.Flag{cmdutil.InventoryFlag(&o.Inventory), o.sshFlag()},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.node, parseNode), cmdutil.StringArg(&o.login)),
+		Action: func(c *cli.Context) error { return runClusterLogin(c.Context, a, o) },
+	}
+}
+
+func runClusterLogin(ctx context.Context, a *cmdutil.App, o clusterLoginOptions) error {
+	if err := o.resolve(a, target.Deployed); err != nil {
+		return err
+	}
+	inv, err := inventory.Read(o.Inventory)
+	if err != nil {
+		return err
+	}
+	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: o.SSHConfig})
+	if err != nil {
+		return err
+	}
+	if o.node != "" {
+		if _, err := inv.Node(o.node); err != nil {
+			return err
+		}
+		hosts = slices.DeleteFunc(hosts, func(h *remote.Host) bool { return h.Name != o.node })
+	}
+	a.PrintHeading()
+	if o.login != "" {
+		if err := hosts[0].SetLogin(ctx, o.login); err != nil {
+			return err
+		}
+	}
+	logins, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (nodeLogin, error) { return nodeLogin{h.Name, h.Login(ctx)}, nil })
+	return term.PrintRows(&a.Console, map[string]any{"logins": logins}, logins,
+		table.Row{"node", "login"}, func(l nodeLogin) table.Row { return table.Row{l.Node, l.Login} })
+}

@@ -1,0 +1,50 @@
+package opscmd
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// listMadeDirectly prints what outlasts the former ops key, for the team of an operator who leaves.
+func listMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions) {
+	isOps := func(s nodeconf.Secret) bool { return s.Name == "ops" }
+	if o.stage != pki.StageRetire || !slices.ContainsFunc(o.secrets, isOps) {
+		return
+	}
+	notes, err := findMadeDirectly(ctx, a, o)
+	if err != nil {
+		a.WarnAlways("cannot list what was made with --direct, and stays valid. Repeat this command for that: %v", err)
+	}
+	if len(notes) > 0 {
+		a.Infof("What operators have made with --direct outlasts the old ops key. If one of them leaves:")
+	}
+	for _, note := range notes {
+		a.Infof("%s", note)
+	}
+}
+
+func findMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions) ([]consequence.Note, error) {
+	inv, err := inventory.Read(o.inventory)
+	if err != nil {
+		return nil, err
+	}
+	reach := target.Files{Secrets: o.node.Secrets, PKI: string(o.node.PKI)}.Reach(inv)
+	reach.Timeout = a.Timeout
+	live, err := a.OpenLiveAt(ctx, reach)
+	if err != nil {
+		return nil, err
+	}
+	defer live.Close()
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	invites, err := live.Invites(ctx)
+	return consequence.DescribeDirect(live.View.State(), invites), err
+}

@@ -1,0 +1,47 @@
+package doctor
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// checkPorts tries the ports of each node from this machine, and over ssh from the other nodes.
+func (c *checker) checkPorts(ctx context.Context) {
+	if !c.ChecksPorts || c.Inventory == nil {
+		return
+	}
+	hosts, err := remote.Hosts(c.Inventory, c.Access)
+	if err != nil { // the nodes have no ssh, as on one machine
+		return
+	}
+	closed, err := remote.PortCheck{Ports: remote.NeededPorts(c.Inventory), Hosts: hosts}.FindClosed(ctx)
+	if err != nil {
+		c.addSkipped("some ports between the nodes: they need your ssh login to each node")
+	}
+	if nodes.HasEnded(ctx) { // an attempt that was cut short proves nothing
+		return
+	}
+	for _, h := range hosts {
+		worst := term.OK
+		var problems, fixes []string
+		for _, link := range closed {
+			if link.To == h.Name {
+				worst = worst.Worse(link.Severity)
+				problems = append(problems, link.String())
+				fixes = append(fixes, link.Fix())
+			}
+		}
+		slices.Sort(fixes)
+		switch {
+		case len(problems) > 0:
+			c.addCheck(worst, h.Name, "ports", "if the node runs: "+strings.Join(slices.Compact(fixes), "; "), "%s", strings.Join(problems, "; "))
+		case err == nil:
+			c.addCheck(term.OK, h.Name, "ports", "", "open to your machine and the other nodes")
+		}
+	}
+}

@@ -1,0 +1,3 @@
+module unibus.internal/deploy/systemd
+
+go 1.26.0
