@@ -219,7 +219,8 @@ func (u User) validateLogins() error {
 
 // GrantChange is the request to give a user an application account, or to change their grant. What it does not name stays as it
 // is. For a user without a grant that means: permanently, and with their lasting former rights, or else in full. A request that
-// would add any other right or time is refused with a Conflict, whose hint has the command that names it.
+// would add any other right or time is refused with a Conflict, whose hint has the command that names it. So is one that
+// has only limits or denies for a grant that has ended, and one that changes an exception and prolongs rights that it does not name.
 //
 // From storage level 10 on, a request for a user who has the account through a group only limits what the group gives, so the
 // user still loses the account with the group. They get an independent grant only if the request gives more than the group

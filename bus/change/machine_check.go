@@ -6,14 +6,19 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
 // CheckMachineSetup returns the error with which a Store would refuse one of the changes of setup, if the admin c made them in
-// state. It writes nothing: it makes the Store's own decisions on a copy of the records that they read.
+// state. It writes nothing: it makes the Store's own decisions on a copy of the records that they read. It also refuses a
+// setup that would bring back a grant or a membership that has ended.
 func CheckMachineSetup(state access.State, c Caller, setup bus.MachineSetup) error {
 	u, err := decideMachine(state, c, setup)
 	if err != nil {
+		return err
+	}
+	if err := checkRevivesNothing(state, u, setup); err != nil {
 		return err
 	}
 	d := newDraft(state, c, u)
@@ -31,6 +36,25 @@ func CheckMachineSetup(state access.State, c Caller, setup bus.MachineSetup) err
 			return err
 		}
 		d.put(u.Key.Hex(), u)
+	}
+	return nil
+}
+
+// checkRevivesNothing refuses a setup that names a grant or a membership of u that has ended. A script that replaces a credential
+// repeats the flags with which it was created, so not even named rights show that anybody wants to undo a revoke.
+func checkRevivesNothing(state access.State, u bus.User, setup bus.MachineSetup) error {
+	for _, account := range setup.Accounts {
+		_, hadGrant := u.OwnGrant(account, state.Now)
+		if _, hasGrant := u.GrantFor(account, state.Now); hadGrant && !hasGrant {
+			return bus.E(bus.Conflict, "the grant of %s for account %s has ended, and a new credential does not bring it back", u.Handle, account).
+				WithHint("leave out that account, or first: unibusctl account grant %s %s", account, u.Handle)
+		}
+	}
+	for _, r := range setup.Rooms {
+		if last, _ := transition.Last(state, r.Room, u.Key); last.Status != bus.Present && last.RemovedAt != nil {
+			return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and a new credential does not bring it back", u.Handle, r.Room).
+				WithHint("leave out that room, or first: unibusctl room add %s %s --role %s", r.Room, u.Handle, last.Role)
+		}
 	}
 	return nil
 }

@@ -206,9 +206,37 @@ func (s shopAccess) lasting() (_ terms, isUnclear bool) {
 	return final.terms(), false
 }
 
-// needsRights reports whether req is refused, because it names no rights and the person has none to start from.
+// needsRights reports whether req is refused, because it names no rights for a person without access. It is only a limit, or the
+// person has no rights to start from.
 func (s shopAccess) needsRights(req grantRequest) bool {
-	return req.role == none && !s.terms().isAccess() && (s.periods[0].isLimit || s.isUnclear)
+	return req.role == none && s.hasEnded() && (req.isLimit() || s.periods[0].isLimit || s.isUnclear)
+}
+
+func (s shopAccess) hasEnded() bool { return s.isKnown() && !s.terms().isAccess() }
+
+// prolongsUnnamed reports whether req is refused, because something of an exception that it does not name would last longer.
+func (s shopAccess) prolongsUnnamed(req grantRequest) bool {
+	isException := s.terms().isAccess() && (len(s.list()) > 1 || s.keepsLast)
+	if namesTerms := req.role != none || req.isLimit(); !isException || !namesTerms {
+		return false
+	}
+	lasting, isUnclear := s.lasting()
+	allowed := req.applyTo(lasting)
+	hasEnded := s.keepsLast && (s.byGroup == none || s.isRevoked)
+	if req.isLimit() && (hasEnded || isUnclear) {
+		allowed = terms{}
+	}
+	next := s.granted(req)
+	for _, p := range s.list() {
+		for _, group := range []role{s.byGroup, none} {
+			was, is := s.at(p.until), next.at(p.until)
+			was.byGroup, is.byGroup = group, group
+			if p.until < req.until && !allowed.or(was.terms()).covers(is.terms()) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (s shopAccess) isKnown() bool { return s.periods[0].isAccess() || s.last.isAccess() }
@@ -241,6 +269,10 @@ type grantRequest struct {
 	until       modelTime
 	isTemporary bool
 	isDefault   bool
+}
+
+func (req grantRequest) isLimit() bool {
+	return req.role == none && (req.denies != 0 || req.connections != 0)
 }
 
 func (req grantRequest) applyTo(t terms) terms {
@@ -471,9 +503,10 @@ func grantShop(r *run, s step) *plan {
 	if stored := len(is.list()); req.until != 0 && (stored > 4 || (is.keepsLast && stored == 4)) { // TestGrantsInSequenceAreBounded
 		return nil
 	}
+	isNamed := !p.shop.needsRights(req) && !p.shop.prolongsUnnamed(req)
 	return &plan{
 		fmt.Sprintf("%s grants shop to %s %s", names[s.by], names[s.who], req.describe(r.now)),
-		!p.shop.needsRights(req) && r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
+		isNamed && r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
 		func() error { return errorOf(r.storeFor(s.by).GrantAccount(r.ctx, shop, r.keys[s.who], req.change())) },
 		func() { p.shop = is },
 	}
@@ -486,7 +519,7 @@ func replaceCredential(r *run, s step) *plan {
 		return nil
 	}
 	req, _ := r.requestOf(s)
-	if p.shop.needsRights(req) {
+	if p.shop.hasEnded() { // CheckMachineSetup refuses that
 		return nil
 	}
 	return &plan{

@@ -2,6 +2,7 @@ package controls
 
 const (
 	grantTransitions = "bus/internal/transition/grants.go"
+	grantGuard       = "bus/internal/transition/grant_guard.go"
 	grantRecord      = "bus/internal/transition/grant_record.go"
 )
 
@@ -18,6 +19,21 @@ var grantControls = []Control{
 		"grant-guard", "one more deny gives a former member of a group all other subjects",
 		[]Edit{{grantTransitions, "; gain != nil {", "; gain != nil && false {"}},
 		[]Test{grantSequences},
+	},
+	{
+		"grant-exception-ends", "a deny with a later expiry makes an exception last",
+		[]Edit{{grantGuard, "if s.isException() && ", "if false && s.isException() && "}},
+		[]Test{grantSequences},
+	},
+	{
+		"grant-limit-revives", "a limit of connections brings back a grant that has ended",
+		[]Edit{{grantGuard, "if isOnlyLimit(asked) {", "if false {"}},
+		[]Test{grantSequences},
+	},
+	{
+		"grant-credential-revives", "a replaced credential undoes a revoke",
+		[]Edit{{"bus/change/machine_check.go", "hadGrant && !hasGrant {", "hadGrant && !hasGrant && false {"}},
+		[]Test{{Dir: grantSequences.Dir, Name: grantSequences.Name, WantMessage: "revives the grant"}},
 	},
 	{
 		"grant-guard-rename", "a rename lifts the limit of a group's member",

@@ -25,6 +25,10 @@ func TestNoCommandWidensUnnamed(t *testing.T) {
 	}{
 		{"two exceptions", checkTwoExceptions},
 		{"a prolonged exception", checkProlongedException},
+		{"an ended grant", checkEndedGrant},
+		{"an ended membership", checkEndedMembership},
+		{"too many queues", checkQueueQuota},
+		{"a hidden deny", checkHiddenDeny},
 		{"a renamed program", checkRenamedProgram},
 		{"a stopped program", checkStoppedProgram},
 		{"a former member", checkFormerMember},
@@ -70,12 +74,85 @@ func checkTwoExceptions(w team.GrantWorld) {
 }
 
 func checkProlongedException(w team.GrantWorld) {
-	w.Want(0, "credential create longer --account shop --allow-publish orders.new")
-	w.Want(0, "account grant shop longer --full --expires 1h")
-	w.Want(0, "account grant shop longer --deny-publish secret --expires 5h", "the exception of longer (full) was to end at")
-	if r := w.CLI("account", "grant", "shop", "longer", "--deny-publish", "other", "--expires", "2h"); r.Code != 0 || strings.Contains(r.Stderr, "lasts longer") {
-		w.T.Errorf("a shorter exception: %+v", r)
+	const grant = "account grant shop longer "
+	key := keyOfCredential(w, w.Want(0, "credential create longer --account shop --allow-publish orders.new"))
+	w.Want(0, grant+"--full --expires 1h")
+	for _, flags := range []string{"--deny-publish secret --expires 5h", "--max-connections 9 --expires never", "--allow-subscribe a --expires 5h"} {
+		w.Want(1, grant+flags, "their exception ends at")
 	}
+	w.Want(0, grant+"--expires 3h")
+	expireGrant(w, "longer", "--deny-publish other")
+	w.WaitForRights(key, "orders.new")
+
+	const named = grant + "--full --deny-publish payments.new --expires never"
+	w.Want(0, grant+"--full --expires 1h")
+	w.Want(1, "--direct "+grant+"--deny-publish payments.new --expires never", named)
+	w.Want(0, named)
+	w.WaitForRights(key, "orders.new orders.cancel")
+}
+
+func checkEndedGrant(w team.GrantWorld) {
+	const create, grant = "credential create ended --account shop", "account grant shop ended"
+	key := keyOfCredential(w, w.Want(0, create))
+	for _, end := range []string{grant + " --expires 5s", "account revoke shop ended --yes"} {
+		w.Want(0, end)
+		w.WaitForRights(key, "refused")
+		for _, limit := range []string{" --max-connections 9", " --deny-publish a --expires 1h", " --private-inbox"} {
+			w.Want(1, grant+limit, "their grant has ended", grant+" --full")
+		}
+		w.Want(1, create+" --replace --yes", "has ended", grant)
+		w.Want(1, "--direct "+create+" --replace --yes --full", "has ended", grant)
+		w.WaitForRights(key, "refused")
+		w.Want(0, grant)
+		w.WaitForRights(key, team.ShopSubjects)
+	}
+	w.Want(0, "user revoke ended --yes")
+	w.WaitForRights(keyOfCredential(w, w.Want(0, create+" --replace --yes")), team.ShopSubjects)
+}
+
+func checkEndedMembership(w team.GrantWorld) {
+	const create, add = "credential create left --room jobs:reader", "room add jobs left"
+	w.Want(0, "room create jobs")
+	w.Want(0, create)
+	w.Want(0, "user revoke left --yes")
+	w.Want(0, create+" --replace --yes")
+	w.Want(0, add+" --role writer --expires 1h")
+	w.Want(1, add+" --all-topics --expires 5h", "does not name that role")
+	w.Want(0, add+" --expires 5h")
+	wantEnded := func() {
+		w.WaitInRooms(w.T, "left", "")
+		w.Want(1, create+" --replace --yes", "has ended", add+" --role")
+		w.Want(1, add+" --subscribe a", "has ended", add+" --role")
+		w.Want(1, "--direct "+add+" --all-topics", "has ended")
+	}
+	w.Want(0, "room remove jobs left")
+	wantEnded()
+	w.Want(0, add+" --role reader --subscribe a --expires 5s")
+	wantEnded()
+	w.Want(0, "credential create left --replace --yes")
+	wantEnded()
+
+	w.AddUser("next")
+	w.Want(1, add+" next --subscribe a", "the change of left was refused", "next is writer")
+	w.Want(0, add)
+	w.WaitInRooms(w.T, "left", "jobs:writer")
+}
+
+func checkQueueQuota(w team.GrantWorld) {
+	file := "version: 3\nrooms:\n  busy:\n    durable: true\n    members: {admin: owner}\n    queues:\n"
+	for n := range 21 {
+		file += fmt.Sprintf("      q%d: {}\n", n)
+	}
+	w.Want(1, "apply --yes "+w.WriteFile(file), "would have 21 queues, but the limit is 20")
+	w.Want(1, "room show busy")
+}
+
+func checkHiddenDeny(w team.GrantWorld) {
+	giveGroup(w, "subscribe-only")
+	gil := w.AddMember("gil")
+	w.Want(0, "account grant shop gil --deny-publish orders.cancel")
+	w.Want(0, "account grant shop gil --allow-publish orders.>")
+	w.WaitForRights(team.KeyOfPerson(gil), "orders.new")
 }
 
 func checkRenamedProgram(w team.GrantWorld) {

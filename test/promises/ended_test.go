@@ -54,7 +54,7 @@ var amendments = map[string][]amendment{
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing")),
 	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
-	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress),
+	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess),
 }
 
 func longerAnswer(file string) []amendment {
@@ -303,6 +303,19 @@ var unconfirmedEdits = []amendment{{
 var secondProxyAddress = []amendment{{
 	"test/accounts/proxy_test.go", "len(known) != 1 {", `len(known) != 2 || known[1] != strings.Replace(p.URL(), "127.0.0.1", "localhost", 1) {`,
 	"nats.go knew only one address of a proxy, and so waited 2 s before each reconnect",
+}}
+
+// unnamedAccess stands for these refusals, of which the released tests meet only the first:
+//   - account grant with other flags beside a later --expires, if that prolongs rights of an exception that they do not name;
+//   - account grant with only limits or denies, for a grant that has ended;
+//   - credential create --replace with an account or a room that the machine has lost;
+//   - room add with topics and without --role, for a membership that has ended, or to prolong a role above the permanent one.
+var unnamedAccess = []amendment{{
+	"test/grants/guard_test.go",
+	`w.Want(0, "account grant shop longer --deny-publish secret --expires 5h", "the exception of longer (full) was to end at")`,
+	`w.Want(1, "account grant shop longer --deny-publish secret --expires 5h", "their exception ends at")
+	w.Want(0, "account grant shop longer --full --deny-publish secret --expires 5h")`,
+	"a command that named only a limit or a new key gave access, or made an exception last",
 }}
 
 var silentPlan = []amendment{{

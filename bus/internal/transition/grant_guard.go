@@ -13,12 +13,29 @@ import (
 
 // A mandate is what a request has named, with the documented defaults. The zero value names nothing.
 type mandate struct {
-	rights      []bus.AccountRights // the user may get what any of them allows
-	connections bus.ConnectionLimit
-	until       *time.Time // nil: permanently
+	allowance
+	until *time.Time // nil: permanently
+
+	exceptionEnd   *time.Time // if set, afterException takes the place of the allowance from then on
+	afterException allowance
 
 	outlastsGroups bool // the user may keep these rights without their groups
 	movesExpiry    bool // what was to follow the present grant may begin earlier
+}
+
+// An allowance is what a request may give at one time.
+type allowance struct {
+	rights      []bus.AccountRights // the user may get what any of them allows
+	connections bus.ConnectionLimit
+}
+
+func (m mandate) isAfterException(t time.Time) bool { return !outlasts(m.exceptionEnd, &t) }
+
+func (m mandate) at(t time.Time) allowance {
+	if m.isAfterException(t) {
+		return m.afterException
+	}
+	return m.allowance
 }
 
 // An unnamedGain is something that a change would give, and that its request has not named.
@@ -29,13 +46,14 @@ type unnamedGain struct {
 
 // findUnnamedGain returns the first thing that next gives in an account beyond both old and m, or nil.
 func findUnnamedGain(old, next bus.User, account bus.AppAccount, now time.Time, m mandate) *unnamedGain {
-	for _, p := range comparePeriods(old, next, account, now, m.until) {
+	for _, p := range comparePeriods(old, next, account, now, m.until, m.exceptionEnd) {
 		var rights []bus.AccountRights
 		var limits []bus.ConnectionLimit
 		isInTerm := outlasts(m.until, &p.after.From)
-		if isInTerm && len(m.rights) > 0 && (m.outlastsGroups || !p.isWithoutGroups) {
-			rights = slices.Clone(m.rights)
-			limits = append(limits, m.connections)
+		allowed := m.at(p.after.From)
+		if isInTerm && len(allowed.rights) > 0 && (m.outlastsGroups || !p.isWithoutGroups) {
+			rights = slices.Clone(allowed.rights)
+			limits = append(limits, allowed.connections)
 		}
 		for _, had := range p.before {
 			if !had.From.After(p.after.From) || (m.movesExpiry && !isInTerm) {
@@ -60,33 +78,94 @@ func findUnnamedGain(old, next bus.User, account bus.AppAccount, now time.Time, 
 }
 
 // mandateOf returns what asked names for a user with the grants s. What it leaves out defaults to the present grant, or else to the
-// lasting former rights, or else, for a first grant, to everything.
+// lasting former rights, or else, for a first grant, to everything. Two rules bound these defaults:
+//
+//   - The rights of an exception last longer only if the request names them, or names nothing but the expiry.
+//   - A limit or a deny revives no grant that has ended.
+//
+// It does not ask the transitions where they start, because it would then allow whatever they inherit.
 func (c Change) mandateOf(s grantState, asked bus.GrantChange) mandate {
-	base := s.start()
-	m := mandate{connections: base.MaxConnections, until: base.ExpiresAt, movesExpiry: asked.Expires}
-	if asked.MaxConnections != nil {
-		m.connections = *asked.MaxConnections
+	m := mandate{movesExpiry: asked.Expires}
+	named := s.namedRights(asked)
+	switch {
+	case s.current != nil:
+		m.allowance = allow(asked, named, *s.current)
+		m.until = s.current.ExpiresAt
+	case s.last != nil:
+		m.allowance = allowAgain(asked, named, *s.last)
+	default:
+		m.allowance = allow(asked, named, fullGrant(s.account))
 	}
 	if asked.Expires {
 		m.until = asked.ExpiresAt
 	}
-	switch {
-	case isAmendment(asked):
-		named := withDeniesOf(base.AccountRights, *asked.Rights)
-		if s.own != nil && s.own.LimitsGroup { // the grant of the group may hide some of their denies
-			named = withDeniesOf(s.own.AccountRights, named)
+	if s.isException() && namesTerms(asked) {
+		m.exceptionEnd = s.own.ExpiresAt
+		m.afterException = allow(asked, named, *s.lasting)
+		if s.lasting.EndedAt != nil || s.lasting.LimitsGroup {
+			m.afterException = allowAgain(asked, named, *s.lasting)
 		}
-		m.rights = append(m.rights, onlyAllowed(named, base.Inbox))
-	case asked.Rights != nil:
-		m.rights = append(m.rights, *asked.Rights)
 	}
-	exceedsGroups := s.isByGroup() && len(m.rights) > 0 && !isWithin(m.rights[0], s.group.AccountRights)
+	exceedsGroups := s.isByGroup() && len(named) > 0 && !isWithin(named[0], s.group.AccountRights)
 	namesOwnTerm := asked.Expires && !asked.Temporary
 	m.outlastsGroups = !s.isByGroup() || exceedsGroups || namesOwnTerm || c.Level < LaterGrantsLevel
-	if keepsRights := asked.Rights == nil || isAmendment(asked); keepsRights && !s.lacksFormerRights() {
-		m.rights = append(m.rights, base.AccountRights)
-	}
 	return m
+}
+
+// allow returns the named rights, and the terms of base that asked leaves as they are.
+func allow(asked bus.GrantChange, named []bus.AccountRights, base bus.AccountGrant) allowance {
+	a := allowance{rights: named, connections: base.MaxConnections}
+	if asked.MaxConnections != nil {
+		a.connections = *asked.MaxConnections
+	}
+	if keepsRights(asked) {
+		a.rights = append(slices.Clip(named), base.AccountRights)
+	}
+	return a
+}
+
+// allowAgain is like allow, for a former grant, which gives no access any more.
+func allowAgain(asked bus.GrantChange, named []bus.AccountRights, former bus.AccountGrant) allowance {
+	if isOnlyLimit(asked) {
+		return allowance{}
+	}
+	a := allow(asked, named, former)
+	if former.LimitsGroup { // it says only what the user may not do
+		a.rights = named
+	}
+	return a
+}
+
+func namesTerms(asked bus.GrantChange) bool {
+	return asked.Rights != nil || asked.MaxConnections != nil
+}
+
+func keepsRights(asked bus.GrantChange) bool { return asked.Rights == nil || isAmendment(asked) }
+
+// isOnlyLimit reports whether asked changes the terms of a grant without naming a subject to allow. It has only denies, a private
+// inbox, or a number of connections or responses.
+func isOnlyLimit(asked bus.GrantChange) bool {
+	if !isAmendment(asked) {
+		return asked.Rights == nil && asked.MaxConnections != nil
+	}
+	r := asked.Rights
+	return len(r.Presets)+len(r.Publish.Allow)+len(r.Subscribe.Allow) == 0
+}
+
+// namedRights returns the rights that asked allows in its own words, if any.
+func (s grantState) namedRights(asked bus.GrantChange) []bus.AccountRights {
+	if asked.Rights == nil {
+		return nil
+	}
+	if !isAmendment(asked) {
+		return []bus.AccountRights{*asked.Rights}
+	}
+	amended := cmp.Or(s.current, s.last, new(fullGrant(s.account)))
+	named := withDeniesOf(amended.AccountRights, *asked.Rights)
+	if s.own != nil && s.own.LimitsGroup { // the grant of the group may hide some of their denies
+		named = withDeniesOf(s.own.AccountRights, named)
+	}
+	return []bus.AccountRights{onlyAllowed(named, amended.Inbox)}
 }
 
 // withDeniesOf adds to an amendment the denies of have that overrule it. Those are all, except for a deny of everything, and for that

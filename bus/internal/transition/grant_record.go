@@ -47,6 +47,11 @@ func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 
 func (s grantState) isByGroup() bool { return s.current != nil && s.current.IsByGroup() }
 
+// isException reports whether the user's present grant sets another one aside for a time, which may be one that has ended.
+func (s grantState) isException() bool {
+	return s.current != nil && s.own != nil && s.own.Afterwards != nil
+}
+
 // groupExceeds reports whether the user's groups would give more than g, if g were gone.
 func (s grantState) groupExceeds(g bus.AccountGrant) bool {
 	return s.group != nil && s.revokedBy == "" && !covers(g, *s.group)

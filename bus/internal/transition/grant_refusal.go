@@ -1,6 +1,7 @@
 package transition
 
 import (
+	"slices"
 	"strconv"
 	"time"
 
@@ -10,12 +11,23 @@ import (
 // This file puts the guard's refusal of a grant into words.
 
 // refuseGrant returns the error for a gain of the user h, who has the grants s.
-func refuseGrant(h bus.Handle, s grantState, gain unnamedGain) error {
+func refuseGrant(h bus.Handle, s grantState, m mandate, gain unnamedGain) error {
 	reason := ""
-	if s.lacksFormerRights() {
+	switch {
+	case s.lacksFormerRights():
 		reason = ": they have no access now, and no lasting rights to return to"
+	case len(m.rights) == 0:
+		reason = ": their grant has ended, and a limit does not bring it back"
+	case m.isAfterException(gain.period.From) && m.movesExpiry:
+		reason = ": their exception ends at " + m.exceptionEnd.UTC().Format(time.RFC3339) + ", and the new expiry would prolong it"
 	}
 	g := gain.period.AccountGrant
+	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", h, gain.what, g.Account, reason).
+		WithHint("to give that: unibusctl account grant %s %s %s", g.Account, h, s.flagsFor(g))
+}
+
+// flagsFor returns the flags of account grant that give g to a user with the grants s.
+func (s grantState) flagsFor(g bus.AccountGrant) []string {
 	var flags []string
 	add := func(flag string, values ...string) {
 		for _, value := range values {
@@ -40,15 +52,20 @@ func refuseGrant(h bus.Handle, s grantState, gain unnamedGain) error {
 	if g.Inbox != "" {
 		flags = append(flags, "--private-inbox")
 	}
-	if g.MaxConnections != 0 {
+	isLimited := func(had bus.AccountGrant) bool { return had.MaxConnections != 0 }
+	switch {
+	case isLimited(g):
 		add("max-connections", strconv.Itoa(int(g.MaxConnections)))
+	case s.last != nil && slices.ContainsFunc(Sequence(*s.last), isLimited):
+		add("max-connections", "unlimited")
 	}
+	leavesGroup := s.isByGroup() && !g.IsByGroup()
+	wasTemporary := s.current != nil && s.current.ExpiresAt != nil
 	switch {
 	case g.ExpiresAt != nil:
 		add("expires", g.ExpiresAt.UTC().Format(time.RFC3339))
-	case s.isByGroup() && !g.IsByGroup():
+	case leavesGroup, wasTemporary:
 		add("expires", "never")
 	}
-	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", h, gain.what, g.Account, reason).
-		WithHint("to give that: unibusctl account grant %s %s %s", g.Account, h, flags)
+	return flags
 }

@@ -15,7 +15,7 @@ type GrantWidening struct {
 // CompareGrants returns what next gives in an account beyond old, from now on. Access that would outlast the user's groups counts
 // as more.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
-	for _, p := range comparePeriods(old, next, account, now, nil) {
+	for _, p := range comparePeriods(old, next, account, now) {
 		if p.givesMore() && (!gain.Widens || outlasts(p.until, gain.Until)) {
 			gain = GrantWidening{Widens: true, Until: p.until}
 		}
@@ -41,8 +41,8 @@ func (p comparedPeriod) givesMore() bool {
 }
 
 // comparePeriods lays the periods of two records side by side, first with the user's groups and then without. It also divides them
-// at split, which may be nil.
-func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, split *time.Time) (compared []comparedPeriod) {
+// at splits, of which any may be nil.
+func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
 	for _, isWithoutGroups := range []bool{false, true} {
 		if isWithoutGroups {
 			old, next = withoutGroups(old), withoutGroups(next)
@@ -53,7 +53,7 @@ func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, s
 				for len(before) > 0 && !outlasts(before[0].ExpiresAt, from) {
 					before = before[1:]
 				}
-				until := firstAfter(*from, after.ExpiresAt, split)
+				until := firstAfter(*from, after.ExpiresAt, firstAfter(*from, splits...))
 				if len(before) > 0 {
 					until = firstAfter(*from, until, &before[0].From, before[0].ExpiresAt)
 				}

@@ -28,14 +28,18 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, asked bus.GrantChange)
 		}
 	}
 	next := c.applyGrant(u, s, asked)
-	if gain := findUnnamedGain(u, next, account, c.At, c.mandateOf(s, asked)); gain != nil {
-		return u, refuseGrant(u.Handle, s, *gain)
+	m := c.mandateOf(s, asked)
+	if gain := findUnnamedGain(u, next, account, c.At, m); gain != nil {
+		return u, refuseGrant(u.Handle, s, m, *gain)
 	}
 	return next, nil
 }
 
 func (c Change) applyGrant(u bus.User, s grantState, asked bus.GrantChange) bus.User {
 	next := c.withNamed(s.start(), asked)
+	if isAmendment(asked) && s.isByGroup() && s.own != nil { // the grant of the group may hide denies of the user's limits
+		next.AccountRights = amendRights(s.current.AccountRights, withDeniesOf(s.own.AccountRights, *asked.Rights))
+	}
 	keepsTerm := !asked.Expires || asked.Temporary
 	if s.isByGroup() && keepsTerm && isWithin(next.AccountRights, s.group.AccountRights) {
 		if c.Level >= LaterGrantsLevel {
@@ -100,7 +104,7 @@ func (c Change) withAfterwards(s grantState, next bus.AccountGrant, asked bus.Gr
 	if canStore || s.usesSSO { // only groups could undo the revoke, so below that level only their users need it
 		next.RevokedBy = s.revokedBy
 	}
-	namesOnlyExpiry := asked.Rights == nil && asked.MaxConnections == nil
+	namesOnlyExpiry := !namesTerms(asked)
 	switch isException := asked.Temporary || (namesOnlyExpiry && canStore); {
 	case asked.Expires:
 		next.Afterwards = s.remainderOf(s.own, next, isException)

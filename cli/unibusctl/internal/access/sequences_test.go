@@ -14,10 +14,15 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/access/accesstest"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
 )
 
 // In every sequence of up to three steps, or four with UNIBUS_FULL, no step widens what it does not name, now or later, and what is
-// shown equals what is minted. Sequences that lead to the same state are continued once.
+// shown equals what is minted. Sequences that lead to the same state are continued once. Two rules hold:
+//
+//   - The rights of an exception last longer only if the request names them. --expires alone names the whole grant.
+//   - A limit, a deny or a replaced credential revives no grant that has ended.
 func TestGrantSequences(t *testing.T) {
 	depth := 3
 	if os.Getenv("UNIBUS_FULL") != "" {
@@ -44,6 +49,8 @@ type story struct {
 	former abilities // the most that they have had apart from exceptions
 	denied abilities // what a deny of some subjects has taken, and still overrules
 
+	isException bool // the present grant was given for a time, and has more than what it has set aside
+
 	minted, alone future // with their groups, and if they leave them
 	term          int
 }
@@ -57,6 +64,7 @@ type grantStep struct {
 	names    abilities
 	denies   abilities
 	replaces bool
+	isLimit  bool // it has a limit or a deny, and allows no subject by name
 }
 
 func grantSteps() []grantStep {
@@ -64,6 +72,7 @@ func grantSteps() []grantStep {
 	allow := func(pattern string) bus.SubjectPatterns { return bus.SubjectPatterns{Allow: []string{pattern}} }
 	deny := func(pattern string) bus.SubjectPatterns { return bus.SubjectPatterns{Deny: []string{pattern}} }
 	writeCarts := rights{Presets: []bus.Preset{"write-bucket:carts"}}
+	noCancel := rights{Publish: deny("orders.cancel")}
 	const carts, full = mayReadCarts | mayWriteCarts | allInboxes, everything &^ mayConnectOften
 	return []grantStep{
 		{flags: "without flags"},
@@ -74,21 +83,28 @@ func grantSteps() []grantStep {
 		{flags: "--preset write-bucket:carts", rights: writeCarts, names: carts},
 		{flags: "--preset write-bucket:carts --expires 2h", rights: writeCarts, names: carts, hours: 2},
 		{flags: "--preset serve:prices", rights: rights{Presets: []bus.Preset{"serve:prices"}}, names: mayServe | mayReply | mayReadAnn | mayReadAnna},
-		{flags: "--private-inbox", rights: rights{Inbox: bus.PrivateInbox}, names: mayReadAnn},
-		{flags: "--allow-responses 1/2m", rights: rights{Responses: bus.NewResponses(1, 0)}, names: mayRespond},
+		{flags: "--private-inbox", rights: rights{Inbox: bus.PrivateInbox}, names: mayReadAnn, isLimit: true},
+		{flags: "--allow-responses 1/2m", rights: rights{Responses: bus.NewResponses(1, 0)}, names: mayRespond, isLimit: true},
 		{flags: "--allow-publish orders.>", rights: rights{Publish: allow("orders.>")}, names: mayOrder | mayCancel},
 		{flags: "--allow-subscribe news.>", rights: rights{Subscribe: allow("news.>")}, names: mayReadNews},
-		{flags: "--deny-publish >", rights: rights{Publish: deny(">")}},
-		{flags: "--deny-subscribe >", rights: rights{Subscribe: deny(">")}},
-		{flags: "--deny-publish status.{handle}.admin", rights: rights{Publish: deny("status.{handle}.admin")}, denies: mayAdminAnn},
-		{flags: "--deny-subscribe _INBOX.>", rights: rights{Subscribe: deny("_INBOX.>")}, denies: allInboxes},
-		{flags: "--max-connections 2", limit: new(bus.ConnectionLimit(2))},
-		{flags: "--max-connections unlimited", limit: new(bus.ConnectionLimit(0)), names: mayConnectOften},
+		{flags: "--deny-publish >", rights: rights{Publish: deny(">")}, isLimit: true},
+		{flags: "--deny-subscribe >", rights: rights{Subscribe: deny(">")}, isLimit: true},
+		{flags: "--deny-publish status.{handle}.admin", rights: rights{Publish: deny("status.{handle}.admin")}, denies: mayAdminAnn, isLimit: true},
+		{flags: "--deny-subscribe _INBOX.>", rights: rights{Subscribe: deny("_INBOX.>")}, denies: allInboxes, isLimit: true},
+		{flags: "--max-connections 2", limit: new(bus.ConnectionLimit(2)), isLimit: true},
+		{flags: "--max-connections unlimited", limit: new(bus.ConnectionLimit(0)), names: mayConnectOften, isLimit: true},
+		{flags: "--deny-publish orders.cancel", rights: noCancel, denies: mayCancel, isLimit: true},
+		{flags: "--deny-publish orders.cancel --expires never", rights: noCancel, denies: mayCancel, hours: forGood, isLimit: true},
+		{flags: "--max-connections 2 --expires 2h", limit: new(bus.ConnectionLimit(2)), hours: 2, isLimit: true},
+		{flags: "--allow-subscribe news.> --expires never", rights: rights{Subscribe: allow("news.>")}, names: mayReadNews, hours: forGood},
+		{flags: "--full --expires never", rights: fullRights, names: full, replaces: true, hours: forGood},
 		{flags: "--expires 1h", hours: 1},
 		{flags: "--expires 2h", hours: 2},
 		{flags: "--expires never", hours: forGood},
 	}
 }
+
+func (g grantStep) namesTerms() bool { return g.isLimit || g.names != 0 }
 
 // change returns what unibusctl sends for the step.
 func (g grantStep) change(now time.Time) bus.GrantChange {
@@ -101,7 +117,7 @@ func (g grantStep) change(now time.Time) bus.GrantChange {
 	}
 	c.MaxConnections, c.Expires = g.limit, g.hours != 0
 	if c.Expires && g.hours != forGood {
-		c.ExpiresAt, c.Temporary = new(hoursAfter(now, g.hours)), c.Rights != nil
+		c.ExpiresAt, c.Temporary = new(hoursAfter(now, g.hours)), g.namesTerms()
 	}
 	return c
 }
@@ -168,13 +184,13 @@ func (s *search) continueAll(stories []story, needsResults bool) (next []story) 
 			results = append(results, s.grant(was, step))
 		}
 		if was.user.Account == nil { // no export has the others
-			results = append(results, s.exportAndApply(was))
+			results = append(results, s.exportAndApply(was), s.replaceCredential(was, nil), s.replaceCredential(was, &fullRights))
 		} else {
 			results = append(results, s.followGroups(was), s.signIn(was, "dev"), s.signIn(was, "viewers"), s.signIn(was, "staff"))
 		}
 		for i := 0; needsResults && i < len(results); i++ {
 			is := results[i]
-			if key := string(s.encode([]any{is.user, is.now, is.former, is.denied})); !s.seen[key] {
+			if key := string(s.encode([]any{is.user, is.now, is.former, is.denied, is.isException})); !s.seen[key] {
 				s.seen[key] = true
 				next = append(next, is)
 			}
@@ -214,6 +230,7 @@ func (s *search) take(was story, words string, e accesstest.GrantEvent) (story, 
 	is.user = u
 	is.minted, is.term = s.mint(u, is.now)
 	is.alone, _ = s.mint(u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), bus.AccountGrant.IsByGroup)), is.now)
+	is.isException = was.isException && is.term != forGood
 	is.former |= is.minted[forGood-1]
 	if lasting := is.alone[forGood-1]; lasting != 0 {
 		is.former = lasting
@@ -246,7 +263,8 @@ func (s *search) checkGains(was, is story, named, namedAlone future) {
 	}
 }
 
-// mayRefuse reports whether a step has a reason to be refused: it would lift a deny, or there may be no former rights.
+// mayRefuse reports whether a step has a reason to be refused: one of the two rules, a deny that it would lift, or the lack of
+// former rights.
 func (s story) mayRefuse(step grantStep) bool {
 	usesSSO := s.user.Account != nil
 	own, _ := s.user.OwnGrant("shop", s.now)
@@ -258,10 +276,14 @@ func (s story) mayRefuse(step grantStep) bool {
 	switch {
 	case step.replaces, len(s.user.AccountGrants()) == 0:
 		return false
+	case s.minted[0] == 0 && step.isLimit:
+		return true
+	case own.Afterwards != nil && step.namesTerms() && step.hours > s.term:
+		return true
 	case s.minted[0] == 0 && (usesSSO || strings.Count(s.path, "--expires") > 1):
 		return true
 	}
-	return (hasBan && step.names != 0) || (own.LimitsGroup && step.names&allInboxes != 0 && slices.Contains(own.Subscribe.Deny, "_INBOX.>"))
+	return hasBan && step.names != 0
 }
 
 func (s *search) grant(was story, step grantStep) story {
@@ -273,6 +295,10 @@ func (s *search) grant(was story, step grantStep) story {
 			s.fail(is, "refused: %v", err)
 		}
 		return was
+	}
+	if hasEnded := !isFirst && was.minted[0] == 0; hasEnded && step.isLimit {
+		s.checkGains(was, is, future{}, future{})
+		return is
 	}
 	kept := was.minted[0]
 	switch {
@@ -295,6 +321,9 @@ func (s *search) grant(was story, step grantStep) story {
 	isOwn := was.alone[0] != 0 || was.minted[0] == 0 || names&^was.groupAbilities() != 0 || (c.Expires && !c.Temporary)
 	var named, namedAlone future
 	for hour := range term {
+		if was.isException && hour >= was.term && step.namesTerms() {
+			kept &= was.former | was.minted[hour]
+		}
 		named[hour] = mayConnect | kept | names
 		if isOwn {
 			namedAlone[hour] = named[hour]
@@ -304,6 +333,8 @@ func (s *search) grant(was story, step grantStep) story {
 		named[1], namedAlone[1] = was.minted[2], was.alone[2]
 	}
 	s.checkGains(was, is, named, namedAlone)
+	beginsException := c.Temporary && !isFirst && is.minted[0]&^was.former != 0
+	is.isException = is.term != forGood && (was.isException || beginsException)
 	switch {
 	case isFirst:
 		is.former = is.minted[0]
@@ -312,6 +343,23 @@ func (s *search) grant(was story, step grantStep) story {
 	}
 	is.denied |= step.denies.forHandle(was.user.Handle) & was.minted[0]
 	return is
+}
+
+// replaceCredential has credential create --replace --account shop checked, whose grant is then one of grantSteps. rights may be nil.
+func (s *search) replaceCredential(was story, rights *bus.AccountRights) story {
+	machine := was.user
+	machine.V, machine.Role, machine.Machine = bus.UserVersion, bus.Member, true
+	table := rules.NewTable(rules.Keep{})
+	table.Put(stream.Record{Key: machine.Key.Hex(), Revision: 1, Value: s.encode(machine)})
+	setup := bus.MachineSetup{Handle: machine.Handle, Replace: true, Accounts: []bus.AppAccount{"shop"}, Rights: rights}
+	err := change.CheckMachineSetup(table.At(was.now, stream.NewestLevel), change.Caller{Name: "direct"}, setup)
+	switch hasEnded := len(machine.AccountGrants()) > 0 && was.minted[0] == 0; {
+	case hasEnded && err == nil:
+		s.fail(was, "a replaced credential revives the grant")
+	case !hasEnded && err != nil:
+		s.fail(was, "a replaced credential is refused: %v", err)
+	}
+	return was
 }
 
 func (s *search) revoke(was story) story {

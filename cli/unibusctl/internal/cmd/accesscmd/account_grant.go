@@ -28,21 +28,9 @@ func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions)
 		if before.Account == "" && o.change.Amend && hasOnlyDenies(after.AccountRights) {
 			a.Infof("%s had no access to the account, and may now use every subject that is not denied.", after.Handle)
 		}
-		if prolongsException(o.change, before, after) {
-			a.WarnAlways("the exception of %s (%s) was to end at %s, and now lasts longer. To undo that: %s",
-				after.Handle, before.AccountRights, term.FormatTime(before.ExpiresAt),
-				bus.Command("unibusctl account grant %s %s --expires %s", after.Account, after.Handle, term.FormatTime(before.ExpiresAt)))
-		}
 		reportGrantTerm(a, before, after)
 		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
 	})
-}
-
-// prolongsException reports whether a change that reads like a temporary limit has given the rights of an exception more time.
-func prolongsException(change bus.GrantChange, before, after bus.GrantInfo) bool {
-	keepsRights := change.Amend || change.Rights == nil
-	wasException := before.ExpiresAt != nil && before.Afterwards != nil && before.GrantedBy != bus.SSOActor
-	return change.Temporary && keepsRights && wasException && after.ExpiresAt != nil && after.ExpiresAt.After(*before.ExpiresAt)
 }
 
 func hasOnlyDenies(r bus.AccountRights) bool {

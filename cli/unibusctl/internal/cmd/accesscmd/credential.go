@@ -41,7 +41,8 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
 		Description: "Stdout gets only the credential. --replace gives an existing machine a new one, and revokes its old\n" +
-			"key. It keeps what the flags do not name, and also finishes a command that has failed halfway.\n\n" +
+			"key. It keeps what the flags do not name, and also finishes a command that has failed halfway.\n" +
+			"It refuses an account or a room that the machine has lost.\n\n" +
 			"   unibusctl credential create ci --room builds --expires 365d\n" +
 			"   unibusctl credential create orders --account shop --out orders.credential\n" +
 			"   unibusctl credential create ci --replace --yes",
@@ -109,6 +110,11 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 	}
 	unknown := bus.Command("unibusctl user show %s; if it exists, repeat the command with --replace", o.handle)
 	return a.RunWithInterruptGrace(ctx, unknown, func(ctx context.Context, b cmdutil.Backend) error {
+		if wasAsked := o.replace && !a.Yes; wasAsked { // access may have ended while the question was open
+			if err := o.checkSteps(ctx, a, b, o.replace); err != nil {
+				return err
+			}
+		}
 		setup := machineSetup{machineAccess: o.machineAccess, backend: b, key: key}
 		if err := setup.run(ctx, a, former); err != nil {
 			return err

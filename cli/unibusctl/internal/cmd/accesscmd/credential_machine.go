@@ -23,6 +23,7 @@ type machineAccess struct {
 
 	hasNoRole  map[bus.RoomID]bool       // the rooms whose flag names no role
 	roomExpiry map[bus.RoomID]*time.Time // of the memberships that stay temporary
+	grants     []bus.GrantInfo           // of the existing machine
 }
 
 // parseRoom parses a value of --room.
@@ -104,6 +105,7 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 	if err := m.checkDelegation(ctx, a, b, me.UserInfo, former.UserInfo); err != nil {
 		return nil, err
 	}
+	m.grants = former.Grants
 	return &former, m.keepRoles(ctx, b, former.NKey)
 }
 
@@ -306,6 +308,9 @@ func (s *machineSetup) grant(ctx context.Context, a *cmdutil.App) error {
 		}
 	}
 	for _, account := range s.accounts {
+		if _, hasGrant := cmdutil.FindGrant(s.grants, account); hasGrant && s.change.Rights == nil {
+			continue // if it has ended since the check, a request would bring it back
+		}
 		if err := s.record(b.GrantAccount(ctx, account, user, s.change)); err != nil {
 			return err
 		}

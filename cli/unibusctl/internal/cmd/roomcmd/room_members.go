@@ -37,7 +37,8 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			"never lowers a permanent role. Without --role, a temporary member keeps their role, and anybody else becomes a\n" +
 			"writer. A --role without --expires is permanent.\n\n" +
 			"--subscribe and --publish limit a member to some topics, and replace their earlier limits. A direction without a\n" +
-			"pattern allows no topic. Without these flags a present or former member keeps their limits.\n\n" +
+			"pattern allows no topic. Without these flags a present or former member keeps their limits. With them,\n" +
+			"a former member returns only if you also give --role.\n\n" +
 			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
 		Flags: slices.Concat([]cli.Flag{
@@ -135,6 +136,9 @@ func buildMemberGrant(
 		}
 		return grant, current, err // the default role could make a permanent writer of a reader
 	}
+	if err := o.checkOnlyLimits(members, user, grant.ExpiresAt); err != nil {
+		return grant, current, err
+	}
 	current = cmdutil.FindMember(members, user)
 	switch {
 	case o.expires != nil:
@@ -204,7 +208,7 @@ func removeMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus
 }
 
 // changeMembers calls do for each user, to change their membership in room id. It changes nothing if any user is unknown. It
-// continues after a change that was saved but not confirmed by all nodes.
+// continues after a change that was saved but not confirmed by all nodes, and after one that is refused for that user.
 func changeMembers(
 	parent context.Context, a *cmdutil.App, id bus.RoomID, users []string,
 	do func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error),
@@ -216,7 +220,7 @@ func changeMembers(
 		}
 	}
 	var failed error
-	for _, user := range users {
+	for i, user := range users {
 		err := a.MakeChange(parent, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 			change, err := do(ctx, b, user)
 			if bus.CodeOf(err) == bus.NotFound && len(users) == 1 {
@@ -231,7 +235,14 @@ func changeMembers(
 			a.Warn(failed) // only the last error can be returned
 		}
 		failed = err
-		if !errors.As(err, new(*cmdutil.UnconfirmedError)) || parent.Err() != nil {
+		isUnconfirmed := errors.As(err, new(*cmdutil.UnconfirmedError))
+		isRefused := !isUnconfirmed && slices.Contains([]bus.Code{bus.Conflict, bus.Invalid}, bus.CodeOf(err))
+		if isRefused && len(users) > 1 {
+			a.WarnAlways("the change of %s was refused", user)
+		}
+		goesOn := (isUnconfirmed || isRefused) && parent.Err() == nil
+		if rest := users[i+1:]; !goesOn && len(rest) > 0 {
+			a.WarnAlways("the command has stopped at %s, and has not changed %s", user, strings.Join(rest, ", "))
 			break
 		}
 	}
