@@ -103,7 +103,7 @@ func (w *podWorld) setUp() {
 	w.kube.Do(http.MethodPost, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", `{metadata: {name: keys},
   roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:service-account-issuer-discovery"},
   subjects: [{apiGroup: rbac.authorization.k8s.io, kind: Group, name: "system:unauthenticated"}]}`)
-	w.kube.Do(http.MethodPost, "/api/v1/namespaces", "metadata: {name: shop}")
+	w.kube.Do(http.MethodPost, "/api/v1/namespaces", "metadata: {name: shop, labels: {pod-security.kubernetes.io/enforce: restricted}}")
 	for _, account := range []string{"billing", "other"} {
 		w.kube.Do(http.MethodPost, "/api/v1/namespaces/shop/serviceaccounts", "metadata: {name: "+account+"}")
 	}

@@ -135,6 +135,12 @@ func (k *Kubernetes) Do(method, path, body string) []byte {
 	return text
 }
 
+// DryRun returns the error with which the apiserver would refuse to create an object.
+func (k *Kubernetes) DryRun(path, manifest string) error {
+	_, err := k.request(http.MethodPost, path+"?fieldValidation=Strict&dryRun=All", manifest)
+	return err
+}
+
 // Token asks for a token of a service account, as a kubelet does. spec is that of a TokenRequest.
 func (k *Kubernetes) Token(namespace, account string, spec map[string]any) string {
 	k.t.Helper()
