@@ -80,9 +80,10 @@ const (
 
 // The conditions of consumers. An ephemeral consumer never loses messages, stalls or falls behind.
 const (
-	AppStalled AppCondition = "stalled" // it has messages, and its programs are gone, or fail on all of them
-	AppPaused  AppCondition = "paused"
-	AppIdle    AppCondition = "idle" // it has no messages
+	AppStalled   AppCondition = "stalled"   // it has messages, and its programs are gone, or fail on all of them
+	AppRepeating AppCondition = "repeating" // in the last 15 minutes, it has finished its messages only after many deliveries
+	AppPaused    AppCondition = "paused"
+	AppIdle      AppCondition = "idle" // it has no messages
 )
 
 // NeedsAttention reports whether the condition is a fault.
@@ -117,11 +118,12 @@ type AppStreamInfo struct {
 	Nodes           []string `json:"nodes" doc:"those that should have a replica"`
 	Leader          string   `json:"leader"`
 
-	Consumers        int    `json:"consumers"`
-	LosingConsumers  int    `json:"losing_consumers"`
-	StalledConsumers int    `json:"stalled_consumers" doc:"also those that are losing messages"`
-	BehindConsumers  int    `json:"behind_consumers"`
-	MaxPending       uint64 `json:"max_pending" doc:"of the durable consumer that has the most"`
+	Consumers          int    `json:"consumers"`
+	LosingConsumers    int    `json:"losing_consumers"`
+	StalledConsumers   int    `json:"stalled_consumers" doc:"also those that are losing messages"`
+	BehindConsumers    int    `json:"behind_consumers"`
+	RepeatingConsumers int    `json:"repeating_consumers,omitzero"`
+	MaxPending         uint64 `json:"max_pending" doc:"of the durable consumer that has the most"`
 
 	Faults    []AppCondition        `json:"faults,omitempty" doc:"all conditions of the stream itself that need attention, the worst first"`
 	Unmatched uint64                `json:"unmatched,omitzero" doc:"a work queue has at least so many jobs that no consumer will take"`
@@ -162,6 +164,15 @@ type AppVanishedConsumer struct {
 	CreatedAt  time.Time `json:"created_at"`
 	LastSeenAt time.Time `json:"last_seen_at"`
 	Backlog    uint64    `json:"backlog" doc:"pending and unacked when it was last seen"`
+	Skipped    bool      `json:"skipped,omitzero" doc:"a new consumer has its name, and does not get that backlog"`
+}
+
+// AppRepeats is a time in which a consumer has delivered the same messages many times over.
+type AppRepeats struct {
+	Deliveries uint64    `json:"deliveries"`
+	Messages   uint64    `json:"messages" doc:"the deliveries were of at most so many messages"`
+	Since      time.Time `json:"since"`
+	Until      time.Time `json:"until"`
 }
 
 // The keys in the metadata of a consumer or stream that state its [AppIntent].
@@ -209,6 +220,8 @@ type AppConsumerInfo struct {
 	GivenUp     uint64 `json:"given_up,omitzero" doc:"those of lost that have reached max_deliver"`
 	Expired     uint64 `json:"expired,omitzero" doc:"those of lost that retention has removed after a delivery; it has removed the rest unread"`
 	AppIntent
+
+	Repeats *AppRepeats `json:"repeats,omitempty" doc:"the latest, if it was in the last 15 minutes"`
 
 	LastDeliveryAt time.Time `json:"last_delivery_at,omitzero" doc:"absent if there was none since its server started"`
 	LastAckAt      time.Time `json:"last_ack_at,omitzero"`

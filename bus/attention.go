@@ -33,6 +33,7 @@ const (
 	AttentionConsumerLosing    AttentionKind = "consumer_losing"
 	AttentionConsumerStalled   AttentionKind = "consumer_stalled"
 	AttentionConsumerBehind    AttentionKind = "consumer_behind"
+	AttentionConsumerRepeating AttentionKind = "consumer_repeating"
 	AttentionConsumerVanished  AttentionKind = "consumer_vanished"
 	AttentionStreamFull        AttentionKind = "stream_full"
 	AttentionStreamNearlyFull  AttentionKind = "stream_nearly_full"

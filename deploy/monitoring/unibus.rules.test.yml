@@ -929,6 +929,23 @@ tests:
               summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # One consumer repeats its work once, and another keeps doing so.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",consumer="once",condition="repeating"}'
+        values: '1x15'
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",consumer="greedy",condition="repeating"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 15m, alertname: UnibusAppConsumerRepeating, exp_alerts: []}
+      - eval_time: 21m
+        alertname: UnibusAppConsumerRepeating
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: greedy, severity: warning}
+            exp_annotations:
+              summary: "Consumer greedy of shop/JOBS delivers its messages many times over"
+              runbook_url: docs/use/watching.md#conditions
+      - {eval_time: 35m, alertname: UnibusAppConsumerRepeating, exp_alerts: []}
   # The queue of a stream fills once.
   - interval: 1m
     input_series:

@@ -256,6 +256,16 @@ groups:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it finishes them"
           runbook_url: docs/use/watching.md#conditions
 
+      # The condition lasts for 15 minutes, so a single burst of repeats raises no alert.
+      - alert: UnibusAppConsumerRepeating
+        expr: max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="repeating"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer {{ $labels.consumer }} of {{ $labels.app_account }}/{{ $labels.stream }} delivers its messages many times over"
+          runbook_url: docs/use/watching.md#conditions
+
       - alert: UnibusAppConsumerVanished
         expr: >-
           max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="vanished"} and present_over_time(unibus_app_consumer_condition[65s])) > 0

@@ -250,7 +250,7 @@ func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
 	live := []string{congestionAlert}
 	live = append(live, lossAlerts...)
-	live = append(live, overloadAlert)
+	live = append(live, overloadAlert, repeatingAlert)
 	for _, f := range alertFaults() {
 		live = append(live, f.allAlerts()...)
 	}

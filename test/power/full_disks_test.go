@@ -1,14 +1,18 @@
 package power
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
@@ -50,6 +54,42 @@ func TestFullDisks(t *testing.T) {
 		w.verify()
 	}
 	w.finish(5)
+}
+
+// A stream whose only replica is on a full disk is listed as unavailable, until the disk has space again.
+func TestFullDiskHidesNoStream(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newAccountWorld(t, cluster.Options{}, 1)
+	js := w.programs.js[shop]
+	var single jetstream.Stream
+	w.mustConfirm(func(ctx context.Context) (err error) {
+		single, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: "SINGLE", Replicas: 1})
+		return err
+	})
+	node := slices.IndexFunc(w.Nodes(), func(i int) bool { return w.Node(i) == single.CachedInfo().Cluster.Leader }) + 1
+	isListedAs := func(condition string) func() error {
+		return func() error {
+			cluster.Wait(t.Context(), time.Second) // each run is a process
+			r := w.CLI("stream", "list", "--api-url", w.APIURL(node%3+1))
+			if !strings.Contains(strings.Join(strings.Fields(r.Stdout), " "), "shop/SINGLE "+condition) {
+				return fmt.Errorf("%+v", r)
+			}
+			return nil
+		}
+	}
+	w.waitFor(time.Minute, "the stream to be listed", isListedAs("ok"))
+	w.waitFor(time.Minute, "the stream to refuse a message", func() error {
+		w.fillDisk(node)
+		if _, err := js.Publish(t.Context(), "SINGLE", make([]byte, 512<<10)); err == nil {
+			return errors.New("it is stored")
+		}
+		return nil
+	})
+	// Nothing supervises the server meanwhile, because the streams of one that was stopped are unavailable anyway.
+	cluster.WaitFor(t, 2*time.Minute, "the stream to be unavailable", isListedAs("unavailable"))
+	check(t, os.Remove(w.ballast(node)))
+	w.waitFor(3*time.Minute, "the stream to be back", isListedAs("ok"))
 }
 
 func (m *machines) ballast(node int) string { return filepath.Join(m.NodeDir(node), "ballast") }

@@ -29,10 +29,7 @@ func (a *api) programAttention(_ context.Context, c *caller) (items []bus.Attent
 	if !c.mayInspect() {
 		return items
 	}
-	for _, r := range a.streamAudit.Latest() {
-		if c.state.Now.Sub(r.At) >= connevents.AttentionWindow {
-			break
-		}
+	for _, r := range a.streamAudit.RemovedSince(c.state.Now.Add(-connevents.AttentionWindow)) {
 		u, _, _ := c.state.Find(r.NKey)
 		items = append(items, removalItem(r, u.Handle, c.state.Now))
 	}
@@ -67,16 +64,21 @@ func troubleItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
 	return item
 }
 
-func removalItem(r streamaudit.Removal, by bus.Handle, now time.Time) bus.AttentionItem {
+func removalItem(r streamaudit.Summary, by bus.Handle, now time.Time) bus.AttentionItem {
 	verb := "delete"
 	if r.IsPurge {
 		verb = "purge"
 	}
-	return bus.AttentionItem{
+	item := bus.AttentionItem{
 		Kind: bus.AttentionStreamRemoved, Account: r.Account, Stream: r.Stream, User: by,
 		What: fmt.Sprintf("%s asked to %s stream %s/%s %s", cmp.Or(string(by), "somebody"), verb, r.Account, r.Stream, describeAge(now.Sub(r.At))),
 		Next: bus.Command("unibusctl audit list --account %s --action 'stream.*'", r.Account),
 	}
+	if r.Others > 0 {
+		item.What += fmt.Sprintf("; in the last %d minutes there were requests to delete or purge at least %d streams of this account",
+			connevents.AttentionWindow/time.Minute, r.Others+1)
+	}
+	return item
 }
 
 func describeAge(d time.Duration) string {

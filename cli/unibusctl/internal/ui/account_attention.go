@@ -16,6 +16,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionConsumerLosing:    "losing",
 	bus.AttentionConsumerStalled:   "stalled",
 	bus.AttentionConsumerBehind:    "behind",
+	bus.AttentionConsumerRepeating: "repeating",
 	bus.AttentionConsumerVanished:  "vanished",
 	bus.AttentionStreamLosing:      "losing",
 	bus.AttentionStreamUnmatched:   "unmatched",

@@ -68,14 +68,14 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 		item.What = name + " " + describeOverload(s)
 	case appRestoring:
 		item.Kind = attentionStreamRestoring
-		item.What = name + " takes no messages, because a restore has not finished it."
+		item.What = name + " may take no messages, because a restore has not finished it."
 	case bus.AppUnmatched:
 		item.Kind = bus.AttentionStreamUnmatched
 		item.What = fmt.Sprintf("%s has jobs that no consumer matches: at least %d.", name, s.Unmatched)
 	case bus.AppConsumerVanished:
 		item.Kind = bus.AttentionConsumerVanished
 		item.Consumer = s.Vanished[0].Name
-		item.Urgent = s.Retention == "interest"
+		item.Urgent = s.Retention == "interest" || s.Vanished[0].Skipped
 		item.What = describeVanished(s)
 	case bus.AppSilent:
 		o := originWith(s, fault)
@@ -129,8 +129,11 @@ func describeVanished(s *bus.AppStreamInfo) string {
 	v := s.Vanished[0]
 	text := fmt.Sprintf("Consumer %s of %s vanished %s ago, with a backlog of %d", bus.ShellQuote(v.Name),
 		bus.ShellQuote(fullName(s.Account, s.Name)), formatMinutes(max(time.Minute, s.MeasuredAt.Sub(v.LastSeenAt))), v.Backlog)
-	if s.Retention == "interest" {
+	switch {
+	case s.Retention == "interest":
 		text += ", which the stream does not keep for it"
+	case v.Skipped:
+		text += ". It was created again, and skips messages of that backlog"
 	}
 	if len(s.Vanished) > 1 {
 		text += ". Others have vanished too"
@@ -165,6 +168,13 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 		item.Kind = bus.AttentionConsumerStalled
 		fault = fmt.Sprintf("is stalled: %d pending, %d unacknowledged, and no progress for %s", c.Pending, c.Unacked,
 			formatMinutes(c.MeasuredAt.Sub(c.StalledSince)))
+	case bus.AppRepeating:
+		item.Kind = bus.AttentionConsumerRepeating
+		item.Urgent = false
+		fault = "repeats its work"
+		if r := c.Repeats; r != nil { // a node of an earlier release passes on only the condition
+			fault += fmt.Sprintf(": %d deliveries of at most %d messages", r.Deliveries, r.Messages)
+		}
 	default:
 		item.Kind = bus.AttentionConsumerBehind
 		item.Urgent = false

@@ -20,6 +20,10 @@ type consumerRecord struct {
 	bus.AppConsumerInfo
 	IsSingle bool   `json:"single,omitzero"` // it has one replica
 	AckFloor uint64 `json:"ack_floor,omitzero"`
+	Position uint64 `json:"position,omitzero"` // in the stream, of its newest delivery
+
+	Tally     *bus.AppRepeats `json:"tally,omitempty"`     // repeats that are no fault so far
+	Inherited *uint64         `json:"inherited,omitempty"` // see countInherited
 
 	Wait      wait       `json:"wait,omitzero"`
 	Retries   *retries   `json:"retries,omitempty"`
@@ -51,6 +55,7 @@ func judgeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, l
 	r.Cleared = clearedSeq(s, c)
 	if r.Durable {
 		r.countLosses(s, c, last)
+		r.Inherited = countInherited(c, last)
 	}
 	if r.Durable && !r.Paused && r.backlog() > 0 {
 		if now.Sub(last.MeasuredAt) > maxHistoryGap {
@@ -59,6 +64,9 @@ func judgeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, l
 		r.followStall(c, last)
 		r.Growth = last.Growth.with(r.Pending, now)
 		r.MayFinish = r.mayFinishSoon(c, last)
+	}
+	if r.Durable {
+		r.followRepeats(c, last)
 	}
 	r.Condition = r.condition()
 	return r
@@ -73,7 +81,7 @@ func describeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 			Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
 			AppIntent: c.Config.Metadata.inheriting(s.Config.Metadata).intent(),
 		},
-		IsSingle: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries,
+		IsSingle: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries, Position: c.Delivered.StreamSeq,
 	}
 }
 
@@ -87,6 +95,8 @@ func (r *consumerRecord) condition() bus.AppCondition {
 		return bus.AppStalled
 	case r.Growth.isBehind(r.Pending, r.MeasuredAt, patienceOf(r.AppIntent)):
 		return bus.AppBehind
+	case r.Repeats != nil:
+		return bus.AppRepeating
 	case r.backlog() == 0:
 		return bus.AppIdle
 	}

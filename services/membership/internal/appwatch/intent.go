@@ -12,7 +12,8 @@ import (
 type metadata struct {
 	MaxRest     string    `json:"unibus.max_rest"`
 	Losses      string    `json:"unibus.losses"`
-	IsRestoring isPresent `json:"unibus.restoring"` // unibusctl restore removes it when the stream is complete
+	IsRestoring isPresent `json:"unibus.restoring"`         // unibusctl restore removes it when the stream is complete
+	IsDeferring isPresent `json:"unibus.deferred-settings"` // its last step removes this; until then the stream can lack its subjects
 }
 
 // inheriting returns a consumer's metadata, completed by that of its stream.

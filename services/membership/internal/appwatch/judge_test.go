@@ -80,6 +80,24 @@ func bursts(size, finished uint64) func(*scene) {
 	}
 }
 
+// repeats finishes messages at each reading, after so many deliveries of each.
+func repeats(messages, deliveries uint64) func(*scene) {
+	return func(sc *scene) {
+		sc.publish(messages, messages)
+		sc.c.Delivered.Deliveries += messages * (deliveries - 1)
+		sc.finish(messages)
+	}
+}
+
+// onceAfter does something at one reading.
+func onceAfter(d time.Duration, do func(*scene)) func(*scene) {
+	return func(sc *scene) {
+		if sc.now.Sub(start) == d {
+			do(sc)
+		}
+	}
+}
+
 // settleAt shows all messages as acknowledged at one time, once the stream has removed them.
 func settleAt(acked, removed time.Duration) func(*scene) {
 	return func(sc *scene) {
@@ -155,6 +173,20 @@ func TestConsumerConditions(t *testing.T) {
 			sc.c.Redelivered = 1
 			sc.c.Delivered.At = sc.now
 		}, 60, bus.AppStalled, 0},
+		{"puts its only message off again and again", func(sc *scene) { taken(sc); sc.c.Redelivered = 1 }, func(sc *scene) {
+			sc.c.Delivered.Deliveries += uint64(sc.now.Second() / 10 % 2)
+			sc.c.Delivered.At = sc.now
+		}, 80, bus.AppStalled, 0},
+		{"a long job in progress at its second attempt", taken, func(sc *scene) {
+			sc.c.Delivered, sc.c.Redelivered = serverPosition{2, 1, sc.now}, 1
+		}, 600, bus.AppOK, 0},
+		{"delivers each message four times", nil, repeats(5, 4), 40, bus.AppRepeating, 0},
+		{"delivers each message twice", nil, repeats(500, 2), 600, bus.AppIdle, 0},
+		{"has repeated a burst", nil, onceAfter(time.Minute, repeats(120, 5)), 950, bus.AppRepeating, 0},
+		{"has repeated it long ago", nil, onceAfter(time.Minute, repeats(120, 5)), 960, bus.AppIdle, 0},
+		{"has repeated one message", nil, onceAfter(time.Minute, repeats(1, 500)), 100, bus.AppIdle, 0},
+		{"has repeated before it was watched", repeats(120, 5), nil, 100, bus.AppIdle, 0},
+		{"repeats as it has said", func(sc *scene) { sc.c.Config.Metadata.MaxRest = "1h" }, repeats(50, 4), 100, bus.AppIdle, 0},
 		{"retention overtakes it", limited, func(sc *scene) { sc.publish(10, 10); sc.keep(50, 50) }, 70, bus.AppLosing, 70},
 		{"retention overtakes a slow one", limited, func(sc *scene) { sc.finish(4); sc.publish(10, 10); sc.keep(50, 50) }, 30, bus.AppLosing, 18},
 		{"keeps up with a full stream", limited, func(sc *scene) { sc.finish(20); sc.publish(20, 20); sc.keep(50, 50) }, 600, bus.AppOK, 0},

@@ -204,6 +204,8 @@ func (f *figures) addUp(streams map[streamKey]*streamRecord) {
 			s.LosingConsumers++
 		case bus.AppBehind:
 			s.BehindConsumers++
+		case bus.AppRepeating:
+			s.RepeatingConsumers++
 		}
 	}
 	for key, s := range streams {
@@ -236,7 +238,7 @@ func (f *figures) addFaults(current []nodeReport, now time.Time) {
 // conditionOrder has the worst condition first.
 var conditionOrder = []bus.AppCondition{
 	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppOverloaded, bus.AppDiverged, bus.AppSilent, bus.AppStalled,
-	bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppOK, bus.AppPaused, bus.AppIdle,
+	bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppRepeating, bus.AppOK, bus.AppPaused, bus.AppIdle,
 }
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }
@@ -251,6 +253,8 @@ func worstCondition(s *bus.AppStreamInfo) bus.AppCondition {
 		ofConsumers = bus.AppStalled
 	case s.BehindConsumers > 0:
 		ofConsumers = bus.AppBehind
+	case s.RepeatingConsumers > 0:
+		ofConsumers = bus.AppRepeating
 	}
 	if conditionRank(ofConsumers) < conditionRank(s.Condition) {
 		return ofConsumers

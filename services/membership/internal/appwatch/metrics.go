@@ -11,7 +11,7 @@ import (
 )
 
 // Programs choose how many streams and consumers they have. So only this many of each account get series: first those with a fault,
-// and then by name, which keeps the choice steady.
+// then consumers with a backlog, which an autoscaler must see, and then by name, which keeps the choice steady.
 const (
 	maxExportedStreams   = 100
 	maxExportedConsumers = 200
@@ -123,6 +123,9 @@ func (e exporter) consumers(name bus.AppAccount, durable []*consumerRecord) {
 	slices.SortFunc(durable, func(a, b *consumerRecord) int {
 		if a.Condition != b.Condition && rank(a) != rank(b) {
 			return cmp.Compare(rank(a), rank(b))
+		}
+		if hasBacklog := a.backlog() > 0; hasBacklog != (b.backlog() > 0) {
+			return cmp.Compare(b.backlog(), a.backlog())
 		}
 		return compareNames(a, b)
 	})

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"syscall"
 	"testing"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/monitoring"
 )
 
 // fastClock is the watchers' clock. It runs faster than that of the servers, which shortens all thresholds alike. Every duration in
@@ -91,8 +93,9 @@ accounts { APP_shop { jetstream: enabled, users: [{user: shop, password: shop}] 
 `
 
 // startServers gives the trio a real cluster, and returns a connection to its account.
-func (tr *trio) startServers(clock fastClock) (nc *nats.Conn) {
+func (tr *trio) startServers(clock fastClock) (nc *nats.Conn, stopJetStream func(node string)) {
 	t := tr.t
+	stops := map[string]func(){}
 	program := cmp.Or(os.Getenv("UNIBUS_TEST_SERVER"), "../../../../bin/nats-server")
 	addresses := findFreeAddresses(t, 9)
 	routes := addresses[6:]
@@ -107,13 +110,24 @@ func (tr *trio) startServers(clock fastClock) (nc *nats.Conn) {
 		monitor, err := sys.NewMonitor("http://" + addresses[3+i])
 		must(t, err)
 		tr.watchers[node].server = fastServer{monitorSource{monitor}, clock}
+		stops[node] = func() {
+			must(t, os.WriteFile(file, bytes.Replace(config, []byte("jetstream {"), []byte("jetstream { enabled: false,"), 1), 0o600))
+			must(t, server.Process.Signal(syscall.SIGHUP))
+			retry(t, func() error {
+				var jsz struct{ Disabled bool }
+				if err := monitoring.Get(t.Context(), monitor, "/jsz", &jsz); err != nil || jsz.Disabled {
+					return err
+				}
+				return fmt.Errorf("%s still runs JetStream", node)
+			})
+		}
 	}
 	retry(t, func() (err error) {
 		nc, err = nats.Connect(addresses[0], nats.UserInfo("shop", "shop"))
 		return err
 	})
 	t.Cleanup(nc.Close)
-	return nc
+	return nc, func(node string) { stops[node]() }
 }
 
 // makeStoreDir prefers memory, because a busy disk can hold up a server for several readings.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -46,7 +47,7 @@ func runOracle(t *testing.T, seed uint64, speed time.Duration) (isJudged bool) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	clock := fastClock{time.Now().Round(0), speed}
 	nodes := newTrio(t)
-	nc := nodes.startServers(clock)
+	nc, stopJetStream := nodes.startServers(clock)
 	var trials []*trial
 	found := map[string]*verdicts{}
 	for i := range 8 * len(habits) {
@@ -96,7 +97,33 @@ func runOracle(t *testing.T, seed uint64, speed time.Duration) (isJudged bool) {
 		reported += min(len(v.said), 1)
 	}
 	t.Logf("seed %d: %d of %d trials were reported", seed, reported, len(trials))
+	_ = stop() // the deferred call reports its error
+	nodes.checkFullDisk(stopJetStream)
 	return true
+}
+
+// checkFullDisk has the server of n3 go on without JetStream, as it does when its disk is full. The streams that only it has must be
+// reported, also when their last reading is old.
+func (tr *trio) checkFullDisk(stopJetStream func(node string)) {
+	before, _ := tr.watchers["n2"].Streams(bus.AppFiguresQuery{Limit: bus.MaxAppFigures}, all)
+	lost := slices.DeleteFunc(before.Streams, func(s bus.AppStreamInfo) bool { return s.Replicas > 1 || s.Leader != "n3" })
+	if len(lost) == 0 {
+		tr.t.Fatal("n3 has no stream of its own")
+	}
+	stopJetStream("n3")
+	for range 20 {
+		tr.run(1, "n1", "n2")
+		if r, err := tr.watchers["n3"].readServer(tr.t.Context()); err == nil {
+			tr.watchers["n2"].receive("n3", r)
+		}
+	}
+	items, _ := tr.watchers["n2"].Attention(all)
+	for _, s := range lost {
+		isNamed := func(i bus.AttentionItem) bool { return i.Stream == s.Name && i.Kind == bus.AttentionStreamUnavailable }
+		if !slices.ContainsFunc(items, isNamed) {
+			tr.t.Errorf("missed stream_unavailable: %s", s.Name)
+		}
+	}
 }
 
 func startTrials(ctx context.Context, trials []*trial) (stop func() error) {
@@ -105,7 +132,7 @@ func startTrials(ctx context.Context, trials []*trial) (stop func() error) {
 	errs := make([]error, 2*len(trials))
 	for i, tr := range trials {
 		running.Go(func() { errs[2*i] = tr.publish(ctx) })
-		running.Go(func() { errs[2*i+1] = tr.work(ctx) })
+		running.Go(func() { errs[2*i+1] = tr.work(ctx, tr.Habit == dead || tr.Habit.deletesConsumer()) })
 	}
 	return func() error {
 		cancel()
@@ -143,15 +170,21 @@ func (tr *trial) isLossHidden(v *verdicts, lost uint64) bool {
 	return isOutnumbered || isSingleAttemptAmongGood || isOvertakenAsItWorks
 }
 
+func (tr *trial) losesBacklog() bool {
+	return tr.Habit == vanishing || tr.Habit == skipping || (tr.Habit == resuming && tr.Retention == "interest")
+}
+
 func (tr *trial) listMissed(v *verdicts, lost uint64) (faults []string) {
-	isFinishingNothing := tr.Habit == failing || tr.Habit == hanging
+	isFinishingNothing := tr.Habit == failing || tr.Habit == hanging || tr.Habit == retrying
 	isPutOff := tr.HasBackoff // by an hour, from the second delivery on
 	for kind, isDue := range map[string]bool{
-		"consumer_losing":   lost > 0 && tr.Habit != mistyped && tr.Habit != vanishing && !tr.isLossHidden(v, lost),
-		"consumer_stalled":  tr.Habit == dead || (isFinishingNothing && !v.said["consumer_losing"] && !isPutOff),
-		"consumer_vanished": tr.Habit == vanishing,
-		"stream_unmatched":  tr.Habit == mistyped && (tr.MaxAge == 0 || tr.MaxAge > time.Minute),
-		"stream_losing":     tr.Habit == mistyped && lost > 0,
+		"consumer_losing":    lost > 0 && tr.Habit != mistyped && !tr.Habit.deletesConsumer() && !tr.isLossHidden(v, lost),
+		"consumer_stalled":   tr.Habit == dead || (isFinishingNothing && !v.said["consumer_losing"] && !isPutOff),
+		"consumer_vanished":  tr.losesBacklog(),
+		"consumer_repeating": tr.Habit == repeating,
+		"stream_restoring":   tr.Habit == restoring,
+		"stream_unmatched":   tr.Habit == mistyped && (tr.MaxAge == 0 || tr.MaxAge > time.Minute),
+		"stream_losing":      tr.Habit == mistyped && lost > 0,
 	} {
 		if isDue && !v.said[kind] {
 			faults = append(faults, "missed "+kind)
@@ -161,14 +194,16 @@ func (tr *trial) listMissed(v *verdicts, lost uint64) (faults []string) {
 }
 
 func (tr *trial) listFalseAlarms(v *verdicts, lost uint64) (faults []string) {
-	isBroken := map[habit]bool{failing: true, hanging: true, choking: true, dead: true, vanishing: true}[tr.Habit]
+	isBroken := map[habit]bool{failing: true, hanging: true, choking: true, dead: true, retrying: true}[tr.Habit] || tr.Habit.deletesConsumer()
 	hasOrphans := tr.Habit == mistyped || tr.Habit == vanishing || (tr.MaxDeliver == 1 && lost > 0)
 	isTrue := map[string]bool{
-		"consumer_losing":   lost > 0 || tr.hasNearMiss(),
-		"consumer_stalled":  isBroken || (tr.Habit == slow && lost > 0), // the server ignores "in progress" for a removed message
-		"consumer_vanished": tr.Habit == vanishing,
-		"stream_unmatched":  hasOrphans,
-		"stream_losing":     hasOrphans && lost > 0,
+		"consumer_losing":    lost > 0 || tr.hasNearMiss(),
+		"consumer_stalled":   isBroken || (tr.Habit == slow && lost > 0), // the server ignores "in progress" for a removed message
+		"consumer_vanished":  tr.losesBacklog(),
+		"consumer_repeating": tr.countRepeats() >= 50 && tr.Habit != delaying,
+		"stream_restoring":   tr.Habit == restoring,
+		"stream_unmatched":   hasOrphans,
+		"stream_losing":      hasOrphans && lost > 0,
 	}
 	for kind := range v.said {
 		if !isTrue[kind] {

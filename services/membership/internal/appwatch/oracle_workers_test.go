@@ -28,9 +28,20 @@ const (
 	paused    habit = "paused"    // its consumer is
 	vanishing habit = "vanishing" // like dead, and then its consumer is deleted
 	mistyped  habit = "mistyped"  // its filter matches no job of its work queue
+
+	retrying  habit = "retrying"  // works on one message for over a reading, and then puts it off for as long, for ever
+	repeating habit = "repeating" // lets the ack wait of each message pass three times
+	skipping  habit = "skipping"  // like vanishing, and then its consumer is created again, for new messages
+	resuming  habit = "resuming"  // the same, for all messages
+	restoring habit = "restoring" // healthy, but a restore of its stream was interrupted
 )
 
-var habits = []habit{healthy, slow, batch, delaying, failing, hanging, choking, dead, paused, vanishing, mistyped}
+var habits = []habit{
+	healthy, slow, batch, delaying, failing, hanging, choking, dead, paused, vanishing, mistyped,
+	retrying, repeating, skipping, resuming, restoring,
+}
+
+func (h habit) deletesConsumer() bool { return h == vanishing || h == skipping || h == resuming }
 
 const (
 	longJob  = 80 * time.Second
@@ -40,7 +51,7 @@ const (
 // settings are those of one stream, its consumer, its publisher and its worker.
 type settings struct {
 	Habit                          habit
-	Retention, Storage             string
+	Retention, Storage, Mark       string
 	Replicas, MaxMsgs              int
 	MaxDeliver, MaxUnacked         int
 	MaxAge, AckWait, Period, Delay time.Duration
@@ -66,25 +77,48 @@ func pickSettings(random *rand.Rand, h habit) settings {
 		IsPush:     pick(random, false, false, true) && h != slow && h != batch,
 	}
 	s.HasBackoff = pick(random, false, true) && (s.MaxDeliver < 0 || s.MaxDeliver > 2)
-	if h == mistyped {
+	switch h {
+	case mistyped:
 		s.Retention = "workqueue"
+	case retrying:
+		s.keepMessages()
+		s.MaxUnacked = 1
+		s.AckWait = 30 * time.Second
+	case repeating:
+		s.keepMessages()
+		s.AckWait = 15 * time.Second
+		s.Period = 4 * time.Second
+		s.IsFiltered = false // the guide says that a filter hides repeats
+	case skipping:
+		s.keepMessages()
+		s.Retention = "limits" // a work queue refuses such a consumer
+	case resuming:
+		s.keepMessages()
+	case restoring:
+		s.Mark = pick(random, "unibus.restoring", "unibus.deferred-settings")
 	}
 	return s
+}
+
+// keepMessages lifts the limits, so that no loss is reported in place of the habit.
+func (s *settings) keepMessages() {
+	s.MaxMsgs, s.MaxAge, s.MaxDeliver, s.MaxUnacked, s.HasBackoff = 0, 0, -1, 1000, false
 }
 
 // fate is what became of one message.
 type fate struct {
 	publishedAt, ackedAt time.Time
-	isDelivered          bool
+	deliveries           int
 	isDropped            bool // the server's advisory says that it was given up, or removed unacknowledged
 }
 
 // trial is a stream with one worker, and the record of its messages.
 type trial struct {
 	settings
-	name  string
-	nc    *nats.Conn
-	clock fastClock
+	name   string
+	nc     *nats.Conn
+	clock  fastClock
+	config dict // of its consumer
 
 	mu    sync.Mutex
 	fates map[uint64]*fate
@@ -103,6 +137,9 @@ func (tr *trial) create(t *testing.T) {
 	stream := dict{
 		"name": tr.name, "subjects": []string{tr.name + ".*"}, "retention": tr.Retention, "storage": tr.Storage,
 		"num_replicas": tr.Replicas, "max_msgs": tr.MaxMsgs, "max_age": tr.clock.real(tr.MaxAge),
+	}
+	if tr.Mark != "" {
+		stream["metadata"] = dict{tr.Mark: "{}"}
 	}
 	retry(t, func() error { return request(tr.nc, "$JS.API.STREAM.CREATE."+tr.name, stream, &dict{}) })
 	config := dict{"ack_wait": tr.clock.real(tr.AckWait), "max_deliver": tr.MaxDeliver, "max_ack_pending": tr.MaxUnacked}
@@ -125,6 +162,7 @@ func (tr *trial) create(t *testing.T) {
 	case mistyped:
 		config["filter_subject"] = tr.name + ".jbo"
 	}
+	tr.config = config
 	tr.addConsumer(t, "worker", config)
 	tr.subscribe(t, "$JS.EVENT.ADVISORY.CONSUMER.*."+tr.name+".worker", func(m *nats.Msg) {
 		var advisory struct {
@@ -167,12 +205,11 @@ func (tr *trial) publish(ctx context.Context) error {
 	return nil
 }
 
-func (tr *trial) work(ctx context.Context) error {
+func (tr *trial) work(ctx context.Context, isMortal bool) error {
 	inbox, err := tr.nc.SubscribeSync("to." + tr.name)
 	if err != nil {
 		return err
 	}
-	isMortal := tr.Habit == dead || tr.Habit == vanishing
 	began := tr.clock.now()
 	for {
 		if !tr.IsPush {
@@ -190,7 +227,7 @@ func (tr *trial) work(ctx context.Context) error {
 			tr.clock.pass(ctx, time.Second)
 			continue
 		}
-		tr.note(about.Sequence.Stream, func(f *fate) { f.isDelivered = true })
+		tr.note(about.Sequence.Stream, func(f *fate) { f.deliveries++ })
 		if isMortal && tr.clock.now().Sub(began) > lifetime {
 			return tr.die(ctx, inbox)
 		}
@@ -205,13 +242,27 @@ func (tr *trial) die(ctx context.Context, inbox *nats.Subscription) error {
 		return err
 	}
 	tr.clock.pass(ctx, 2*lifetime)
-	return request(tr.nc, "$JS.API.CONSUMER.DELETE."+tr.name+".worker", nil, &dict{})
+	if err := request(tr.nc, "$JS.API.CONSUMER.DELETE."+tr.name+".worker", nil, &dict{}); err != nil || tr.Habit == vanishing {
+		return err
+	}
+	if tr.Habit == skipping {
+		tr.config["deliver_policy"] = "new"
+	}
+	if err := request(tr.nc, "$JS.API.CONSUMER.CREATE."+tr.name+".worker", dict{"stream_name": tr.name, "config": tr.config}, &dict{}); err != nil {
+		return err
+	}
+	return tr.work(ctx, false)
 }
 
 func (tr *trial) handle(ctx context.Context, m *nats.Msg, about *nats.MsgMetadata) error {
 	switch {
 	case tr.Habit == hanging, tr.Habit == choking && about.Sequence.Stream%5 == 0:
 		return nil
+	case tr.Habit == repeating && about.NumDelivered <= 3:
+		return nil
+	case tr.Habit == retrying:
+		tr.clock.pass(ctx, 12*time.Second)
+		return m.NakWithDelay(tr.clock.real(12 * time.Second))
 	case tr.Habit == failing:
 		return m.NakWithDelay(tr.clock.real(8 * time.Second))
 	case tr.Habit == delaying && about.NumDelivered == 1:
@@ -240,12 +291,22 @@ func (tr *trial) countLost(t *testing.T) (lost uint64) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	for seq, f := range tr.fates {
-		isRemovedUnread := !f.isDelivered && seq < info.State.FirstSeq
+		isRemovedUnread := f.deliveries == 0 && seq < info.State.FirstSeq
 		if f.isDropped || isRemovedUnread {
 			lost++
 		}
 	}
 	return lost
+}
+
+// countRepeats returns how often the worker has got a message that it had before.
+func (tr *trial) countRepeats() (repeats int) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	for _, f := range tr.fates {
+		repeats += max(f.deliveries-1, 0)
+	}
+	return repeats
 }
 
 // hasNearMiss reports whether a message was acknowledged within two readings of the moment at which a limit would remove it.

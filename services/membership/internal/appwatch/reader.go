@@ -48,13 +48,17 @@ type accountReader struct {
 	queued map[string]int // by stream: the greatest length of its queue since the last reading
 }
 
-// readIfDue returns a new reading of the account, or nil if the last reading is still valid.
-func (a *accountReader) readIfDue(ctx context.Context, h *history) *reading {
+// readIfDue returns a new reading of the account, or nil if the last reading is still valid. After an error the node
+// must not report, so that its streams count as those of a node that is down.
+func (a *accountReader) readIfDue(ctx context.Context, h *history) (*reading, error) {
 	began := a.now()
 	if began.Before(a.dueAt) {
-		return nil
+		return nil, nil
 	}
 	held, isComplete, err := a.fetch(ctx)
+	if errors.Is(err, errNoJetStream) {
+		return nil, err
+	}
 	// Subtract half an interval, so that the round that comes at the end of the pause finds the account due.
 	a.dueAt = began.Add(min(restFactor*a.now().Sub(began), maxReadInterval) - readInterval/2)
 	switch {
@@ -63,12 +67,12 @@ func (a *accountReader) readIfDue(ctx context.Context, h *history) *reading {
 		a.last.IsIncomplete = a.last.IsIncomplete || !isComplete
 		clear(a.queued)
 	case a.last != nil && began.Sub(a.last.At) < maxHistoryGap: // keep the last reading, whose time shows its age
-		return nil
+		return nil, nil
 	default:
 		a.last = &reading{At: began, IsIncomplete: true}
 		clear(a.queued)
 	}
-	return a.last
+	return a.last, nil
 }
 
 // fetch reads the account from the server. It leaves out the consumers, and then the streams, if the response is

@@ -69,6 +69,7 @@ type serverConsumer struct {
 		InactiveThreshold time.Duration `json:"inactive_threshold"`
 		AckWait           time.Duration `json:"ack_wait"`
 		AckPolicy         string        `json:"ack_policy"`
+		DeliverPolicy     string        `json:"deliver_policy"`
 		MaxDeliver        int           `json:"max_deliver"`
 		Filter            isPresent     `json:"filter_subject"`
 		Filters           []isPresent   `json:"filter_subjects"`
@@ -119,13 +120,17 @@ func (c *serverConsumer) mayGiveUp() bool {
 type source interface {
 	// accounts returns the limits of each application account, and the number of its connections to this server.
 	accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error)
-	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes.
+	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes, or errNoJetStream.
 	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
 	// queues returns the queues of streams that are not empty, by the server's names for them.
 	queues(ctx context.Context) (map[string]serverQueue, error)
 }
 
-var errTooLarge = errors.New("the server's response is too large")
+var (
+	errTooLarge = errors.New("the server's response is too large")
+	// A server turns JetStream off when its disk is full. It then lists no streams, although none was deleted.
+	errNoJetStream = errors.New("the server runs without JetStream")
+)
 
 type monitorSource struct{ monitor *sys.Monitor }
 
@@ -164,11 +169,15 @@ func (m monitorSource) account(ctx context.Context, name bus.AppAccount, withCon
 		path += "&consumers=true"
 	}
 	var jsz struct {
-		Accounts []serverAccount `json:"account_details"`
+		Accounts   []serverAccount `json:"account_details"`
+		IsDisabled bool            `json:"disabled"`
 	}
 	err := monitoring.GetAtMost(ctx, m.monitor, path, maxResponseBytes, &jsz)
 	if errors.As(err, new(*http.MaxBytesError)) {
 		return serverAccount{}, errTooLarge
+	}
+	if jsz.IsDisabled {
+		return serverAccount{}, errNoJetStream
 	}
 	if err != nil || len(jsz.Accounts) != 1 {
 		return serverAccount{}, err

@@ -19,9 +19,9 @@ type retries struct {
 
 // followStall sets r.Wait, r.Retries and r.StalledSince.
 func (r *consumerRecord) followStall(c *serverConsumer, last *consumerRecord) {
-	hasProgressed := last.Wait.Since.IsZero() || r.hasProgressedSince(last)
+	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
 	r.Wait = last.Wait
-	if hasProgressed || r.Deliveries != last.Deliveries || r.isWaitingForServer() {
+	if hasProgressed || r.Deliveries != last.Deliveries || r.hasAnsweredSince(last) || r.isWaitingForServer() {
 		r.Wait = wait{r.MeasuredAt, r.Deliveries}
 	}
 	patience := patienceOf(r.AppIntent)
@@ -62,19 +62,17 @@ func (r *consumerRecord) followRetries(last *consumerRecord, patience time.Durat
 	return &retries{Since: run.Since, LastAt: r.MeasuredAt}
 }
 
-// hasProgressedSince reports whether a program has finished a message, or has said that it still works on one.
-func (r *consumerRecord) hasProgressedSince(last *consumerRecord) bool {
+// hasFinishedSince reports whether a program has finished a message.
+func (r *consumerRecord) hasFinishedSince(last *consumerRecord) bool {
 	// When the stream removes a message that is unacknowledged or given up, the server acknowledges it itself.
 	hasOnlyForgotten := r.Redelivered < last.Redelivered && r.Unacked == last.Unacked
 	isServersAck := r.Deliveries == last.Deliveries && (r.Expired > last.Expired || hasOnlyForgotten)
-	if r.AckFloor > last.AckFloor && !isServersAck {
-		return true
-	}
-	if r.Leader != last.Leader { // each server has its own times
-		return false
-	}
-	// When a program reports "in progress", the server updates the time of the last delivery, but not the number of deliveries.
-	isStillWorking := r.Deliveries == last.Deliveries && r.LastDeliveryAt.After(last.LastDeliveryAt) && r.GivenUp == last.GivenUp
-	hasAcknowledged := r.LastAckAt.After(last.LastAckAt) && !isServersAck
-	return isStillWorking || hasAcknowledged
+	hasNewAck := r.Leader == last.Leader && r.LastAckAt.After(last.LastAckAt) // each server has its own times
+	return !isServersAck && (r.AckFloor > last.AckFloor || hasNewAck)
+}
+
+// hasAnsweredSince reports whether a program has said "in progress", or has refused a message with a delay. For both the server only
+// updates the time of the last delivery. So that shows a program, and does not end its retries.
+func (r *consumerRecord) hasAnsweredSince(last *consumerRecord) bool {
+	return r.Leader == last.Leader && r.LastDeliveryAt.After(last.LastDeliveryAt) && r.GivenUp == last.GivenUp
 }

@@ -41,7 +41,7 @@ func (r *streamRecord) key() streamKey { return streamKey{r.Account, r.Name} }
 // judgeStream returns the record for node's reading of a stream. Any node but the leader repeats the last verdict, which thus
 // outlasts an election.
 func judgeStream(info bus.AppStreamInfo, s *serverStream, node string, h *history) streamRecord {
-	r := streamRecord{AppStreamInfo: info, IsRestoring: bool(s.Config.Metadata.IsRestoring)}
+	r := streamRecord{AppStreamInfo: info, IsRestoring: bool(s.Config.Metadata.IsRestoring || s.Config.Metadata.IsDeferring)}
 	switch {
 	case s.State.Messages > 0:
 		r.FirstAt = s.State.FirstTime

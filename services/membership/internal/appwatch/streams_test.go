@@ -48,15 +48,30 @@ func (tr *trio) skip(d time.Duration) {
 	tr.run(1, trioNodes...)
 }
 
-// Only an interest stream has dropped what the new consumer should read.
+// A new consumer ends the notice at once if it gets the backlog, and otherwise 15 minutes after its creation.
 func TestNewConsumerEndsTheNotice(t *testing.T) {
-	for retention, want := range map[string]string{"limits": "ok", "interest": "consumer_vanished"} {
-		tr := startVanishing(t, retention)
+	for _, tt := range []struct {
+		retention, policy string
+		deliveries        uint64
+		want              string
+	}{
+		{"limits", "all", 5, "ok"},
+		{"interest", "all", 5, "consumer_vanished"},
+		{"limits", "new", 500, "consumer_vanished"},
+		{"limits", "last", 500, "consumer_vanished"},
+		{"limits", "by_start_sequence", 4, "ok"},
+		{"limits", "by_start_time", 1, "consumer_vanished"},
+	} {
+		tr := startVanishing(t, tt.retention)
+		tr.skip(time.Hour)
 		again := newConsumer("billing")
-		again.Created = tr.now
-		tr.change(func(s *serverStream) { s.Consumers = []serverConsumer{*again} })
-		tr.run(1, trioNodes...)
-		tr.want("n2", "ORDERS "+want+", billing idle 0")
+		again.Created, again.Config.DeliverPolicy, again.Delivered.Deliveries = tr.now, tt.policy, tt.deliveries
+		for range 2 {
+			tr.change(func(s *serverStream) { s.Consumers = []serverConsumer{*again} })
+			tr.run(1, trioNodes...)
+			tr.want("n2", "ORDERS "+tt.want+", billing idle 0")
+			again.Delivered.Deliveries += 100
+		}
 		tr.skip(15 * time.Minute)
 		tr.want("n2", "ORDERS ok, billing idle 0")
 	}
@@ -124,6 +139,7 @@ func TestMirrorConditions(t *testing.T) {
 		{"a restored origin", func(_, o *serverStream) { o.Created = later }, bus.AppOK},
 		{"a restored origin that keeps less", func(_, o *serverStream) { again(o, 60); o.State.FirstSeq = 51 }, bus.AppOK},
 		{"an unfinished restore", func(m, _ *serverStream) { m.Config.Metadata.IsRestoring = true }, appRestoring},
+		{"a restore without its last step", func(m, _ *serverStream) { m.Config.Metadata.IsDeferring = true }, appRestoring},
 	} {
 		tr := newTrio(t)
 		origin := newStream()

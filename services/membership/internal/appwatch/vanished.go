@@ -141,7 +141,9 @@ func (f *figures) keepCurrentNotices(s *streamRecord, now time.Time) {
 	var current []bus.AppVanishedConsumer
 	for _, v := range s.Vanished {
 		isListed := slices.ContainsFunc(current, func(newer bus.AppVanishedConsumer) bool { return newer.Name == v.Name })
-		if !isListed && len(current) < maxNotices && !hasEnded(v, s, f.byKey[consumerKey{s.key(), v.Name}], now) {
+		successor := f.byKey[consumerKey{s.key(), v.Name}]
+		v.Skipped = isSkipped(v, s, successor)
+		if !isListed && len(current) < maxNotices && !hasEnded(v, s, successor, now) {
 			current = append(current, v)
 		}
 	}
@@ -158,7 +160,32 @@ func hasEnded(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRec
 	case successor == nil:
 		return false
 	}
-	// An interest stream has dropped the backlog, so that a new consumer cannot read it.
-	isBacklogLost := s.Retention == "interest" && successor.CreatedAt.After(v.LastSeenAt)
-	return !isBacklogLost || age >= lossMemory
+	return !v.Skipped || now.Sub(successor.CreatedAt) >= lossMemory
+}
+
+// isSkipped reports whether successor, which may be nil, does not get the backlog of v. The vanished consumer may have finished up
+// to half of that after its last reading: see mayFinishSoon.
+func isSkipped(v bus.AppVanishedConsumer, s *streamRecord, successor *consumerRecord) bool {
+	if successor == nil || !successor.CreatedAt.After(v.LastSeenAt) {
+		return false
+	}
+	isDropped := s.Retention == "interest"
+	beginsLater := successor.Inherited != nil && *successor.Inherited*2 < v.Backlog
+	return isDropped || beginsLater
+}
+
+// countInherited returns at most how many messages from before its creation a consumer gets, or nil if it gets all that matter.
+func countInherited(c *serverConsumer, last *consumerRecord) *uint64 {
+	if last.Inherited != nil {
+		return last.Inherited
+	}
+	switch c.Config.DeliverPolicy {
+	case "new":
+		return new(uint64(0))
+	case "last":
+		return new(uint64(1))
+	case "by_start_sequence", "by_start_time":
+		return new(c.Delivered.Deliveries + c.Pending)
+	}
+	return nil
 }

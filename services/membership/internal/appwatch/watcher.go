@@ -126,7 +126,11 @@ func (w *Watcher) readServer(ctx context.Context) (report, error) {
 	w.noteQueues(queues)
 	r := report{Accounts: map[bus.AppAccount]accountReport{}}
 	for name, limit := range limits {
-		r.Accounts[name] = accountReport{limit, connections[name], w.readers[name].readIfDue(ctx, w.history)}
+		read, err := w.readers[name].readIfDue(ctx, w.history)
+		if err != nil {
+			return report{}, err
+		}
+		r.Accounts[name] = accountReport{limit, connections[name], read}
 	}
 	w.receive(w.cfg.Node, r)
 	return r, nil

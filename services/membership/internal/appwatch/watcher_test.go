@@ -254,7 +254,12 @@ func TestSeriesAreBounded(t *testing.T) {
 		held.Streams = append(held.Streams, *s)
 	}
 	held.Streams[len(held.Streams)-1].Consumers[1].Pending = 1
-	tr.run(7, trioNodes...)
+	held.Streams[len(held.Streams)-1].State.Messages = 1
+	tr.run(1, trioNodes...)
+	if _, labels := countSeries(t, tr.watchers["n2"]); !strings.Contains(labels, "shop b S149") {
+		t.Error("the only consumer with a backlog has no series")
+	}
+	tr.run(6, trioNodes...)
 	// The manual says 1,906 series without faults, which includes the two for the reserved space that package appmetrics exports.
 	if n, labels := countSeries(t, tr.watchers["n2"]); n != 1904+1 || !strings.Contains(labels, "shop b S149") {
 		t.Errorf("%d series, or none of the stalled consumer", n)

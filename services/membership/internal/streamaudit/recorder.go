@@ -4,8 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -43,15 +41,6 @@ type Config struct {
 	Now   func() time.Time
 }
 
-// Removal is a user's latest request to delete or wholly purge a stream of an account.
-type Removal struct {
-	At      time.Time      `json:"at"`
-	Account bus.AppAccount `json:"account"`
-	Stream  string         `json:"stream"`
-	NKey    string         `json:"nkey"` // empty if no client has made it
-	IsPurge bool           `json:"purge"`
-}
-
 // announcement says that the first entry of a group is stored.
 type announcement struct {
 	ID      string   `json:"id"`
@@ -60,24 +49,18 @@ type announcement struct {
 
 // Recorder writes the requests to the audit log. It is safe for concurrent use.
 type Recorder struct {
-	cfg    Config
-	folder *folder
-
-	mu     sync.Mutex
-	latest map[bus.AppAccount]Removal
+	cfg      Config
+	folder   *folder
+	removals removals
 }
 
 // New returns a Recorder. It records while Run is running.
 func New(cfg Config) *Recorder {
-	return &Recorder{cfg: cfg, folder: newFolder(), latest: map[bus.AppAccount]Removal{}}
+	return &Recorder{cfg: cfg, folder: newFolder()}
 }
 
-// Latest returns the last Removal of each account that this process has heard of, the newest first.
-func (r *Recorder) Latest() []Removal {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.SortedFunc(maps.Values(r.latest), func(a, b Removal) int { return b.At.Compare(a.At) })
-}
+// RemovedSince sums up, for each account, the removals after a time that this process has heard of. The newest come first.
+func (r *Recorder) RemovedSince(since time.Time) []Summary { return r.removals.sumUp(since) }
 
 // Run records requests until ctx ends, from storage level 10 on. The audit writer must run for longer.
 func (r *Recorder) Run(ctx context.Context) {
@@ -178,9 +161,7 @@ func (r *Recorder) handleAnnouncement(m *nats.Msg) {
 	if m.Subject != writtenPrefix+r.cfg.Node {
 		r.folder.noteWritten(a.ID, r.cfg.Now())
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if a.Removal != nil && !a.Removal.At.Before(r.latest[a.Removal.Account].At) {
-		r.latest[a.Removal.Account] = *a.Removal
+	if a.Removal != nil {
+		r.removals.add(*a.Removal)
 	}
 }

@@ -39,6 +39,9 @@ func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string)
 	}
 	for _, v := range s.Vanished {
 		text := fmt.Sprintf("%s, last seen %s ago with a backlog of %d", term.OneLine(v.Name), cmdutil.AgeOf(a, v.LastSeenAt), v.Backlog)
+		if v.Skipped {
+			text += ", which its successor skips"
+		}
 		fields = append(fields, [2]string{"Vanished", text})
 	}
 	if intent := describeIntent(s.AppIntent); intent != "" {
@@ -88,10 +91,10 @@ func describeIntent(intent bus.AppIntent) string {
 }
 
 // streamFaultAdvice returns "" for a fault of a later release.
-func streamFaultAdvice(fault bus.AppCondition, retention string) string {
+func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 	switch fault {
 	case bus.AppFull, bus.AppNearlyFull:
-		if retention == "limits" { // an acknowledgement frees nothing
+		if s.Retention == "limits" { // an acknowledgement frees nothing
 			return "Remove messages, or raise its limit."
 		}
 		return "Remove messages, let its consumers catch up, or raise its limit."
@@ -110,6 +113,10 @@ func streamFaultAdvice(fault bus.AppCondition, retention string) string {
 	case bus.AppBehind:
 		return "Its origin gets messages faster than they are copied. Look for a slow disk or link: unibusctl status"
 	case bus.AppConsumerVanished:
+		if len(s.Vanished) > 0 && s.Vanished[0].Skipped && s.Retention != "interest" {
+			return "A consumer was created again, and begins after messages that it had not finished. To get those that the stream still has, " +
+				"create it with an earlier start. Its program should keep the consumer when it starts."
+		}
 		return "A consumer was deleted, or its inactive_threshold has passed. Start its program, or create it again. " +
 			"Its position is lost, so it may repeat or skip messages. Otherwise this notice ends after a day."
 	case "restoring":

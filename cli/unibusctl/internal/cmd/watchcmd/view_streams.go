@@ -32,7 +32,12 @@ func streamStatus(s bus.AppStreamInfo) string {
 	for _, consumers := range []struct {
 		count     int
 		condition bus.AppCondition
-	}{{s.LosingConsumers, bus.AppLosing}, {s.StalledConsumers, bus.AppStalled}, {s.BehindConsumers, bus.AppBehind}} {
+	}{
+		{s.LosingConsumers, bus.AppLosing},
+		{s.StalledConsumers, bus.AppStalled},
+		{s.BehindConsumers, bus.AppBehind},
+		{s.RepeatingConsumers, bus.AppRepeating},
+	} {
 		if consumers.count > 0 {
 			faults = append(faults, fmt.Sprintf("%d %s", consumers.count, consumers.condition))
 		}
@@ -174,14 +179,14 @@ func streamAdvice(d streamDetail) (lines []string) {
 	faults := streamFaults(s)
 	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
 	for _, fault := range faults {
-		if advice := streamFaultAdvice(fault, s.Retention); advice != "" && !slices.Contains(lines, advice) {
+		if advice := streamFaultAdvice(fault, s); advice != "" && !slices.Contains(lines, advice) {
 			lines = append(lines, advice)
 		}
 	}
 	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
 		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
 	}
-	if s.StalledConsumers > 0 || s.LosingConsumers > 0 {
+	if s.StalledConsumers > 0 || s.LosingConsumers > 0 || s.RepeatingConsumers > 0 {
 		lines = append(lines, "If that is intended, a consumer can say so in its metadata: unibusctl help watching")
 	}
 	lines = append(lines, describeConsumerIntents(d)...)
@@ -227,6 +232,9 @@ func consumerAdvice(c bus.AppConsumerInfo) string {
 		return lossAdvice(c, connections)
 	case c.Condition == bus.AppBehind:
 		return "gets messages faster than its programs finish them. Run more of them: " + connections
+	case c.Condition == bus.AppRepeating:
+		return "delivers messages many times before they are acknowledged. Let its programs fetch fewer at once, or raise its ack_wait. " +
+			"If they refuse messages, read their log."
 	case c.Redelivered > 0 && c.Connected:
 		return "gets the same messages again and again, and acknowledges none. Read its program's log."
 	case isAtUnackedLimit:

@@ -41,6 +41,7 @@ function stateOf(s) {
   if (s.condition === "consumer_vanished") return "has lost a consumer that had a backlog";
   if (s.condition === "behind") return "is falling behind its origin";
   if (s.behind_consumers) return some(s.behind_consumers, "falling behind");
+  if (s.repeating_consumers) return some(s.repeating_consumers, "repeating work");
   return isBucket(s.name) ? `has ${plural(s.messages, "revision")} of ${plural(s.subjects, "key")}` : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
 }
 

@@ -11,7 +11,8 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
  *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
  *   percent_full: number, subjects: number, first_seq: number, last_seq: number, last_at?: string, replicas: number,
  *   current_replicas: number, nodes: string[] | null, leader: string, consumers: number, losing_consumers: number,
- *   stalled_consumers: number, behind_consumers: number, max_pending: number, measured_at: string, history?: Sample[], faults?: string[],
+ *   stalled_consumers: number, behind_consumers: number, repeating_consumers?: number,
+ *   max_pending: number, measured_at: string, history?: Sample[], faults?: string[],
  *   origins?: Origin[], vanished?: Vanished[], unmatched?: number, lost?: number}} Stream
  * @typedef {{measured_at?: string, revision?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
  * @typedef {Coverage & {streams: Stream[], total: number, history?: Sample[]}} StreamList
@@ -77,7 +78,8 @@ export function retentionOf(stream) {
 /** Returns the labels of a stream's own condition, and of its worst consumers. @param {Stream} stream */
 function plates(stream) {
   /** @type {[number, string, string][]} */
-  const troubled = [[stream.losing_consumers, "losing", "bad"], [stream.stalled_consumers, "stalled", "bad"], [stream.behind_consumers, "behind", "warn"]];
+  const troubled = [[stream.losing_consumers, "losing", "bad"], [stream.stalled_consumers, "stalled", "bad"], [stream.behind_consumers, "behind", "warn"],
+    [stream.repeating_consumers ?? 0, "repeating", "warn"]];
   const worst = troubled.find(([n]) => n > 0);
   return [conditionsOf(stream).map(c => [conditionPlate(c), " "]), worst && el("span", { class: "plate " + worst[2] }, `${count(worst[0])} ${worst[1]}`),
     el("span", { class: "instead-of-wide" }, " ", replicaPlate(stream))];
