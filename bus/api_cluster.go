@@ -56,6 +56,8 @@ type Cluster struct {
 
 	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
 
+	MaxQueuesPerRoom int `json:"max_queues_per_room,omitempty"` // as the responding node enforces it
+
 	Links []LinkFault `json:"links,omitempty"` // the links between nodes that have been cut or congested for a while
 
 	Backups *BackupStatus `json:"backups,omitempty"` // nil while the node does not know

@@ -144,7 +144,7 @@ func completeHint(a *cmdutil.App, err error) error {
 		hint = term.Program + " --direct " + rest
 	}
 	if hint != "" && !isAboutFiles(a.Command) {
-		hint = cmdutil.NewHintRewriter(a)("", hint)
+		hint = a.WithProfile(cmdutil.NewHintRewriter(a)("", hint))
 	}
 	if e.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
 		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ")

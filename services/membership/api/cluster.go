@@ -15,6 +15,7 @@ func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Clu
 	out.NewestLevel = int(stream.NewestLevel)
 	out.Older = append([]string{}, upgrade.Older...)
 	out.Limits = append([]bus.Limit{}, a.forecaster.listLimits()...)
+	out.MaxQueuesPerRoom = a.gateway.MaxQueuesPerRoom()
 	return out, nil
 }
 

@@ -44,6 +44,8 @@ type ApplyOptions struct {
 	AfterWrite func(ctx context.Context) string
 	// Join returns a function that formats the join command for an invite token.
 	Join func(ctx context.Context) (func(token string) string, error)
+	// CompleteCommands, if set, adds the settings of the command line to the commands that a note suggests.
+	CompleteCommands func(note string) string
 	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
 	PrintExposedHooks func(bus.Change)
 
@@ -281,8 +283,12 @@ func (a *applier) recordNotes(p Plan) {
 	appendNew(&a.result.LosingAccess, p.LosingAccess)
 	warnings := appendNew(&a.result.Warnings, p.Warnings)
 	for _, n := range notes {
+		n = a.forOutput(n)
+		if a.CompleteCommands != nil {
+			n = a.CompleteCommands(n)
+		}
 		if !a.JSON {
-			a.Infof("%s", a.forOutput(n))
+			a.Infof("%s", n)
 		}
 	}
 	for _, w := range warnings {

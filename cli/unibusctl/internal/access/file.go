@@ -403,7 +403,7 @@ func exportUsers(f *File, s State) {
 // exportRooms adds the active rooms to f, with only the members who are users of f.
 func exportRooms(f *File, s State) {
 	for _, r := range s.Rooms {
-		if r.Status != bus.RoomActive {
+		if r.Status != bus.RoomActive || s.isDoctorsRoom(r) {
 			continue
 		}
 		out := s.exportRoom(r.RoomInfo)

@@ -34,7 +34,7 @@ func (p *planner) leftAlone() (steps []string) {
 // unnamed returns the rooms, and the accounts that have users, which the file does not name. Even Options.Prune does not touch them.
 func (p *planner) unnamed() (things []string) {
 	for _, r := range p.Rooms {
-		if _, named := p.file.Rooms[r.Room]; !named && r.Status == bus.RoomActive {
+		if _, named := p.file.Rooms[r.Room]; !named && r.Status == bus.RoomActive && !p.isDoctorsRoom(r) {
 			things = append(things, "room "+string(r.Room))
 		}
 	}

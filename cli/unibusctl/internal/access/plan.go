@@ -60,6 +60,7 @@ type State struct {
 
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
 	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
+	MaxQueues       int                // of one room; 0: unknown
 	unplanned       unplannedUse
 }
 

@@ -170,6 +170,12 @@ func (p *planner) foreseeReplacedInvites() {
 	}
 	later := p.State
 	later.Invites = slices.Clone(p.Invites)
+	later.Users = slices.Clone(p.Users)
+	for n, u := range later.Users {
+		if u.SignPub == p.existingUsers[p.Caller].SignPub { // the file may have given the caller an expiry by then
+			later.Users[n] = p.currentHoldings(p.Caller).User
+		}
+	}
 	causes := map[string]*phasedStep{} // by the Step.Secret of the replacement
 	for n, invite := range later.Invites {
 		if cause := endedBy[invite.ID]; cause != nil && p.invited[invite.Handle] {

@@ -196,7 +196,24 @@ func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 	for _, q := range p.Queues[id] {
 		if _, named := want.Queues[q.Name]; p.opts.Prune && !named && !q.Custom {
 			p.planDeleteQueue(id, q)
+			delete(have, q.Name)
 		}
+	}
+	p.checkQueueQuota(id, have, want)
+}
+
+// checkQueueQuota blocks a plan whose new queues do not fit beside those that the room keeps.
+func (p *planner) checkQueueQuota(id bus.RoomID, kept map[string]bus.ConfiguredQueue, want Room) {
+	total := len(kept)
+	for name := range want.Queues {
+		if _, exists := kept[name]; !exists {
+			total++
+		}
+	}
+	isKnown := p.MaxQueues > 0 && p.UnreadQueues[id] == nil
+	if isKnown && total > max(len(kept), p.MaxQueues) {
+		p.block(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", id, total, p.MaxQueues).
+			WithHint("move some to another room, or let an operator raise UNIBUS_CONSUMER_LIMITS"))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/selftest"
 )
 
 // This file reads the state of a cluster.
@@ -46,7 +47,8 @@ func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool,
 	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges,
 		func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
 			detail := bus.RoomDetail{RoomInfo: all[i]}
-			if detail.Status != bus.RoomActive || (rooms != nil && !named[detail.Room]) {
+			isWanted := rooms == nil || named[detail.Room] || selftest.IsRoomName(detail.Room)
+			if detail.Status != bus.RoomActive || !isWanted {
 				return detail, nil
 			}
 			members, err := cluster.Members(ctx, detail.Room, true)
@@ -76,6 +78,16 @@ func (s *State) addRoom(r bus.RoomDetail) {
 		}
 	}
 	s.Rooms = append(s.Rooms, r)
+}
+
+// isDoctorsRoom reports whether r is the room that unibusctl doctor keeps for its test user. No file could create it, because it cannot
+// name that owner. With anybody else in it, it counts as an ordinary room, so that it is no place to hide in.
+func (s State) isDoctorsRoom(r bus.RoomDetail) bool {
+	if !selftest.IsRoomName(r.Room) || len(r.Members) != 1 || !selftest.IsUser(string(r.Members[0].Handle)) {
+		return false
+	}
+	hasHook := slices.ContainsFunc(s.Hooks, func(h bus.HookInfo) bool { return h.Room == r.Room })
+	return !hasHook && !r.Durable && r.GrantTo == ""
 }
 
 // withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is
@@ -122,6 +134,7 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	}
 	current, err := reporter.Cluster(ctx)
 	s.FreeBytes = freeRoomBytes(current)
+	s.MaxQueues = current.MaxQueuesPerRoom
 	s.Level = stream.Level(current.Level)
 	if !needsStorage { // the level only serves early checks, so a failed read must not block a revoke
 		return nil

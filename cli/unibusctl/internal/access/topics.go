@@ -38,6 +38,10 @@ func (m *membership) parseTopics(s string) (err error) {
 	if err := topics.Validate(m.role); err != nil || m.afterwards == "" {
 		return err
 	}
+	if !m.afterwards.MayPublish() && len(topics.Publish) > 0 {
+		return bus.E(bus.Invalid, "the topics also apply to the role after then, and a reader cannot publish: "+
+			"leave out then reader, or the patterns for publishing")
+	}
 	return topics.Validate(m.afterwards)
 }
 

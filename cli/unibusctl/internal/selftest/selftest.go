@@ -11,6 +11,11 @@ import (
 // Only the ops seed can create such a handle.
 var handlePattern = regexp.MustCompile(`^(doctor-[0-9a-f]{8})-(in|out|gone)$`)
 
+var roomPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}$`)
+
+// IsRoomName reports whether doctor names its room so. Anybody can create a room with such a name.
+func IsRoomName(id bus.RoomID) bool { return roomPattern.MatchString(string(id)) }
+
 // The details of doctor's entries. Stored entries have them, so they never change.
 const (
 	AddDetail    = "probe of the doctor"

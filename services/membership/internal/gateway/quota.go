@@ -38,6 +38,9 @@ func ParseConsumerLimits(s string) (ConsumerLimits, error) {
 // those of services, fit in one page of the server's list (namesPerPage).
 const maxPerRoom = 800
 
+// MaxQueuesPerRoom returns how many shared consumers a room may have.
+func (g *Gateway) MaxQueuesPerRoom() int { return min(g.cfg.Limits.PerOwner, g.cfg.Limits.PerRoom) }
+
 func quotaError(format string, args ...any) *jsapi.Error {
 	return jsapi.NewError(http.StatusBadRequest, jsapi.CodeMaxConsumers, "maximum consumers limit reached: "+fmt.Sprintf(format, args...))
 }

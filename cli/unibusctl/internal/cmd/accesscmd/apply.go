@@ -67,6 +67,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--secrets-out needs a file, or -")
 			}
 			o.ShowTokens = secretsOut == "-"
+			o.CompleteCommands = a.WithProfile
 			o.HostRetry = fleetRetry
 			o.PrintExposedHooks = func(c bus.Change) {
 				cmdutil.PrintExposedHooks(a, c)
