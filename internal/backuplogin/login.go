@@ -6,12 +6,20 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+)
+
+const (
+	// MaxSession is how long a connection of a backup, a restore or a move lasts. The transfer of a stream cannot go on with another.
+	MaxSession = 7 * 24 * time.Hour
+	// MoveClientName is the name of the connections of migrate copy, which logs in as the user who runs it.
+	MoveClientName = "unibusctl migrate"
 )
 
 // Derive computes the key with which unibus itself logs in to application accounts from the seed that makes backups: that of

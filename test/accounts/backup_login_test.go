@@ -121,3 +121,30 @@ func TestBackupLoginIsLimited(t *testing.T) {
 		}
 	}
 }
+
+// A backup login lasts for days, so an auth service that no longer has its key closes it. Its server is neither reloaded nor restarted.
+func TestRetiredBackupLoginIsClosed(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startBackupSite(t, "shop")
+	conns := map[string]*nats.Conn{}
+	for _, parent := range []string{"membership-ctrl", "ops"} {
+		login := deriveBackupLogin(t, s.Seed(parent))
+		cluster.WaitReady(t, time.Minute, "a login", func() (err error) {
+			conns[parent], err = s.Dial(2, nats.Nkey(login.Key().NKey(), login.Sign), nats.Token("APP_shop"), nats.NoReconnect())
+			return err
+		})
+	}
+	for parent, setting := range map[string]string{"membership-ctrl": "UNIBUS_BACKUP_KEYS", "ops": "UNIBUS_RESTORE_KEYS"} {
+		cluster.Hold(t, time.Second, "the connection of "+parent, conns[parent].Flush)
+		s.SetEnv(2, cluster.Authcallout, setting, team.NewPerson(t, "next").Key().NKey())
+		s.Term(2, cluster.Authcallout)
+		s.StartNode(2, cluster.Authcallout)
+		cluster.WaitFor(t, time.Minute, "the end of the login of "+parent, func() error {
+			if !conns[parent].IsClosed() {
+				return errors.New("it is open")
+			}
+			return nil
+		})
+	}
+}

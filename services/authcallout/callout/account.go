@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/backuplogin"
 )
 
 // admitToApp builds the encrypted response that admits a client to an application account. a is the result of
@@ -23,9 +24,13 @@ func (m *minter) admitToApp(c *authRequest, req Request, a *access.Access, expir
 	}
 	tags := a.Tags()
 	length := m.limitedLength(c)
-	if mayBeOpenEnded(a.User.Kind(), access.Login{Account: granted.Account, Workload: req.workload}, m.limitsMachines) {
+	switch login := (access.Login{Account: granted.Account, Workload: req.workload}); {
+	case mayBeOpenEnded(a.User.Kind(), login, m.limitsMachines):
 		markOpenEnded(tags)
 		length = openEndedLength
+	case isMove(a.User, login, c.clientName, m.limitsMachines):
+		markOpenEnded(tags)
+		length = backuplogin.MaxSession
 	}
 	perms, err := encodeAppPermissions(tags, granted.CredentialPermissions())
 	if err != nil {

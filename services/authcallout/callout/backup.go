@@ -4,16 +4,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/nats-io/jwt/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/backuplogin"
 )
 
 // This file admits backups and restores to application accounts. Their keys come from the configuration and belong
 // to no user, so that a restore can log in to a cluster that has no users yet. No change of a record can end such a
-// session, so its login needs no hold.
+// session, so its login needs no hold. An auth service that starts without the key closes its connections, as those of any
+// unknown user.
 
 // BackupKeys are the public nkeys with which unibusctl copies the streams of application accounts.
 type BackupKeys struct {
@@ -24,9 +25,6 @@ type BackupKeys struct {
 func (k BackupKeys) has(nkey string) bool {
 	return slices.Contains(k.Snapshot, nkey) || slices.Contains(k.Restore, nkey)
 }
-
-// backupTTL is longer than unibusctl lets a backup or a restore run.
-const backupTTL = 5 * time.Hour
 
 // backupLogin is where a backup is admitted, and with which rights.
 type backupLogin struct {
@@ -89,5 +87,5 @@ func (m *minter) admitBackup(c *authRequest, req Request, login backupLogin) ([]
 	}
 	perms := fmt.Appendf(nil, `%s,"subs":16,"data":-1,"payload":-1`, raw[1:len(raw)-1])
 	now := m.now()
-	return m.signSession(c, req, login.account, perms, now.Add(backupTTL).Unix(), now.Add(responseTTL))
+	return m.signSession(c, req, login.account, perms, now.Add(backuplogin.MaxSession).Unix(), now.Add(responseTTL))
 }

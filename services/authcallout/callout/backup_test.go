@@ -59,7 +59,7 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 		var audit notedEntries
 		g.service.cfg.Audit = &audit
 		session := connectAsBackup(t, g, c.keys, "APP_shop")
-		if session == nil || session.Audience != "APP_shop" || session.Name != g.client.pub || session.Expires != testTime.Unix()+5*3600 {
+		if session == nil || session.Audience != "APP_shop" || session.Name != g.client.pub || session.Expires != testTime.Unix()+7*24*3600 {
 			t.Fatalf("%s: %v", detail, session)
 		}
 		if !slices.Equal(session.Pub.Allow, c.publish) || !slices.Equal(session.Sub.Allow, c.subscribe) || session.Resp != nil {

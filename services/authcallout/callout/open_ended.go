@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/internal/backuplogin"
 )
 
 // This file decides which sessions are open-ended: not closed for their age. The age matters only on a node that no revoke reaches.
@@ -29,6 +30,13 @@ func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitsMachines bool) 
 	return kind.IsMachine()
 }
 
+// isMove reports whether a session is that of an admin's migrate copy, which is open-ended up to backuplogin.MaxSession. Any client can
+// claim that name, but an admin could as well create a machine. It is a pure function.
+func isMove(user bus.User, login access.Login, clientName string, limitsMachines bool) bool {
+	isLimited := limitsMachines || login.Account == "" || login.Workload.ID != "" || user.Kind().UsesSSO()
+	return !isLimited && user.Role == bus.Admin && clientName == backuplogin.MoveClientName
+}
+
 // markOpenEnded puts a plus sign before the expiry in the first of a credential's tags. No server reports how long a credential
 // lasts, and the instance that has issued it may be of another release, or have other settings. Every release reads the number
 // alike with that sign, whereas an unknown tag would make earlier ones close the connection.
@@ -46,7 +54,10 @@ func (e *Enforcer) staysOpenEnded(c *connection) bool {
 		return false
 	}
 	a, _ := e.view.Access(c.owner.key)
-	return a != nil && mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions)
+	if a == nil {
+		return false
+	}
+	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) || isMove(a.User, c.Login, c.name, e.cfg.MachineSessions)
 }
 
 // CloseOverdue closes the connections to the local server that are older than the TTL. Call it while this instance has had no lease

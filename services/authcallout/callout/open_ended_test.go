@@ -29,10 +29,19 @@ func TestOnlyMachinesInAccountsAreOpenEnded(t *testing.T) {
 	type login struct {
 		*minter
 		*bus.User
-		req  *Request
-		mint func(*authRequest, Request, *access.Access, time.Time) ([]byte, error)
+		client *authRequest
+		req    *Request
+		mint   func(*authRequest, Request, *access.Access, time.Time) ([]byte, error)
 	}
 	const session = 12 * time.Hour
+	moving := func(change func(*login)) func(*login) {
+		return func(l *login) {
+			l.Machine = false
+			l.Role = bus.Admin
+			l.client.clientName = "unibusctl migrate"
+			change(l)
+		}
+	}
 	for name, c := range map[string]struct {
 		change func(*login)
 		want   time.Duration
@@ -46,12 +55,20 @@ func TestOnlyMachinesInAccountsAreOpenEnded(t *testing.T) {
 		"the setting":    {func(l *login) { l.limitsMachines = true }, session},
 		"in the rooms":   {func(l *login) { l.mint = l.admit }, session},
 		"suspended":      {func(l *login) { l.mint = l.admitSuspendedFromApp }, session},
+
+		"an admin's move":          {moving(func(*login) {}), 7 * day},
+		"a move with an expiry":    {moving(func(l *login) { l.ExpiresAt = new(testTime.Add(2 * day)) }), 2 * day},
+		"a member's move":          {moving(func(l *login) { l.Role = bus.Member }), session},
+		"an admin's other program": {moving(func(l *login) { l.client.clientName = "nats" }), session},
+		"a move by single sign-on": {moving(func(l *login) { l.Account = &bus.Account{} }), session},
+		"a move and the setting":   {moving(func(l *login) { l.limitsMachines = true }), session},
+		"a move in the rooms":      {moving(func(l *login) { l.mint = l.admit }), session},
 	} {
 		keys := newKeyFixture(t)
 		client, req := keys.validRequest(t)
 		part, _ := asShopMachine(keys.access(t), nil).ForKey("shop", testTime)
 		m := newTestMinter(t, keys.keys)
-		l := login{m, &part.User, &req, m.admitToApp}
+		l := login{m, &part.User, client, &req, m.admitToApp}
 		c.change(&l)
 		reply, err := l.mint(client, req, part, testTime.Add(time.Second))
 		must(t, err)
@@ -171,6 +188,31 @@ func TestOnlyOldLocalConnectionsAreOverdue(t *testing.T) {
 		w.wantSent(t)
 		<-time.After(time.Second)
 		w.CloseOverdue()
+		w.wantSent(t, kickOnN1)
+	})
+}
+
+// The connection of a move is not renewed, for as long as its user is an admin.
+func TestMoveIsNotRenewed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newMachineFixture(t, nil)
+		w.connectOpenEnded("n1")
+		w.mu.Lock()
+		for _, c := range w.table.byID {
+			c.name = "unibusctl migrate"
+		}
+		w.mu.Unlock()
+		become := func(role bus.Role) {
+			person := asShopMachine(w.newAccess(t), nil)
+			person.User.Machine = false
+			person.User.Role = role
+			w.applyChange(w.userChange(""), person)
+		}
+		become(bus.Admin)
+		<-time.After(6 * day)
+		w.wantSent(t)
+		become(bus.Member)
+		<-time.After(10 * time.Minute)
 		w.wantSent(t, kickOnN1)
 	})
 }
