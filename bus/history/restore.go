@@ -288,10 +288,13 @@ func (r *Restore) finishArchive(ctx context.Context) error {
 	return err
 }
 
-// waitForReplicas waits until three nodes have the complete stream.
+// waitForReplicas waits until three nodes have the complete stream, for as long as the followers gain.
 func (r *Restore) waitForReplicas(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	stall := time.AfterFunc(loadTimeout, cancel)
+	defer stall.Stop()
+	lags := map[string]uint64{}
 	for {
 		s, err := r.js.Stream(ctx, r.config.Name)
 		if err == nil {
@@ -299,6 +302,10 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 			current := 0
 			if c != nil && c.Leader != "" {
 				for _, p := range c.Replicas {
+					if p.Lag > 0 && p.Lag < lags[p.Name] {
+						stall.Reset(loadTimeout)
+					}
+					lags[p.Name] = p.Lag
 					if p.Current && !p.Offline && p.Lag == 0 {
 						current++
 					}
