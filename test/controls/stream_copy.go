@@ -27,4 +27,14 @@ var streamCopyControls = []Control{
 		[]Edit{{streamIODir + "/sources.go", "p.Reached = end\n", "\n"}},
 		[]Test{{Dir: streamIODir, Name: "TestSourceGoesOnWhereItWas"}},
 	},
+	{
+		"copy-abandoned-pair", "a program's stream that is electing its leader is deleted as the rest of an upload",
+		[]Edit{{streamIODir + "/handover.go", `return isPair && uploader == ""`, `return (isPair || true) && uploader == ""`}},
+		[]Test{{Dir: streamIODir, Name: "TestAbandonedPair"}},
+	},
+	{
+		"copy-session", "any person gets a session of 7 days by the name of their connection",
+		[]Edit{{"services/authcallout/callout/open_ended.go", " && user.Role == bus.Admin", ""}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestOnlyMachinesInAccountsAreOpenEnded"}},
+	},
 }

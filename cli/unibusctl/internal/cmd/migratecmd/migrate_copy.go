@@ -17,7 +17,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/streamcopy"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/backuplogin"
 )
 
 const (
@@ -25,7 +27,7 @@ const (
 	// then the account's name.
 	ledgerSuffix = ".copied-"
 	// moveGrantTerm is how long the grant lasts that an admin gets for a move.
-	moveGrantTerm = 24 * time.Hour
+	moveGrantTerm = backuplogin.MaxSession
 )
 
 // sidesFlags name an account in the old cluster, and one in unibus.
@@ -109,7 +111,7 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 }
 
 func dialForMove(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
-	cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: term.Program + " migrate"}
+	cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: backuplogin.MoveClientName}
 	// The default error handler writes to stderr.
 	return client.ConnectAccount(cfg, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
 }
@@ -145,9 +147,9 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	}
 	if isGranted || me.Role != bus.Admin {
 		return bus.E(bus.Forbidden, "%s needs a full grant for account %s", me.Handle, account).
-			WithHint("an admin runs: unibusctl account grant %s %s --full --expires 24h", account, me.Handle)
+			WithHint("an admin runs: unibusctl account grant %s %s --full --expires 7d", account, me.Handle)
 	}
-	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 24 hours?", account)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 7 days?", account)); err != nil {
 		return err
 	}
 	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -170,14 +172,18 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		}
 		return e, err
 	}
-	progress := a.Progress("account " + string(o.Account))
-	o.Progress = progress.Update
+	bar := a.Progress("account " + string(o.Account))
+	o.Progress = bar.Update
+	o.Log = func(format string, args ...any) {
+		bar.Clear()
+		a.Infof(format, args...)
+	}
 	o.Done = func(r streamcopy.Result) {
-		progress.Clear()
+		bar.Clear()
 		printCopyResult(a, r, o.Final)
 	}
-	report, err := streamcopy.Copy(ctx, o)
-	progress.Clear()
+	report, err := streamcopy.Copy(longwork.WithLog(ctx, o.Log), o)
+	bar.Clear()
 	if ctx.Err() != nil {
 		return &term.OutcomeError{Err: errors.New("interrupted: finished copies stay, and the same command does the rest")}
 	}

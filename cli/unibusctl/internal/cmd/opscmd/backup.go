@@ -7,15 +7,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"filippo.io/age"
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/nats-io/nats.go"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
@@ -25,19 +22,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
-)
-
-const (
-	// initialSyncTimeout limits how long a backup or restore waits to load the control-plane state. It is longer than a leader
-	// election, because these commands run unattended.
-	initialSyncTimeout = 15 * time.Second
-	// backupTimeout and restoreTimeout limit the whole command. They include the
-	// contents of rooms, which may be many gigabytes.
-	backupTimeout  = 2 * time.Hour
-	restoreTimeout = 4 * time.Hour
-	// roomsGCPercent is the garbage that may pile up while rooms are read. Each of a room's three replicas sends up to 32 MiB
-	// ahead, which a client cannot lower, and Go's default would double that.
-	roomsGCPercent = 25
 )
 
 func BackupCommand(a *cmdutil.App) *cli.Command {
@@ -163,12 +147,15 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 			return err
 		}
 	}
-	return withRawState(ctx, a, backupTimeout, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	hasWritten := false
+	mayRepeat := func() bool { return !hasWritten }
+	return repeatWithRawState(ctx, a, dial, busSeedPath, mayRepeat, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		o.accounts.Login = accountLogin(ctx, a, live, seed)
 		if o.setsTimer { // first, so that a timer whose backups all fail is noticed too
 			noteInBackupRecord(ctx, a, live, func(r *backups.Record) { r.SetTimer(o.every, a.Now()) })
 		}
 		v, err := backup.Create(ctx, to, live.View, rooms, o.contents, o.accounts, recipients, audit.SeedSigner(seed))
+		hasWritten = err == nil || to.Stdout != nil
 		if err == nil && o.keepCount > 0 {
 			v.Removed, err = backup.Prune(o.dir, o.keepCount, v.File, a.Now())
 		}
@@ -184,43 +171,6 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 		}
 		return cmp.Or(printBackup(a, v, "wrote"), v.IncompleteError())
 	})
-}
-
-// transferPingInterval is long, because on a slow link the response to a ping waits behind the messages of several rooms.
-const transferPingInterval = 10 * time.Second
-
-// withRawState connects to the cluster and calls do with access to the control-plane records as they are stored. If
-// busSeedPath names a seed for the NATS account BUS, do also gets access to the messages and files of rooms.
-func withRawState(
-	ctx context.Context, a *cmdutil.App, limit time.Duration, dial func(context.Context) (*nats.Conn, error),
-	busSeedPath string, do func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error,
-) error {
-	ctx, cancel := a.WithTimeout(ctx, limit)
-	defer cancel()
-	dialRooms := sync.OnceValues(func() (*nats.Conn, error) {
-		reach := a.Endpoints()
-		reach.Pings = transferPingInterval
-		return reach.Dial(ctx, busSeedPath, "_INBOX_membership")
-	})
-	if busSeedPath != "" {
-		go dialRooms() //nolint:errcheck // the second call returns the result; after an earlier error the process ends
-	}
-	d, err := a.OpenLive(ctx, cmdutil.LiveOptions{Dial: dial, Raw: true, SyncTimeout: initialSyncTimeout})
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	var rooms *backup.Rooms
-	if busSeedPath != "" {
-		nc, err := dialRooms()
-		if err != nil {
-			return err
-		}
-		rooms = backup.OpenRooms(nc, d.View)
-		defer debug.SetGCPercent(debug.SetGCPercent(roomsGCPercent))
-	}
-	defer rooms.Close()
-	return do(ctx, d.Live, rooms)
 }
 
 func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {

@@ -59,7 +59,7 @@ func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, a
 			return err
 		}
 	}
-	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, "", func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
+	return withRawState(ctx, a, a.Endpoints().DialOps, "", func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
 		o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
 		v, err := r.RestoreAccount(ctx, live, account, onlyStream, o, a.Infof)
 		if err != nil {

@@ -31,9 +31,6 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// copyTimeout limits the command that copies a full backup off the site.
-const copyTimeout = 8 * time.Hour
-
 // backupJob is one run of unibus-backup@.service.
 type backupJob struct {
 	name, node                string
@@ -155,7 +152,7 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 		Now:         a.Now,
 		Create:      func(ctx context.Context, to backup.Target) (backup.Summary, error) { return j.create(ctx, a, to) },
 		Upload: func(ctx context.Context, name string, file io.Reader, size int64) error {
-			if err := j.command(copyTimeout).UploadFrom(ctx, name, file, size); err != nil {
+			if err := copyWhileAdvancing(ctx, a, j.command(farDeadline).UploadFrom, name, file, size); err != nil {
 				return err
 			}
 			return a.Printf("copied %s: %d bytes", name, size)
@@ -170,7 +167,9 @@ func (j *backupJob) create(ctx context.Context, a *cmdutil.App, to backup.Target
 	to.Applied = j.applied
 	busSeed := filepath.Join(j.credentials, "membership-bus.nk")
 	hasBegun := false
-	err = withRawState(ctx, a, backupTimeout, cmdutil.DialMembership(a, j.seed()), busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	mayRepeat := func() bool { return summary.File == "" }
+	dial := cmdutil.DialMembership(a, j.seed())
+	err = repeatWithRawState(ctx, a, dial, busSeed, mayRepeat, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		if live.View.State().UserRecordCount() == 0 {
 			return backup.ErrNoUsers
 		}

@@ -40,12 +40,14 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+const convertTimeout = 4 * time.Hour
+
 func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) error {
 	// Use a context without a deadline, so that each request gets its own timeout. A request that is sent while there
 	// is no leader never gets a response.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer time.AfterFunc(cmp.Or(a.Timeout, restoreTimeout), cancel).Stop()
+	defer time.AfterFunc(cmp.Or(a.Timeout, convertTimeout), cancel).Stop()
 	ctrl, err := dialOps(ctx, a)
 	if err != nil {
 		return err

@@ -141,7 +141,7 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 	}
 	a := r.app
 	busSeed := filepath.Join(r.files.Secrets, cmdutil.MembershipBusSeedFile)
-	err := withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+	err := withRawState(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 		report, err := restoreInto(ctx, a, live, rooms, r.backup, r.options)
 		if err != nil {
 			return err

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -111,7 +112,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 			return err
 		}
 	}
-	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, seed,
+	return withRawState(ctx, a, a.Endpoints().DialOps, seed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 			v, err := restoreInto(ctx, a, live, rooms, r, o)
 			if err != nil {
@@ -157,7 +158,7 @@ func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room
 			return err
 		}
 	}
-	return withRawState(ctx, a, restoreTimeout, a.Endpoints().DialOps, seed,
+	return withRawState(ctx, a, a.Endpoints().DialOps, seed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
 			v, err := r.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
 			if err != nil {
@@ -231,9 +232,11 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("--nats-server PROGRAM")
 			}
-			ctx, cancel := a.WithTimeout(c.Context, restoreTimeout)
-			defer cancel()
-			v, err := r.Drill(ctx, program, o, a.Verbose, a.Infof)
+			var v backup.Report
+			err = whileAdvancing(c.Context, a, func(ctx context.Context) (err error) {
+				v, err = r.Drill(ctx, program, o, a.Verbose, a.Infof)
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -373,10 +376,14 @@ func printContents(a *cmdutil.App, report backup.Report) {
 	}
 }
 
-// explainInterrupt says what an interrupted restore has left. Other errors stay as they are.
+// explainInterrupt says what a restore has left that was interrupted, or has run out of time. Other errors stay as they are.
 func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
-	if o.DryRun || !errors.Is(ctx.Err(), context.Canceled) {
+	const left = "unfinished streams take and deliver nothing until you repeat the command"
+	switch {
+	case o.DryRun, ctx.Err() == nil:
 		return err
+	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx):
+		return errors.New("finished streams stay, and " + left)
 	}
-	return &term.OutcomeError{Err: errors.New("interrupted: unfinished streams take and deliver nothing until you repeat the command")}
+	return &term.OutcomeError{Err: errors.New("interrupted: " + left)}
 }

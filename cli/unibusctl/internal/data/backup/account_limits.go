@@ -56,6 +56,15 @@ func needsOf(streams []*StreamReport, now jsapi.AccountInfo) jsapi.AccountLimits
 	return needs
 }
 
+// planPairs finds the streams for whose fast upload the account has no room.
+func planPairs(streams []*StreamReport, spare streamio.SpareDisk) {
+	for _, report := range streams {
+		if report.Action == ActionWrite && !spare.TakePair(report.original(), report.Replicas) {
+			report.whyAlone = streamio.AloneForRoom
+		}
+	}
+}
+
 // adviseHeadroom returns a clause that names the disk limit which the streams to be written need in order to discard their old
 // messages when full. It returns "" if the account has that much. This is only advice, because a backup must always fit into the
 // account that it was made from.
@@ -87,6 +96,7 @@ func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAcc
 		return accountError(account, err)
 	}
 	for _, report := range streams {
+		report.maxPayload = int(nc.MaxPayload())
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
 			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
 				report.Stream, account, size, (size+1<<20-1)>>20).

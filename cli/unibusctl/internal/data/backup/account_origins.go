@@ -92,6 +92,17 @@ func (r *accountRestorer) listImporters(ctx context.Context, origin *StreamRepor
 	}
 }
 
+// hasLivingImporter reports whether another account has a mirror or source of a stream.
+func (r *accountRestorer) hasLivingImporter(origin *StreamReport) bool {
+	for account, streams := range r.living {
+		isOfOrigin := func(o jsapi.Origin) bool { return o.External != nil && r.leadsTo(account, o, origin) }
+		if slices.ContainsFunc(streams, func(s jsapi.StreamInfo) bool { return slices.ContainsFunc(s.Config.Origins(), isOfOrigin) }) {
+			return true
+		}
+	}
+	return false
+}
+
 // continueAfterReaders makes a stream give its next message a number that none of its readers has had, because they take no number twice.
 // A mirror that the cluster still has can be ahead of the backup. So can the copy of any reader of a stream that removes consumed
 // messages, because it was made later (see isCopiedAfter).

@@ -50,9 +50,11 @@ type StreamReport struct {
 
 	saved        *savedStream
 	sources      []streamio.SourcePosition
-	isLiving     bool // the cluster had a stream of its name, which answered
-	isReplaced   bool // an empty stream is deleted first
-	isUnfinished bool // an interrupted restore has written it, but may not have given it its settings
+	maxPayload   int    // of the servers
+	whyAlone     string // see streamio.Writer
+	isLiving     bool   // the cluster had a stream of its name, which answered
+	isReplaced   bool   // an empty stream is deleted first
+	isUnfinished bool   // an interrupted restore has written it, but may not have given it its settings
 }
 
 // name returns the stream's name in the cluster.
@@ -62,7 +64,7 @@ func (r *StreamReport) name() string { return cmp.Or(r.As, r.Stream) }
 func (r *StreamReport) original() streamio.Stream {
 	return streamio.Stream{
 		Config: r.saved.settings, Created: r.saved.Created, Extent: r.Extent, Bytes: r.Bytes,
-		LargestMessage: r.saved.sizes.stored, Consumers: r.consumers(),
+		LargestMessage: r.saved.sizes.stored, MaxPayload: r.maxPayload, Consumers: r.consumers(),
 	}
 }
 
@@ -208,6 +210,7 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	needs := needsOf(streams, usage)
 	lacking := applimit.Lacking(usage.Limits, needs, needs)
 	if len(lacking) == 0 {
+		planPairs(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
 		return nil
 	}
 	why := ""
@@ -320,6 +323,7 @@ func (r *Restorable) RestoreAccount(
 	ctx context.Context, live *admin.Live, account bus.AppAccount, onlyStream string, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
+	r.blocks.countReads(ctx)
 	out := r.reportWithoutRecords(o)
 	selected, err := r.selectStreams(account, onlyStream)
 	if err != nil {

@@ -5,12 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -21,7 +21,7 @@ const (
 	unfinishedKey = "unibus.restoring"
 	// maxWriteAttempts allows for a node that dies with the only replica of a stream.
 	maxWriteAttempts = 3
-	// minUploadBytes is what a message counts on the way to a server, which syncs each one to its disk.
+	// minUploadBytes is what a message counts on the way to a server, which may sync each one to its disk.
 	minUploadBytes = 8 << 10
 )
 
@@ -81,6 +81,9 @@ func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *s
 	j := &streamJob{StreamReport: report, restorer: r, client: r.clients[report.Account]}
 	j.hasEarlyReader = slices.ContainsFunc(begun, func(other *StreamReport) bool { return r.follows(other, report) }) ||
 		slices.ContainsFunc(r.living[report.Account], func(s jsapi.StreamInfo) bool { return s.Config.Follows(report.name()) })
+	if r.hasLivingImporter(report) {
+		j.whyAlone = "a mirror or source of it exists already in another account"
+	}
 	j.resetWriter()
 	return j
 }
@@ -88,7 +91,7 @@ func (r *accountRestorer) newJob(report *StreamReport, begun []*StreamReport) *s
 func (j *streamJob) resetWriter() {
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
-		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader,
+		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, WhyAlone: j.whyAlone, Log: j.log,
 	}
 	if j.As != "" {
 		j.writer.Changes = settingsOfCopy(j.As)
@@ -103,6 +106,7 @@ func forEachJob(ctx context.Context, jobs []*streamJob, step func(*streamJob, co
 	streamio.ForEach(jobs, streamio.MaxConcurrentStreams, func(_ int, j *streamJob) {
 		if j.err = cmp.Or(j.err, ctx.Err()); j.err == nil {
 			j.err = step(j, ctx)
+			longwork.Advance(ctx)
 		}
 	})
 }
@@ -129,6 +133,9 @@ func (j *streamJob) load(ctx context.Context) error {
 			return err
 		}
 		j.log("a node has not answered; trying again")
+		if attempt+1 == maxWriteAttempts {
+			j.whyAlone = streamio.AloneAfterFailure
+		}
 		j.resetWriter()
 	}
 }
@@ -201,27 +208,36 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 	if r.options.Login.Holdings == nil {
 		return
 	}
-	var bytes int64
 	byAccount := map[bus.AppAccount][]*streamJob{}
 	for _, j := range jobs {
 		if j.err == nil && j.Replicas > 1 {
-			bytes += j.Bytes
 			byAccount[j.Account] = append(byAccount[j.Account], j)
 		}
 	}
-	deadline := time.Now().Add(streamio.TransferTimeout(bytes))
 	for account, waiting := range byAccount {
-		for {
+		all := slices.Clone(waiting)
+		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) { // the jobs have the errors
 			byNode, err := r.options.Login.Holdings(ctx, account)
 			for _, j := range waiting {
 				j.err = cmp.Or(err, j.writer.CompareReplicas(byNode))
 			}
 			waiting = slices.DeleteFunc(waiting, func(j *streamJob) bool { return j.err == nil })
-			if err != nil || len(waiting) == 0 || time.Now().After(deadline) || stream.Pause(ctx, retryInterval) != nil {
-				break
+			if err != nil || len(waiting) == 0 {
+				return 0, nil
 			}
+			return sumRestored(all, byNode), waiting[0].err
+		})
+	}
+}
+
+// sumRestored returns how many bytes of the jobs' streams the servers have, without those that sources have added since.
+func sumRestored(jobs []*streamJob, byNode map[string]map[string]appstream.Holding) (bytes int64) {
+	for _, streams := range byNode {
+		for _, j := range jobs {
+			bytes += min(streams[j.name()].State.Bytes, j.Bytes)
 		}
 	}
+	return bytes
 }
 
 func (j *streamJob) open(ctx context.Context) error {

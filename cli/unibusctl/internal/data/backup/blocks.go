@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/rand"
@@ -11,6 +12,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 )
 
 const blockSize = 1 << 20
@@ -28,6 +30,7 @@ type checkedBlocks struct {
 	mu     sync.Mutex
 	block  []byte // the one that was read last; empty after an error
 	number int64
+	onRead func() // may be nil
 }
 
 // readBlocks writes the first size bytes of f to w, and returns a reader of exactly these bytes.
@@ -80,6 +83,9 @@ func (b *checkedBlocks) ReadAt(p []byte, off int64) (n int, err error) {
 				return n, bus.E(bus.Invalid, "%s was changed while it was read", b.f.Name())
 			}
 			b.block, b.number = block, number
+			if b.onRead != nil {
+				b.onRead()
+			}
 		}
 		copied := copy(p[n:], b.block[off%blockSize:])
 		n += copied
@@ -89,4 +95,11 @@ func (b *checkedBlocks) ReadAt(p []byte, off int64) (n int, err error) {
 		return n, io.EOF
 	}
 	return n, nil
+}
+
+// countReads makes each further block count as progress of the work of ctx.
+func (b *checkedBlocks) countReads(ctx context.Context) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.onRead = func() { longwork.Advance(ctx) }
 }

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 )
 
 // This file backs up and restores the contents of rooms: the messages of durable
@@ -456,7 +457,9 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 	if report.room.Retention.Jobs {
 		remaining = map[uint64]bool{}
 	}
+	compared := longwork.Counter{What: report.partName() + ": compared"}
 	read, err := history.ReadRoom(ctx, r.rooms.nc, report.room, func(m stream.Record) error {
+		compared.Add(ctx, recordBytes(m))
 		if remaining != nil && m.Revision <= report.LastSeq {
 			remaining[m.Revision] = true
 		}
@@ -626,6 +629,7 @@ func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	_, err := mapConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(room bus.Room) (none struct{}, err error) {
 		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known {
 			err = history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level())
+			longwork.Advance(ctx)
 		}
 		return none, err
 	})

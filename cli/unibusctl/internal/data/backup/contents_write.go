@@ -8,6 +8,8 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -18,6 +20,7 @@ const maxConcurrentRestores = 8
 // partWriter restores one part of the backup in its own goroutine.
 type partWriter struct {
 	records chan stream.Record
+	sent    longwork.Counter
 	ended   chan struct{}
 	err     error // set before ended is closed
 }
@@ -67,6 +70,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			}
 			select {
 			case current.records <- m:
+				current.sent.Add(ctx, recordBytes(m))
 				return nil
 			case <-current.ended:
 				return current.err
@@ -95,7 +99,11 @@ func (r *contentRestorer) mustEndBefore(previous, next *RoomReport) bool {
 
 func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *partWriter {
 	w := &partWriter{records: make(chan stream.Record), ended: make(chan struct{})}
-	write := func() error { return r.rooms.files.Restore(ctx, report.Room, report.files, w.records) }
+	w.sent.What = report.partName() + ": sent"
+	write := func() error {
+		defer longwork.Allow(ctx, streamio.TransferTimeout(report.Bytes))() // for reading them back
+		return r.rooms.files.Restore(ctx, report.Room, report.files, w.records)
+	}
 	if report.Kind == "messages" {
 		r.logf("room %s: %s", report.Room, term.Pluralize(report.Count, "message"))
 		write = func() error { return r.writeMessages(ctx, report, w.records) }
@@ -127,7 +135,9 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		return err
 	}
 	defer room.Abandon()
+	var bytes int64
 	for m := range messages {
+		bytes += recordBytes(m)
 		if hidden.Has(m.Revision) {
 			continue
 		}
@@ -135,6 +145,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 			return err
 		}
 	}
+	defer longwork.Allow(ctx, 2*streamio.TransferTimeout(bytes))() // for its replicas, and for reading it back
 	if err := room.Finish(ctx); err != nil || fitting == retention {
 		return err
 	}

@@ -130,6 +130,7 @@ func Create(
 		return Summary{}, err
 	}
 	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursors, ofRooms, ofAccounts)
+	countParts(ctx, sources)
 	write := to.saveToFile
 	if to.Stdout != nil {
 		write = to.writeToStdout

@@ -135,6 +135,7 @@ func (r *Restorable) Restore(
 	ctx context.Context, live *admin.Live, rooms *Rooms, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
+	r.blocks.countReads(ctx)
 	out := Report{
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{},
 		Unknown: r.unknownParts(),
@@ -192,6 +193,7 @@ func (r *Restorable) Restore(
 		if err == nil {
 			err = streams.write(ctx)
 		}
+		defer r.allowForRecords(ctx)()
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records)
 		}

@@ -42,6 +42,7 @@ func (r *Restorable) RestoreRoom(
 	ctx context.Context, live *admin.Live, rooms *Rooms, id bus.RoomID, o Options, logf func(format string, args ...any),
 ) (Report, error) {
 	started := time.Now()
+	r.blocks.countReads(ctx)
 	out := r.reportWithoutRecords(o)
 	if _, err := r.roomContents(id); err != nil {
 		return out, err

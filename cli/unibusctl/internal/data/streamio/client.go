@@ -34,7 +34,10 @@ var (
 
 // IsUnreachable reports whether err may come from a node that is lost.
 func IsUnreachable(err error) bool {
-	return errors.Is(err, ErrNoResponse) || errors.Is(err, ErrNoLeader) || errors.Is(err, nats.ErrConnectionClosed)
+	refusal, isRefusal := errors.AsType[*jsapi.Error](err)
+	lacksQuorum := isRefusal && refusal.Code == http.StatusServiceUnavailable
+	hasLostLeader := errors.Is(err, ErrNoLeader) || errors.Is(err, errNotHandedOver)
+	return lacksQuorum || hasLostLeader || errors.Is(err, ErrNoResponse) || errors.Is(err, nats.ErrConnectionClosed)
 }
 
 // IsRefusal reports whether JetStream would answer the same request in the same way again.

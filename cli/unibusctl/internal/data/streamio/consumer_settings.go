@@ -26,7 +26,8 @@ func (w *Writer) pausesConsumers() bool { return len(w.interimSettings()) > 0 }
 func (w *Writer) interimConsumer(c Consumer, isPaused bool) json.RawMessage {
 	own := c.settings()
 	changes := jsapi.Fields{"name": c.Name} // the configuration lacks a name that the server has chosen
-	if !fitsReplicas(own, w.own()) || (w.beginsAlone() && own.Replicas > 1) {
+	followsStream := w.isPair || (w.beginsAlone() && own.Replicas > 1)
+	if followsStream || !fitsReplicas(own, w.own()) {
 		changes["num_replicas"] = 0
 	}
 	if isPaused {
@@ -64,14 +65,14 @@ func (w *Writer) findDiffering(
 	}), byName, err
 }
 
-// scaleConsumers sets the numbers of replicas that a stream with one replica has not allowed.
+// scaleConsumers sets the numbers of replicas that the interim replicas of the stream have not allowed.
 func (w *Writer) scaleConsumers(ctx context.Context) error {
 	of := w.own()
-	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 1 }) {
+	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 0 }) {
 		return nil
 	}
 	differing, own, err := w.findDiffering(ctx, func(now, own jsapi.ConsumerConfig) bool {
-		return own.Replicas > 1 && now.Replicas != own.Replicas && fitsReplicas(own, of)
+		return own.Replicas > 0 && now.Replicas != own.Replicas && fitsReplicas(own, of)
 	})
 	if err != nil {
 		return err

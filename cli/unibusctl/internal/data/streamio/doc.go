@@ -2,7 +2,8 @@
 //
 // A [Client] reads from any NATS cluster. A [Writer] makes a stream that behaves like its original from then on, in these steps:
 //
-//  1. [Writer.Upload] sends it to one server, with interim settings and paused consumers that cannot expire.
+//  1. [Writer.Upload] sends it to one server, with interim settings and paused consumers that cannot expire. For speed, one of many
+//     messages gets there through a second server.
 //  2. [Writer.ReadBack] compares it with what was sent.
 //  3. [Writer.Replicate] gives it its other replicas.
 //  4. [Writer.Open] gives it its own settings, and lets its consumers go on.

@@ -75,7 +75,7 @@ func WithoutSource(m Message) Message {
 const (
 	ttlHeader     = "\r\nNats-TTL:"
 	pastTTLHeader = "\r\nPast-TTL:"
-	// ttlMargin allows for the duration of a restore, and for a server whose clock differs.
+	// ttlMargin allows for a server whose clock differs.
 	ttlMargin = 5 * time.Hour
 )
 

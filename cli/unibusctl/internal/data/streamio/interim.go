@@ -27,10 +27,12 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 	return jsapi.Fields{"metadata": metadata}
 }
 
-// beginsAlone reports whether the stream gets its other replicas after the upload. Of several replicas, the one that receives an
-// upload keeps its own time of creation. That time identifies the stream, so a stream that sources it would take each new leader for
-// a new origin, and copy everything again.
-func (w *Writer) beginsAlone() bool { return w.own().Replicas > 1 && w.rights.updatesStreams }
+// beginsAlone reports whether the stream has one replica after its upload and any handover, and gets the others later. Of several
+// replicas, the one that receives an upload keeps its own time of creation. That time identifies the stream, so a stream that sources it
+// would take each new leader for a new origin, and copy everything again.
+func (w *Writer) beginsAlone() bool {
+	return w.isPair || (w.own().Replicas > 1 && w.rights.updatesStreams)
+}
 
 // mayLoseInterest reports whether a new replica could remove a message that a consumer still needs. It gets the messages first and then
 // the consumers one by one, and removes what none of those that it has so far is interested in.
@@ -66,6 +68,10 @@ func (w *Writer) interimSettings() jsapi.Fields {
 	maps.Copy(changes, w.Interim)
 	if len(changes) > 0 || w.hasPendingMessages() {
 		maps.Copy(changes, w.Mark.AddTo(own))
+	}
+	if w.isPair {
+		changes["num_replicas"] = 2
+		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(own.With(changes)))
 	}
 	return changes
 }

@@ -1,7 +1,6 @@
 package streamio
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,11 +17,15 @@ const MaxConcurrentStreams = 32
 
 var errUnsettled = errors.New("the servers have not finished scaling it")
 
-// Replicate returns when the stream and its consumers have their own numbers of replicas. These may still be copying messages.
+// Replicate returns when the stream and its consumers have their own numbers of replicas. Only the leader has then said that these
+// have the messages of a large stream or an interest stream; those of others may still be copying.
 func (w *Writer) Replicate(ctx context.Context) (err error) {
 	replicas := w.own().Replicas
-	if w.rights, err = w.Client.findRights(ctx); err != nil || replicas < 2 {
+	if w.rights, err = w.Client.findRights(ctx); err != nil {
 		return err
+	}
+	if replicas < 2 {
+		return w.scaleConsumers(ctx)
 	}
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.giveUpSetting(err) {
@@ -37,6 +40,9 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	}
 	if err == nil {
 		err = w.scaleConsumers(ctx)
+	}
+	if err == nil && (w.isPair || w.Bytes > MaxSmallStream || w.mayLoseInterest()) {
+		_, err = w.waitForCopies(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its %d replicas: %w", replicas, err)
@@ -75,19 +81,14 @@ func (w *Writer) mayHaveExpired(c Consumer) bool {
 }
 
 func (w *Writer) waitForStream(ctx context.Context) error {
-	var failure error // it has had no leader for long, so waiting on is of no use
-	err := Retry(ctx, TransferTimeout(w.Bytes), func() error {
-		var info jsapi.StreamInfo
-		if info, failure = w.Client.WaitForLeader(ctx, w.name()); failure != nil {
-			return nil // this ends the retries
-		}
+	_, err := w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		hasAllPeers := len(info.Cluster.Replicas)+1 >= info.Config.Replicas
 		if info.State.LastSeq < w.LastSeq || info.Cluster.Desired != nil || !hasAllPeers {
 			return errUnsettled
 		}
 		return nil
 	})
-	return cmp.Or(failure, err)
+	return err
 }
 
 // CompareReplicas returns an error unless enough replicas are whole, by what each server that answers says about its own. The leader's
@@ -116,7 +117,7 @@ func (w *Writer) isWhole(held appstream.Holding, all []appstream.Holding) bool {
 	}
 	isOlder := func(other appstream.Holding) bool { return other.Created.Before(held.Created) }
 	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isPlaced(c.Name, c.Position) }
-	hasOwnIdentity := w.mayHaveBegun && w.beginsAlone() && slices.ContainsFunc(all, isOlder)
+	hasOwnIdentity := (w.mayHaveBegun || w.isPair) && w.beginsAlone() && slices.ContainsFunc(all, isOlder)
 	return held.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) && !hasOwnIdentity && !slices.ContainsFunc(held.Consumers, isMisplaced)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/klauspost/compress/s2"
 	"github.com/nats-io/nats.go"
 
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -55,7 +56,13 @@ type SnapshotStart struct {
 // It leaves out the consumers, because a consumer that does not answer would make the server abort the snapshot.
 func (c *Client) Snapshot(ctx context.Context, name string, streamBytes int64, chunkBytes int, each func(Message) error) (SnapshotStart, error) {
 	options := jsapi.Fields{"no_consumers": true, "window_size": WindowFor(streamBytes)}
-	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error { return readArchive(r, each) })
+	read := longwork.Counter{What: "stream " + name + ": read", Total: streamBytes}
+	return c.receiveSnapshot(ctx, name, chunkBytes, options, func(r io.Reader) error {
+		return readArchive(r, func(m Message) error {
+			read.Add(ctx, m.StoredBytes())
+			return each(m)
+		})
+	})
 }
 
 // receiveSnapshot requests a snapshot with these options, and hands its compressed bytes to read.
@@ -102,6 +109,7 @@ type chunkReader struct {
 func (r *chunkReader) accept(m *nats.Msg) {
 	select {
 	case r.held <- m:
+		longwork.Advance(r.ctx)
 	case <-r.ctx.Done():
 		return
 	}

@@ -1,6 +1,7 @@
 package streamio
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"slices"
@@ -62,9 +63,10 @@ type SourcePosition struct {
 	IsOtherOrigin bool
 
 	words   []string // name, filter and transform, as the header has them
+	latest  uint64   // the last message from the origin, which is the carrier unless it is too large for its header
 	carrier uint64   // 0 if there is none
 	carried Message  // the carrier's time and header
-	hasGap  bool     // messages after the carrier have been removed
+	hasGap  bool     // messages after the latest have been removed
 }
 
 // headerWordsOf returns the name, filter and transform by which a sourceHeader names an origin (nats-server stream.go, composeIName).
@@ -106,15 +108,20 @@ func (s Stream) FindSources(told *SourcePositions, read ReadFunc) ([]SourcePosit
 	for _, o := range s.Config.Sources {
 		positions = append(positions, newSourcePosition(o))
 	}
-	later := make([]uint64, len(positions)) // messages after each carrier
+	later := make([]uint64, len(positions)) // messages after the latest of each origin
 	err := read(func(m Message) error {
 		words, seq := sourceWords(m.Header)
 		for i := range positions {
 			later[i]++
-			if p := &positions[i]; p.hasSent(words) {
-				later[i] = 0
+			p := &positions[i]
+			if !p.hasSent(words) {
+				continue
+			}
+			later[i] = 0
+			p.latest = m.Seq
+			p.Reached = seq
+			if s.keepsSourceHeader(m) {
 				p.carrier = m.Seq
-				p.Reached = seq
 				p.carried = Message{Nanos: m.Nanos, Header: append(p.carried.Header[:0], m.Header...)}
 			}
 		}
@@ -122,15 +129,28 @@ func (s Stream) FindSources(told *SourcePositions, read ReadFunc) ([]SourcePosit
 	})
 	for i := range positions {
 		p := &positions[i]
-		p.hasGap = s.LastSeq-p.carrier > later[i]
+		p.hasGap = s.LastSeq-p.latest > later[i]
 		seq, isTold := told.of(p.Origin)
-		if seq > 0 && p.carrier <= told.LastSeq {
+		if seq > 0 && p.latest <= told.LastSeq {
 			p.Reached = seq
 		}
-		isAtItsStart := isTold && p.carrier == 0 && p.StartSeq > 0
+		isAtItsStart := isTold && p.latest == 0 && p.StartSeq > 0
 		p.IsExact = !p.hasGap || seq > 0 || isAtItsStart
 	}
 	return positions, err
+}
+
+func (s Stream) keepsSourceHeader(m Message) bool {
+	return s.MaxPayload == 0 || m.Size() <= s.MaxPayload || WithoutSourceIdentity(m).Size() <= s.MaxPayload
+}
+
+// noteLostPosition warns if m is a carrier whose header has become too large with its position.
+func (w *Writer) noteLostPosition(m Message) {
+	for i := range w.Sources {
+		if p := &w.Sources[i]; p.carrier == m.Seq && !bytes.Contains(m.Header, []byte(sourceHeader)) {
+			w.note("it may get messages of %s again, because its message %d is too large to hold that position", p.Name, m.Seq)
+		}
+	}
 }
 
 // CatchUp records that the stream had all messages of an origin that ends at this sequence.
@@ -144,7 +164,7 @@ func (p *SourcePosition) CatchUp(end uint64) {
 // start returns the opt_start_seq that the source needs because no message carries its position, or 0.
 func (p SourcePosition) start(carrierExpires bool) uint64 {
 	hasCarrier := p.carrier > 0 && !carrierExpires
-	isUntouched := p.carrier == 0 && !p.hasGap
+	isUntouched := p.latest == 0 && !p.hasGap
 	next := p.Reached + 1
 	if p.IsOtherOrigin {
 		next = 1

@@ -95,3 +95,24 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 		}
 	}
 }
+
+// The position of a source goes into an earlier message, or into the settings, if its last message is too large for its header.
+func TestLargeMessageCarriesNoPosition(t *testing.T) {
+	small := Message{Seq: 9, Header: []byte("NATS/1.0" + sourceHeader + "A 39 > > a id\r\n\r\n")}
+	large := Message{Seq: 10, Header: []byte("NATS/1.0" + sourceHeader + "A 40 > > a id\r\n\r\n"), Data: make([]byte, 90)}
+	for want, messages := range map[string][]Message{"carrier 9, reached 40, start 0": {small, large}, "carrier 0, reached 40, start 41": {large}} {
+		w := testWriter(t, `,"sources":[{"name":"A"}]`)
+		w.MaxPayload = 100
+		w.Sources, _ = w.FindSources(nil, func(each func(Message) error) error {
+			for _, m := range messages {
+				_ = each(m)
+			}
+			return nil
+		})
+		w.startSources()
+		p := w.Sources[0]
+		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrier, p.Reached, w.own().Sources[0].StartSeq); got != want || !p.IsExact {
+			t.Errorf("%s, want %s", got, want)
+		}
+	}
+}

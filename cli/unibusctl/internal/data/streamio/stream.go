@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -71,13 +72,16 @@ func (c *Client) Message(ctx context.Context, name string, request jsapi.Fields)
 	if jsapi.HasErrCode(err, jsapi.CodeMessageNotFound) {
 		return Message{}, false, nil
 	}
+	if err == nil {
+		longwork.Advance(ctx)
+	}
 	m := response.Message
 	return Message{Subject: m.Subject, Nanos: m.Time.UnixNano(), Seq: m.Seq, Header: m.Header, Data: m.Data}, err == nil, err
 }
 
-// IsEmpty reports whether a listed stream has never had a message. That includes a stream that is listed but that no server has, which
-// a failed restore leaves behind. A server also answers "not found" while it starts or lacks a leader, so that answer counts only once
-// it has lasted for the time patience.
+// IsEmpty reports whether a listed stream has never had a message. That includes what a failed upload leaves behind: a stream that no
+// server has, or a pair without a leader. Both also appear while a server starts, so they count only once they have lasted for the time
+// patience.
 func (c *Client) IsEmpty(ctx context.Context, name string, patience time.Duration) (isEmpty bool, err error) {
 	trustedFrom := time.Now().Add(patience)
 	err = Retry(ctx, LeaderTimeout+patience, func() error {
@@ -92,6 +96,11 @@ func (c *Client) IsEmpty(ctx context.Context, name string, patience time.Duratio
 		case err != nil:
 			trustedFrom = time.Now().Add(patience)
 			return err
+		case IsAbandonedPair(info) && time.Now().Before(trustedFrom):
+			return ErrNoLeader
+		case IsAbandonedPair(info):
+			isEmpty = true
+			return nil
 		case info.Cluster.Leader == "" && info.State.LastSeq == 0: // another replica may have more
 			return ErrNoLeader
 		}

@@ -11,14 +11,15 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/jsapi"
 )
 
 // This file sends a stream to the server that restores it.
 
 const (
-	// The server gives up if it needs more than 5 s for a chunk, and it syncs each message to its disk. So chunks are small, and
-	// not compressed.
+	// The server gives up if it needs more than 5 s for a chunk, and a single replica syncs each message to its disk. So chunks
+	// are small, and not compressed.
 	maxChunkBytes    = 64 << 10
 	maxChunkMessages = 128
 	// uploadTimeout limits the wait for the server to take a chunk, and loadTimeout for it to have the whole stream.
@@ -48,16 +49,21 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	}
 	w.startSources()
 	w.noteLackingRights()
+	w.isPair = w.choosePair()
 	u := &upload{client: w.Client}
 	if u.subject, err = w.begin(ctx); err != nil {
 		return err
 	}
+	u.syncsEach = !w.isPair
 	defer u.close()
 	if err := w.send(ctx, u, int(nc.MaxPayload()), read); err != nil {
 		w.abort(ctx, u)
 		return err
 	}
-	return w.waitUntilSettled(ctx)
+	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
+		return err
+	}
+	return w.handOver(ctx)
 }
 
 // begin returns the subject for the chunks.
@@ -73,7 +79,7 @@ func (w *Writer) begin(ctx context.Context) (subject string, err error) {
 		request := jsapi.WithFields(nil, jsapi.Fields{"config": w.own().With(w.interimSettings()).Raw, "state": w.state()})
 		err := w.Client.send(beginning, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
 		w.mayHaveBegun = !errors.As(err, new(*jsapi.Error))
-		if !w.giveUpSetting(err) {
+		if !w.giveUpPair(err) && !w.giveUpSetting(err) {
 			return response.Subject, err
 		}
 	}
@@ -96,13 +102,19 @@ func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadF
 			return err
 		}
 	}
-	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL, now: time.Now()}
+	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL}
 	w.sent = checksum{seed: maphash.MakeSeed()}
+	sent := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
+		if len(m.Header) > 0 {
+			fitter.now = time.Now()
+		}
 		if m = fitter.fit(withPositions(m, w.Sources)); m.Size() > maxPayload {
 			return &TooLargeError{m.Seq, m.Size()}
 		}
+		w.noteLostPosition(m)
 		w.sent.add(m)
+		sent.Add(ctx, m.StoredBytes())
 		return u.add(ctx, m)
 	})
 	if err != nil {
@@ -114,14 +126,15 @@ func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadF
 
 // upload writes an archive in chunks.
 type upload struct {
-	client  *Client
-	subject string
-	archive *s2.Writer
-	unsent  bytes.Buffer
-	waiting int // messages since the last flush
-	scratch []byte
-	window  *chunkWindow // nil until the first chunk has its response
-	isWhole bool         // the server may have the end of the archive
+	client    *Client
+	subject   string
+	syncsEach bool // the server syncs each message
+	archive   *s2.Writer
+	unsent    bytes.Buffer
+	waiting   int // messages since the last flush
+	scratch   []byte
+	window    *chunkWindow // nil until the first chunk has its response
+	isWhole   bool         // the server may have the end of the archive
 }
 
 func (u *upload) start(ctx context.Context, state jsapi.StreamState) error {
@@ -164,7 +177,7 @@ func (u *upload) add(ctx context.Context, m Message) error {
 	if _, err := u.archive.Write(u.scratch); err != nil {
 		return err
 	}
-	if u.waiting++; u.waiting == maxChunkMessages {
+	if u.waiting++; u.syncsEach && u.waiting == maxChunkMessages {
 		return u.flush(ctx)
 	}
 	return u.sendChunks(ctx, maxChunkBytes)

@@ -3,7 +3,6 @@ package streamio
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"slices"
 	"time"
@@ -20,15 +19,15 @@ const maxFollowerSilence = 15 * time.Second
 //
 // A leader calls its followers current before they have begun to copy. So this also watches the account's usage, which is the sum of
 // what each server really holds.
-func (c *Client) WaitForFollowers(ctx context.Context, names []string, timeout time.Duration) (down []string, err error) {
+func (c *Client) WaitForFollowers(ctx context.Context, names []string) (down []string, err error) {
 	began := time.Now()
 	// Programs may add messages all the time, and the usage is always a little old. So it is compared with the
 	// lowest size seen so far.
 	least := int64(math.MaxInt64)
-	err = Retry(ctx, timeout, func() error {
+	err = WaitWhileGrowing(ctx, func() (int64, error) {
 		list, err := c.ListOnce(ctx, "STREAM.LIST")
 		if err != nil {
-			return err
+			return 0, err
 		}
 		count := replicaCount{waited: time.Since(began)}
 		for _, s := range list.Streams {
@@ -38,12 +37,12 @@ func (c *Client) WaitForFollowers(ctx context.Context, names []string, timeout t
 		least = min(least, count.bytes)
 		var account jsapi.AccountInfo
 		if err := c.Query(ctx, "INFO", nil, &account); err != nil {
-			return err
+			return 0, err
 		}
 		if count.isBehind || account.Disk+account.Memory < least {
-			return errors.New("its other replicas have not got it in time")
+			return min(account.Disk+account.Memory, least), errCopyStalled
 		}
-		return nil
+		return least, nil
 	})
 	return down, err
 }

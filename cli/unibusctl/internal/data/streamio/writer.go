@@ -24,10 +24,11 @@ type Stream struct {
 	stream.Extent
 	Bytes          int64
 	LargestMessage int // in bytes, or more
+	MaxPayload     int // of the servers that will get it, for FindSources; 0 is no limit
 	Consumers      []Consumer
 }
 
-// TransferTimeout limits the time for which so many bytes are on their way between servers.
+// TransferTimeout is a generous time for so many bytes to get from one machine to another.
 func TransferTimeout(bytes int64) time.Duration {
 	return loadTimeout + time.Duration(bytes/minCatchUpRate)*time.Second
 }
@@ -47,6 +48,10 @@ type Writer struct {
 	Sources []SourcePosition
 	// HasEarlyReader is set if a mirror or source of the stream exists before the stream is open.
 	HasEarlyReader bool
+	// WhyAlone, unless it is empty, is the caller's reason not to upload to a pair of replicas.
+	WhyAlone string
+	// Log is told at once why an upload will be slow. It may be nil.
+	Log func(text string)
 	// Notes say how the stream differs from its original.
 	Notes []string
 
@@ -54,6 +59,7 @@ type Writer struct {
 	states       map[string]jsapi.ConsumerState // by the consumer's name
 	sent         checksum
 	mayHaveBegun bool
+	isPair       bool // it is, or was, uploaded to two replicas
 }
 
 // own returns the settings of the open stream.
@@ -100,7 +106,10 @@ func (w *Writer) Adopt(ctx context.Context) error {
 		}
 	}
 	w.Changes["sources"] = sources
-	return w.waitUntilSettled(ctx)
+	if err := w.waitUntilSettled(ctx); err != nil {
+		return err
+	}
+	return w.handOver(ctx)
 }
 
 // Open lets the consumers go on, and gives the stream its own settings. The settings come last, because they remove the mark.

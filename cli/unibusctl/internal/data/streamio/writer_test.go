@@ -115,7 +115,7 @@ func TestWindowFillsTheLinkAndNoQueue(t *testing.T) {
 }
 
 func TestWavesKeepTheOrder(t *testing.T) {
-	for edges, want := range map[string]string{"": "[[a b c]]", "ab bc": "[[c] [b] [a]]", "ab ba": "[[c] [a b]]"} {
+	for edges, want := range map[string]string{"": "[[a b c]]", "ab bc": "[[c] [b] [a]]", "ab ba": "[[c] [a b]]", "ab bc cb": "[[b c] [a]]"} {
 		got := InWaves([]string{"a", "b", "c"}, func(item, other string) bool { return strings.Contains(edges, item+other) })
 		if fmt.Sprint(got) != want {
 			t.Errorf("%s: %s, want %s", edges, got, want)

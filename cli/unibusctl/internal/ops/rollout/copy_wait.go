@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/copying"
 )
 
@@ -14,32 +15,13 @@ import (
 // NewNodeTimeout is the default limit of a wait for a node that has begun empty. It begins anew whenever the node's copy advances.
 const NewNodeTimeout = 10 * time.Minute
 
-// extendKey is the key of a context's value with which a wait puts off the end of that context.
-type extendKey struct{}
-
 // withLimit returns the context of a wait. It ends after Options.GateTimeout, or else once byDefault has passed without a call of
-// extendLimit.
+// longwork.Advance.
 func (o Options) withLimit(parent context.Context, byDefault time.Duration) (context.Context, context.CancelFunc) {
 	if o.GateTimeout > 0 {
 		return context.WithTimeout(parent, o.GateTimeout)
 	}
-	ctx, cancel := context.WithCancel(parent)
-	timer := time.AfterFunc(byDefault, cancel)
-	extend := func() {
-		timer.Reset(byDefault)
-		extendLimit(parent)
-	}
-	return context.WithValue(ctx, extendKey{}, extend), func() {
-		timer.Stop()
-		cancel()
-	}
-}
-
-// extendLimit lets the default limits of all waits that ctx is part of begin anew.
-func extendLimit(ctx context.Context) {
-	if extend, isLimited := ctx.Value(extendKey{}).(func()); isLimited {
-		extend()
-	}
+	return longwork.WithLimit(parent, byDefault)
 }
 
 // copyWait follows late replicas from survey to survey.
@@ -141,7 +123,7 @@ func (g *healthGate) followCopy(ctx context.Context, wait *copyWait, node string
 	late := slices.DeleteFunc(survey.lateReplicas(""), func(r lateReplica) bool { return r.Node != node })
 	wait.noteGoals(survey.positions, g.Now())
 	if wait.observe(late, g.Now()) {
-		extendLimit(ctx)
+		longwork.Advance(ctx)
 	}
 	return survey, late, nil
 }

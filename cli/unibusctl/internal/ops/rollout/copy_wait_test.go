@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"unibus.internal/cli/unibusctl/internal/longwork"
 )
 
 // A default limit begins anew when a copy advances, also that of an outer wait. A timeout that was given does not.
@@ -18,7 +20,7 @@ func TestLimitOfWait(t *testing.T) {
 			defer cancelInner()
 			for range 3 {
 				<-time.After(time.Minute)
-				extendLimit(inner)
+				longwork.Advance(inner)
 			}
 			<-inner.Done()
 			if got := time.Since(began); got != want {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -105,7 +106,7 @@ func (g *healthGate) checkReplicas(ctx context.Context, c gateCheck, wait *accou
 	late := survey.lateReplicas(except)
 	wait.noteGoals(survey.positions, now)
 	if wait.observe(late, now) {
-		extendLimit(ctx)
+		longwork.Advance(ctx)
 	}
 	c.why = cmp.Or(c.why, describeIncompleteStore(g.inventory, survey.stores, except), survey.describeSilent(g.inventory, except))
 	if c.why != "" {

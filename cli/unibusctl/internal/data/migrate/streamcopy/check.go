@@ -99,6 +99,9 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListed bool) (err e
 	}
 	if found, ok := s.Ledger.find(p.here); ok {
 		p.record = &found
+		if p.old = s.withoutServerWrites(ctx, found.Old, p.old); p.old.State.LastSeq < c.Old.LastSeq {
+			c.addNote("since the copy, the old server has stored %s of its own in it", term.Pluralize(c.Old.LastSeq-p.old.State.LastSeq, "message"))
+		}
 	}
 	c.compareStates(p)
 	if len(c.Problems) == 0 {

@@ -43,6 +43,7 @@ type job struct {
 	result                 Result
 	isListedWithoutReplica bool              // unibus lists the stream, but no server has it
 	hasEarlyReader         bool              // a mirror or source of it is copied at the same time
+	whyAlone               string            // see streamio.Writer
 	originEnds             map[string]uint64 // the last sequences of its origins in the old account
 
 	// These fields are set anew by each attempt.
@@ -60,6 +61,12 @@ func (j *job) name() string { return j.result.Stream }
 
 func (j *job) note(format string, args ...any) {
 	j.result.Notes = append(j.result.Notes, fmt.Sprintf(format, args...))
+}
+
+func (j *job) log(text string) {
+	j.run.mu.Lock()
+	defer j.run.mu.Unlock()
+	j.run.Log("%s: %s", j.name(), text)
 }
 
 func (j *job) isDone() bool {
@@ -170,6 +177,9 @@ func (j *job) do(ctx context.Context) error {
 		case attempt == maxAttempts:
 			return err
 		}
+		if attempt+1 == maxAttempts {
+			j.whyAlone = streamio.AloneAfterFailure
+		}
 		j.run.addProgress(-j.progress)
 		if err := stream.Pause(ctx, retryInterval); err != nil {
 			return err
@@ -222,6 +232,11 @@ func (j *job) transfer(ctx context.Context) error {
 	if err := j.placeConsumers(ctx, r); err != nil {
 		return j.run.explainOld(ctx, err)
 	}
+	nc, err := j.run.New.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	j.writer.MaxPayload = int(nc.MaxPayload())
 	if j.writer.Sources, err = j.findSources(ctx, r); err != nil {
 		return j.run.explainOld(ctx, err)
 	}
@@ -302,8 +317,12 @@ func (j *job) checkOldUnused(ctx context.Context) error {
 	if err != nil {
 		return j.run.explainOld(ctx, err)
 	}
-	use := describeUse(j.old.fingerprint(), now)
+	before := j.old.fingerprint()
+	use := describeUse(before, j.run.withoutServerWrites(ctx, before, now))
 	switch {
+	case use == "" && now.State.LastSeq > before.LastSeq:
+		j.note("the old server goes on storing messages of its own in it, such as advisories: those after %d are not copied", before.LastSeq)
+		return nil
 	case use == "":
 		return nil
 	case j.old.Config.AllowSchedules && now.State.LastSeq > j.old.State.LastSeq:
@@ -384,9 +403,12 @@ func (j *job) removeEarlier(ctx context.Context) error {
 		return err
 	}
 	if slices.Contains(names, j.name()) {
-		if j.here, err = fetchCopy(ctx, j.run.New, j.name()); err != nil {
+		here, err := fetchCopy(ctx, j.run.New, j.name())
+		if err != nil {
 			return err
 		}
+		j.here = here
+		j.isListedWithoutReplica = here == nil
 		if err := j.closeEarlier(ctx); err != nil {
 			return err
 		}

@@ -135,6 +135,9 @@ func (r *run) plan(ctx context.Context) error {
 		if found, ok := r.Ledger.find(j.here); ok {
 			j.record = &found
 		}
+		if j.record != nil && j.record.IsActive && !j.here.isInert() {
+			j.old = r.withoutServerWrites(ctx, j.record.Old, j.old)
+		}
 		j.step, j.result.Action, j.result.Reason = j.decide(r.Final)
 		j.reviewEarlierCopy()
 	})
@@ -143,13 +146,18 @@ func (r *run) plan(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// fetchCopy returns a listed stream of unibus, or nil if no server has it, as after a failed restore.
+// fetchCopy returns a listed stream of unibus, or nil if it is only the rest of a failed upload.
 func fetchCopy(ctx context.Context, c *streamio.Client, name string) (*streamInfo, error) {
-	if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+	isAbsent := func() bool {
+		var info streamInfo
+		err := c.Query(ctx, "STREAM.INFO."+name, nil, &info)
+		return jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) || streamio.IsAbandonedPair(info.StreamInfo)
+	}
+	if isAbsent() {
 		if _, err := c.IsEmpty(ctx, name, streamio.LeaderTimeout/2); err != nil { // a server that starts also denies having a stream, but not for long
 			return nil, err
 		}
-		if _, err := fetchState(ctx, c, name, nil); jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+		if isAbsent() {
 			return nil, nil
 		}
 	}
@@ -251,6 +259,15 @@ func (r *run) checkLimits(ctx context.Context) error {
 	if len(needs) > 0 && len(copies) > 0 {
 		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(needs, " ")).
 			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(needs, " --")))
+	}
+	spare := streamio.SpareDisk{Limit: limits.Disk, Needed: needed.Disk}
+	for _, j := range copies {
+		switch {
+		case j.mayHaveImporter():
+			j.whyAlone = "another account may already read its shared consumer"
+		case !spare.TakePair(j.original(), j.replicas()):
+			j.whyAlone = streamio.AloneForRoom
+		}
 	}
 	if limits.Disk >= 0 && disk.LacksHeadroom(limits.Disk) {
 		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))

@@ -43,9 +43,11 @@ type Options struct {
 	// Shares are those of the account. OpenExporter is called once for each account that shares an origin of these streams.
 	Shares       []bus.AppShare
 	OpenExporter func(context.Context, bus.AppAccount) (Exporter, error)
-	// Progress gets the bytes that have been copied, and Done each result. They are never called at the same time.
+	// Progress gets the bytes that have been copied, Done each result, and Log why a stream will take long. They are never called at
+	// the same time.
 	Progress func(done, total int64)
 	Done     func(Result)
+	Log      func(format string, args ...any)
 }
 
 // Action is what has happened to a stream.
@@ -192,17 +194,15 @@ func (j *job) failLate(ctx context.Context, err error) {
 // waitForReplicas includes the copies of an earlier run, which may have been interrupted here.
 func (r *run) waitForReplicas(ctx context.Context) {
 	var names []string
-	var bytes int64
 	for _, j := range r.jobs {
 		if j.isDone() {
 			names = append(names, j.name())
-			bytes += j.old.State.Bytes
 		}
 	}
 	if len(names) == 0 {
 		return
 	}
-	down, err := r.New.WaitForFollowers(ctx, names, streamio.TransferTimeout(bytes))
+	down, err := r.New.WaitForFollowers(ctx, names)
 	for _, node := range down {
 		r.notes = append(r.notes, fmt.Sprintf("%s is down, and gets its replicas when it is back: keep the old cluster until then", node))
 	}
@@ -239,7 +239,7 @@ func (r *run) findLateUse(ctx context.Context, jobs []*job) {
 		if err != nil { // the copy is whole all the same, and the check asks again
 			return
 		}
-		if use := describeUse(j.record.Old, now); use != "" {
+		if use := describeUse(j.record.Old, r.withoutServerWrites(ctx, j.record.Old, now)); use != "" {
 			j.result.Action = InUse
 			j.result.Reason = "after its copy became active, " + use + " in the old cluster"
 			j.report(ctx)

@@ -52,7 +52,7 @@ func (j *job) original() streamio.Stream {
 func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 	return &streamio.Writer{
 		Client: j.run.New, Stream: j.original(), Mark: inertMark(j.old.State.LastSeq),
-		Changes: changes, Interim: j.inertSettings(), HasEarlyReader: j.hasEarlyReader,
+		Changes: changes, Interim: j.inertSettings(), HasEarlyReader: j.hasEarlyReader, WhyAlone: j.whyAlone, Log: j.log,
 	}
 }
 

@@ -54,6 +54,16 @@ func (j *job) isShared(info jsapi.OriginInfo) bool {
 	})
 }
 
+// mayHaveImporter reports whether the stream brings a consumer along through which another account reads it. That account may have been
+// copied first. Other shared consumers are made only once the copy is active.
+func (j *job) mayHaveImporter() bool {
+	return slices.ContainsFunc(j.run.Shares, func(s bus.AppShare) bool {
+		c, exists := j.old.consumer(s.Consumer)
+		feedsStream := exists && jsapi.ConsumerConfigOf(c.Config).AckPolicy == "flow_control"
+		return s.From == j.run.Account && s.Stream == j.name() && feedsStream
+	})
+}
+
 // openExporters comes before any copy, because it may ask for a grant.
 func (r *run) openExporters(ctx context.Context) error {
 	r.exporters = map[bus.AppAccount]Exporter{}

@@ -1,0 +1,98 @@
+package streamio
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/longwork"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/jsapi"
+)
+
+// This file waits for the servers to copy a stream among themselves, for as long as that advances.
+
+const (
+	// CopyPatience is how long replicas may fail to come closer to their leader.
+	CopyPatience = 5 * time.Minute
+	// copyStartDelay is how long a leader may call a follower current that has yet to ask for the messages.
+	copyStartDelay = 300 * time.Millisecond
+	// minPollInterval is for the first moments of a wait. The servers scale a stream in a few steps of 50 ms.
+	minPollInterval = 50 * time.Millisecond
+)
+
+var errCopyStalled = errors.New("its other replicas have stopped copying it")
+
+// waitForLeaderUntil asks the stream's leader until check returns nil. It gives up once the followers have not gained for CopyPatience.
+func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {
+	began := time.Now()
+	gainedAt := began
+	var lastLag uint64
+	for {
+		info, err := w.Client.WaitForLeader(ctx, w.name())
+		if err != nil {
+			return info, err
+		}
+		lag := sumLags(info)
+		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq { // later messages do not count
+			gainedAt = time.Now()
+			longwork.Report(ctx, func() string {
+				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), term.Pluralize(lag, "message"))
+			})
+		}
+		lastLag = lag
+		if err = check(info); err == nil {
+			longwork.Advance(ctx)
+		}
+		if err == nil || time.Since(gainedAt) > CopyPatience {
+			return info, err
+		}
+		if stream.Pause(ctx, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
+			return info, ctx.Err()
+		}
+	}
+}
+
+func sumLags(info jsapi.StreamInfo) (sum uint64) {
+	for _, follower := range info.Cluster.Replicas {
+		sum += follower.Lag
+	}
+	return sum
+}
+
+// waitForCopies waits until the leader sends the stream to no follower any more, except to those that are down.
+func (w *Writer) waitForCopies(ctx context.Context) (jsapi.StreamInfo, error) {
+	began := time.Now()
+	return w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
+		count := replicaCount{waited: time.Since(began)}
+		count.add(info, true)
+		if count.isBehind || count.waited < copyStartDelay || info.State.LastSeq < w.LastSeq {
+			return errCopyStalled
+		}
+		return nil
+	})
+}
+
+// WaitWhileGrowing repeats attempt until it succeeds, or the bytes that it finds on the servers have reached no new height for
+// CopyPatience. It returns the last error.
+func WaitWhileGrowing(ctx context.Context, attempt func() (stored int64, err error)) error {
+	waiting, cancel := longwork.WithLimit(ctx, CopyPatience)
+	defer cancel()
+	var most int64
+	for {
+		stored, err := attempt()
+		if stored > most {
+			most = stored
+			longwork.Advance(waiting)
+		}
+		if err == nil || IsRefusal(err) {
+			return err
+		}
+		if stream.Pause(waiting, retryInterval) != nil {
+			return cmp.Or(ctx.Err(), err)
+		}
+	}
+}
