@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -184,9 +185,7 @@ func TestRestoreWithoutANode(t *testing.T) {
 		lost := waitForHolders(func(count int) bool { return count > 0 })[0]
 		waitForHolders(func(count int) bool { return count >= replicas })
 		s.Kill(lost)
-		if err := restore.Wait(); strings.Contains(output.String(), "its replicas cannot be compared") { // the command's own node was lost
-			s.want(t, 0, s.restore("jobs.backup", "--account", "shop"), "it has 2 of its 3 replicas")
-		} else if err != nil || !strings.Contains(output.String(), "it has 2 of its 3 replicas") {
+		if err := restore.Wait(); err != nil || !strings.Contains(output.String(), "it has 2 of its 3 replicas") {
 			t.Fatalf("with %d replicas, n%d has died: %v\n%s", replicas, lost, err, &output)
 		}
 		t.Log(&output)
@@ -197,5 +196,46 @@ func TestRestoreWithoutANode(t *testing.T) {
 		if after := dumpStream(t, shop, "JOBS"); !slices.Equal(after, before) {
 			t.Errorf("n%d has %q, want %q", lost, after, before)
 		}
+	}
+}
+
+// Each of the backups that run while a node dies or freezes is complete.
+func TestBackupsSurviveAFailingNode(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const concurrentBackups = 6
+	s := startBackupSite(t, "shop")
+	fillStream(t, s.enter(t, 1, "shop"), jetstream.StreamConfig{Name: "LOG", Replicas: 3}, 20)
+	mustRun(t, s.World, "room", "create", "log", "--durable")
+	s.mustCreate(t, "first.backup")
+	for i, fail := range []func(int, ...cluster.Service){s.Kill, s.Pause, s.Kill} {
+		node := i + 1
+		var begun atomic.Int32
+		var hasFailed atomic.Bool
+		var backups sync.WaitGroup
+		for range concurrentBackups {
+			backups.Go(func() {
+				for !hasFailed.Load() {
+					output, err := s.CLICommand(nil, s.create(fmt.Sprint(node, "-", begun.Add(1)))...).CombinedOutput()
+					if err != nil || !bytes.Contains(output, []byte("with 20 messages")) {
+						t.Errorf("while n%d fails: %v: %s", node, err, output)
+					} else if bytes.Contains(output, []byte("begins again")) {
+						t.Logf("%s", output)
+					}
+				}
+			})
+		}
+		cluster.WaitReady(t, 2*time.Minute, "backups at different steps", func() error {
+			if count := begun.Load(); count < 3*concurrentBackups {
+				return fmt.Errorf("%d have begun", count)
+			}
+			return nil
+		})
+		fail(node)
+		hasFailed.Store(true)
+		backups.Wait()
+		s.Kill(node)
+		s.StartNode(node)
+		s.WaitHealthy(2 * time.Minute)
 	}
 }

@@ -61,3 +61,34 @@ func TestRestoredConsumersChooseNoNewStart(t *testing.T) {
 		})
 	}
 }
+
+// A stream does not get a message again that was too large to keep the header of its source.
+func TestLargeSourcedMessageIsNotRepeated(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := copySite{backupSite: startBackupSite(t, "shop"), t: t}
+	shop := s.enter(t, 1, "shop")
+	smallBefore := map[string]uint64{"ONLY": 0, "LAST": 2}
+	for name, small := range smallBefore {
+		fillStream(t, shop, jetstream.StreamConfig{Name: name, Replicas: 3}, int(small))
+		_, err := shop.Publish(t.Context(), name+".large", make([]byte, shop.Conn().MaxPayload()-20))
+		noError(t, err)
+		fillStream(t, shop, jetstream.StreamConfig{Name: name + "_copy", Replicas: 3, Sources: []*jetstream.StreamSource{{Name: name}}}, 0)
+		s.waitForLastSeq(shop, name+"_copy", small+1)
+	}
+	s.mustCreate(t, "large.backup")
+	for name := range smallBefore {
+		noError(t, shop.DeleteStream(t.Context(), name+"_copy"))
+		noError(t, shop.DeleteStream(t.Context(), name))
+	}
+	s.want(t, 0, s.restore("large.backup", "--account", "shop"), "lack their header Nats-Stream-Source")
+	for name, small := range smallBefore {
+		s.publish(shop, name+".next")
+		s.waitForLastSeq(shop, name+"_copy", small+2)
+		m, err := s.stream(shop, name+"_copy").GetMsg(t.Context(), small+2)
+		noError(t, err)
+		if m.Subject != name+".next" {
+			t.Errorf("after the large message comes %s", m.Subject)
+		}
+	}
+}

@@ -16,6 +16,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/controls"
 	"unibus.internal/test/tier"
 )
 
@@ -24,7 +26,20 @@ import (
 func TestCopiedStreamsLiveLikeTheirTwins(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	site := startBackupSite(t, "restored streams=50", "moved streams=50")
+	compareWithTwins(t, cluster.Binaries(t))
+}
+
+// The same holds for streams that are uploaded to a pair of replicas and handed over, as those with many messages are.
+func TestHandedOverStreamsLiveLikeTheirTwins(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	compareWithTwins(t, cluster.Binaries(t, controls.Edit{
+		File: "cli/unibusctl/internal/data/streamio/handover.go", Old: "minPairMessages = 2000", New: "minPairMessages = 0",
+	}))
+}
+
+func compareWithTwins(t *testing.T, programs string) {
+	site := startBackupSiteWith(t, cluster.Options{Bin: programs, Accounts: []string{"restored streams=50", "moved streams=50"}})
 	start := func(account string, n uint64) *twinWorld {
 		s := startCopySite(t, site, account, filepath.Join(site.Bin, "nats-server"), 1)
 		return &twinWorld{copySite: s, random: rand.New(rand.NewPCG(tier.Seed(t), n))}

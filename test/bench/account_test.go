@@ -88,7 +88,7 @@ func startBareServers(b *testing.B, user *team.Person, syncInterval string) *clu
 }
 
 func startWithAccount(b *testing.B, user *team.Person, limits ...string) *cluster.Cluster {
-	w := team.Start(b, cluster.Options{Accounts: []string{strings.Join(append([]string{"shop"}, limits...), " ")}})
+	w := team.Start(b, cluster.Options{Accounts: []string{strings.Join(append([]string{"shop"}, limits...), " ")}, AccountsDiskGB: 24})
 	w.WriteAdminSeed(w.Admin)
 	for _, args := range [][]string{
 		{"user", "add", "--machine", "--handle", user.Name, "--sign-pub", user.Key().NKey()},

@@ -33,18 +33,7 @@ func BenchmarkMove(b *testing.B) {
 	rounds, err := strconv.Atoi(cmp.Or(os.Getenv(moveRoundsEnv), sized("3", "1")))
 	must(b, err)
 	r := newRestoreBench(b, megabytes)
-	r.unibusctl("account", "grant", "shop", "admin")
-	port := strconv.Itoa(cluster.ReservePorts(b))
-	url := "nats://127.0.0.1:" + port
-	external.Start(b, filepath.Join(r.c.Bin, "nats-server"), "--addr", "127.0.0.1", "--port", port, "--jetstream", "--store_dir", b.TempDir())
-	var nc *nats.Conn
-	cluster.WaitFor(b, stallTimeout, "the old server", func() (err error) {
-		nc, err = nats.Connect(url)
-		return err
-	})
-	defer nc.Close()
-	old, err := jetstream.New(nc, jetstream.WithDefaultTimeout(stallTimeout))
-	must(b, err)
+	url, old := r.startOldServer()
 	// Each size gets a quarter of the data, from small events to the chunks of objects.
 	for _, messageBytes := range []int{1 << 10, 8 << 10, 32 << 10, 128 << 10} {
 		name := fmt.Sprint("OF", messageBytes)
@@ -106,4 +95,22 @@ func fillOldStream(b *testing.B, js jetstream.JetStream, name string, count, mes
 		}
 		must(b, err)
 	}
+}
+
+// startOldServer starts a plain server, from which the admin may move streams.
+func (r *restoreBench) startOldServer() (string, jetstream.JetStream) {
+	b := r.b
+	r.unibusctl("account", "grant", "shop", "admin")
+	port := strconv.Itoa(cluster.ReservePorts(b))
+	url := "nats://127.0.0.1:" + port
+	external.Start(b, filepath.Join(r.c.Bin, "nats-server"), "--addr", "127.0.0.1", "--port", port, "--jetstream", "--store_dir", b.TempDir())
+	var nc *nats.Conn
+	cluster.WaitFor(b, stallTimeout, "the old server", func() (err error) {
+		nc, err = nats.Connect(url)
+		return err
+	})
+	b.Cleanup(nc.Close)
+	old, err := jetstream.New(nc, jetstream.WithDefaultTimeout(stallTimeout))
+	must(b, err)
+	return url, old
 }

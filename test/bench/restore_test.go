@@ -167,8 +167,12 @@ func (r *restoreBench) deleteStreams() {
 	})
 }
 
-func (r *restoreBench) measure(restore func()) (t restoreTimes) {
+func (r *restoreBench) measure(restore func()) restoreTimes {
 	r.deleteStreams()
+	return r.timeUntilWhole(restore)
+}
+
+func (r *restoreBench) timeUntilWhole(restore func()) (t restoreTimes) {
 	before := r.processorTime()
 	began := time.Now()
 	restore()

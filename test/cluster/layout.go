@@ -48,6 +48,8 @@ type Layout struct {
 	Ports []Ports
 	Env   map[Service]map[string]string // added to the rendered environment files
 
+	// AccountsDiskGB raises the disk of all accounts together above 8 GB.
+	AccountsDiskGB int
 	// Accounts are the inventory's rows of application accounts, such as "shop" or "shop disk=8MB streams=3". Prepare renders them.
 	Accounts []string
 	// Shares are its rows of shares, such as "from=shop to=ci subjects=orders.>".
@@ -192,7 +194,7 @@ func (l *Layout) inventory() []byte {
 		fmt.Fprintf(&b, "SHARE_%d=\"%s\"\n", i+1, row)
 	}
 	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower this space
-		b.WriteString("ACCOUNTS_DISK_GB=8\nACCOUNTS_MEMORY_MB=512\n")
+		fmt.Fprintf(&b, "ACCOUNTS_DISK_GB=%d\nACCOUNTS_MEMORY_MB=512\n", max(l.AccountsDiskGB, 8))
 	}
 	return b.Bytes()
 }
