@@ -20,6 +20,8 @@ type BackupInfo struct {
 	CreatedAt time.Time `json:"created_at"`
 	Host      string    `json:"host"` // the node or other machine that has made it
 	Bytes     int64     `json:"bytes"`
+	// ReadBack is set for a copy that was found at the other site afterwards. Of other copies, only their command has said so.
+	ReadBack bool `json:"read_back,omitempty"`
 }
 
 // BackupProblem is one thing that is wrong with the backups. It does not affect the health of any node.

@@ -211,7 +211,6 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"logs --tail=20 --json":    "unibusctl cluster logs --since",
 		"logs --limit 20":          "Try: unibusctl cluster logs --since",
 		"logs -n 20 ops":           "--limit N prints the newest N",
-		"backup list":              "/var/lib/unibus-backup/declared",
 		"backup create":            "unibusctl backup now",
 		"cert status":              "Try: unibusctl pki status --live",
 		"cluster_status":           "'stream list'",

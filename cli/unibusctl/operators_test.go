@@ -54,6 +54,9 @@ var operatorCommands = map[string]operatorCommand{
 	"account remove":          {"idle", findsIt, locks},
 	"account set":             {"shop --streams 500", findsIt, locks},
 	"backup declare":          {"", findsIt, locks},
+	"backup drill":            {"", findsIt, changesNoNode},
+	"backup extract":          {"--room ops --out ops", findsIt, changesNoNode},
+	"backup list":             {"", findsIt, changesNoNode},
 	"backup now":              {"", findsIt, changesNoNode},
 	"cluster accept-disk":     {"n1", findsIt, locks},
 	"cluster apply":           {"", findsIt, locks},
@@ -91,6 +94,7 @@ var operatorCommands = map[string]operatorCommand{
 	"recovery restore":        {"none.age --handle ann --backups none --dry-run", makesDirectory, locksAfterChecks},
 	"recovery use":            {"none.age --handle ann", makesDirectory, changesNoNode},
 	"recovery verify":         {"none.age", findsIt, changesNoNode},
+	"restore":                 {"--account shop", findsIt, changesNoNode},
 	"share add":               {"shop stats --subjects b", findsIt, locks},
 	"share remove":            {"shop stats --subjects a", findsIt, locks},
 }

@@ -74,8 +74,8 @@ func commandGroups() map[string][]term.Group {
 			group("Existing NATS programs", "account", "token", "workload", "issuer", "share", "stream", "consumer", "proxy", "migrate"),
 			group("Users and access", "user", "invite", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
-			group("Operate the cluster", "cluster", "status", "doctor", "monitoring", "backup", "recovery", "pki"),
-			group("Building blocks", "config", "deploy", "bootstrap", "check", "restore", "import"),
+			group("Operate the cluster", "cluster", "status", "doctor", "monitoring", "backup", "restore", "recovery", "pki"),
+			group("Building blocks", "config", "deploy", "bootstrap", "check", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
 		},
 		"room": {
@@ -104,7 +104,7 @@ func commandGroups() map[string][]term.Group {
 			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),
 		},
 		"backup": {
-			group("Nightly backups", "declare", "now"),
+			group("Daily backups", "declare", "now", "list"),
 			group("Check and read a backup", "verify", "drill", "extract"),
 			group("Building blocks", "create", "state", "key"),
 		},
@@ -196,8 +196,6 @@ func guessHints() map[string]term.UsageError {
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
-	add("backups are files, in /var/lib/unibus-backup/declared on the nodes or where backup create wrote them; status warns if one is overdue",
-		"unibusctl status", "backup ls", "backup list")
 	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup",
 		"cluster create", "cluster install", "cluster run")
 	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")

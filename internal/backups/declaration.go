@@ -26,6 +26,11 @@ type Declaration struct {
 	Command      string   `json:"command,omitempty"`
 	Recipients   []string `json:"recipients"`
 
+	// Place is set if Command is generated, and looks for each copy after it has written it. A release that does not know
+	// this field runs the same command.
+	Place    string `json:"place,omitempty"`
+	IsSpread bool   `json:"spread,omitempty"` // the nodes divide the interval evenly
+
 	WrittenAt time.Time `json:"-"`
 }
 
@@ -57,7 +62,10 @@ const maxStagger = 40 * time.Minute
 
 // LastDue returns the latest time up to now at which one of d.Nodes was to begin a full backup.
 func (d *Declaration) LastDue(node string, now time.Time) time.Time {
-	stagger := min(maxStagger, d.Interval()/time.Duration(len(d.Nodes)))
+	stagger := d.Interval() / time.Duration(len(d.Nodes))
+	if !d.IsSpread {
+		stagger = min(stagger, maxStagger)
+	}
 	offset := time.Duration(d.AtMinute)*time.Minute + time.Duration(slices.Index(d.Nodes, node))*stagger
 	return now.Add(-offset).Truncate(d.Interval()).Add(offset)
 }

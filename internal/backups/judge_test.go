@@ -72,3 +72,13 @@ func TestLastDue(t *testing.T) {
 		}
 	}
 }
+
+func TestSpreadBackupsAreEightHoursApart(t *testing.T) {
+	now := time.Date(2026, 5, 5, 11, 0, 0, 0, time.UTC)
+	d := Declaration{EveryMinutes: 1440, AtMinute: 120, Nodes: []string{"n1", "n2", "n3"}, IsSpread: true}
+	for node, want := range map[string]string{"n1": "Tue 02:00", "n2": "Tue 10:00", "n3": "Mon 18:00"} {
+		if got := d.LastDue(node, now).Format("Mon 15:04"); got != want {
+			t.Errorf("%s: %s, want %s", node, got, want)
+		}
+	}
+}

@@ -14,6 +14,7 @@ type backupInfo struct {
 	Detail    string    `json:"say"` // its size, and the machine that has it
 
 	OffsiteAt   time.Time `json:"offsite_at,omitzero"`
+	IsReadBack  bool      `json:"read_back,omitempty"`
 	IsScheduled bool      `json:"scheduled"`
 	Problems    []string  `json:"problems"`
 	Next        string    `json:"next,omitempty"`
@@ -33,6 +34,7 @@ func showBackups(s *bus.BackupStatus, now time.Time) *backupInfo {
 	}
 	if s.Offsite != nil {
 		info.OffsiteAt = s.Offsite.CreatedAt
+		info.IsReadBack = s.Offsite.ReadBack
 	}
 	if !info.IsScheduled {
 		info.NeedsCare = now.Sub(info.At) > maxUnscheduledBackupAge

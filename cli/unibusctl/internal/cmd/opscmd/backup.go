@@ -31,7 +31,7 @@ func BackupCommand(a *cmdutil.App) *cli.Command {
 			"moment, and after them the messages of durable rooms, files, and the streams of application accounts.\n" +
 			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/reference/backup.md.",
 		Subcommands: []*cli.Command{
-			backupDeclareCommand(a), backupNowCommand(a), backupRunCommand(a),
+			backupDeclareCommand(a), backupNowCommand(a), backupListCommand(a), backupRunCommand(a),
 			backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a),
 			backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a),
 		},
@@ -206,29 +206,6 @@ func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 	return nil
 }
 
-// backupSource says which backup to read, and how.
-type backupSource struct {
-	path   string // path of the backup, as given on the command line
-	signer string
-	keys   []age.Identity // decryption keys; if nil, only the signature is checked
-
-	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
-}
-
-func backupReadFlags(source *backupSource) []cli.Flag {
-	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "signer", EnvVars: []string{"UNIBUS_BACKUP_SIGNER"},
-			Usage: "public key `U...` that must have signed it; default: that of --ops-seed", Destination: &source.signer,
-		},
-		&cli.StringFlag{
-			Name: "age-identity", TakesFile: true,
-			Usage:  "`FILE` with the key that can read it (unibusctl backup key)",
-			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&source.keys, readIdentities)),
-		},
-	}
-}
-
 func readIdentities(file string) ([]age.Identity, error) {
 	data, err := bus.ReadSecret(file)
 	if err != nil {
@@ -242,59 +219,12 @@ func readIdentities(file string) ([]age.Identity, error) {
 	return out, nil
 }
 
-// openVerifiedBackup opens a backup, and checks its signature.
-func openVerifiedBackup(a *cmdutil.App, source backupSource) (*backup.File, error) {
-	file, err := a.InputPath(source.path)
-	if err != nil {
-		return nil, err
-	}
-	if source.signer == "" {
-		if a.Settings.OpsSeed == "" {
-			return nil, &term.UsageError{Problem: "the signer is missing: set --signer U...", Next: a.Command + " --help"}
-		}
-		if source.signer, err = audit.SeedSigner(a.Settings.OpsSeed).PublicKey(); err != nil {
-			return nil, err
-		}
-	}
-	return backup.Open(file, source.signer)
-}
-
-// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails at once, and not
-// after reading a file of many gigabytes.
-func openBackupToRestore(a *cmdutil.App, source backupSource, o backup.Options) (*backup.Restorable, error) {
-	if source.keys != nil && !o.DryRun && !a.CanConfirm() {
-		return nil, a.Confirm("restore " + source.path + "?")
-	}
-	return openRestorableBackup(a, source)
-}
-
-// openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records, so that it is ready to
-// restore.
-func openRestorableBackup(a *cmdutil.App, source backupSource) (*backup.Restorable, error) {
-	if source.keys == nil { // fail before checking the signature over many gigabytes
-		return nil, term.Usagef("--age-identity FILE is missing: the key that can read the backup")
-	}
-	f, err := openVerifiedBackup(a, source)
-	if err != nil {
-		return nil, err
-	}
-	r, err := backup.Read(source.path, f, source.keys)
-	if err == nil && source.statePath != "" {
-		err = overlayState(a, r, source)
-	}
-	if err != nil {
-		f.Close()
-		return nil, err
-	}
-	return r, nil
-}
-
 func backupVerifyCommand(a *cmdutil.App) *cli.Command {
 	var o backupSource
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "FILE", Usage: "check a backup and its signature",
 		Description: "Without --age-identity it checks only the signature, which covers every byte.\n\n" +
-			"   unibusctl backup verify unibus.backup --signer U...",
+			"   unibusctl backup verify unibus.backup",
 		Flags:  backupReadFlags(&o),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.path)),
 		Action: func(*cli.Context) error {

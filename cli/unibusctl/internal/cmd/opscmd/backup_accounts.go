@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/appstream"
 )
 
@@ -44,10 +45,10 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 }
 
 func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, account bus.AppAccount, onlyStream string, o backup.Options) error {
-	if err := cmdutil.RequireDirect(a); err != nil {
+	if err := from.findTarget(a); err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(a, from, o)
+	r, err := openBackupToRestore(ctx, a, from, o)
 	if err != nil {
 		return err
 	}
@@ -120,7 +121,12 @@ func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
 
 func printStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.Streams {
-		a.Printf("%s %s", describeStream(s.Account, s.StreamContents), describeStreamResult(s, report.DryRun))
+		a.Printf("%s", a.ForStdout(describeRestoredStream(s, report.DryRun)))
+		for _, c := range s.MissingConsumers {
+			a.WarnAlways("account %s: stream %s lacks the consumer %s, whose next message was %d at the backup. To get it back, as a user of the account:",
+				s.Account, s.Stream, c.Name, c.NextSeq)
+			a.PrintNote(bus.Command("printf %%s %s | nats consumer add %s --config /dev/stdin", string(c.Config), s.Stream))
+		}
 		for _, note := range s.Notes {
 			a.Infof("WARNING: account %s: stream %s: %s", s.Account, s.Stream, note)
 		}
@@ -131,6 +137,16 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.MissingShares {
 		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. To add it: unibusctl help sharing", s)
 	}
+}
+
+func describeRestoredStream(s *backup.StreamReport, isDryRun bool) term.Text {
+	result := describeStreamResult(s, isDryRun)
+	if s.Action != backup.ActionSame {
+		return term.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
+	}
+	return term.Reworded(
+		"account %s: stream %s: its %d messages are %[5]s. Compared: each message, and the names of %[4]d consumers",
+		"account %s: stream %s: %d messages, %d consumers %s", s.Account, s.Stream, s.Messages, s.Consumers, result)
 }
 
 func describeStreamResult(s *backup.StreamReport, isDryRun bool) string {

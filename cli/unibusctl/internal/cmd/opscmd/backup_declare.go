@@ -17,12 +17,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // backupSetup turns declared backups on, in a new inventory or an existing one.
 type backupSetup struct {
+	place   place.Place
 	command string
 	secrets cli.StringSlice
 }
@@ -30,38 +35,103 @@ type backupSetup struct {
 func (b *backupSetup) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
+			Name: "backup-place", Usage: "`PLACE` off the site: REMOTE:BUCKET of rclone, or a directory that all nodes mount",
+			Action: cmdutil.ParseInto(&b.place, parsePlace),
+		},
+		&cli.StringFlag{
 			Name:  "backup-command",
-			Usage: "shell `COMMAND` that stores its stdin off the site as $UNIBUS_BACKUP_NAME", Destination: &b.command,
+			Usage: "instead, a shell `COMMAND` that stores its stdin as $UNIBUS_BACKUP_NAME", Destination: &b.command,
 		},
 		&cli.StringSliceFlag{
 			Name: "backup-secret", TakesFile: true,
-			Usage: "`FILE` that the command finds in its directory, such as rclone.conf (repeat)", Destination: &b.secrets,
+			Usage: "`FILE` that the place or the command needs, such as rclone.conf (repeat)", Destination: &b.secrets,
 		},
 	}
 }
 
+func parsePlace(text string) (place.Place, error) {
+	p, err := place.Parse(text)
+	if err != nil {
+		return "", &term.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
+	}
+	return p, nil
+}
+
+func (b *backupSetup) leavesSite() bool { return b.place != "" || b.command != "" }
+
 // check validates the flags, and writes nothing.
 func (b *backupSetup) check() error {
-	if b.command == "" {
-		if len(b.secrets.Value()) > 0 {
-			return term.Usagef("--backup-secret needs --backup-command")
+	switch {
+	case !b.leavesSite() && len(b.secrets.Value()) > 0:
+		return term.Usagef("--backup-secret needs --backup-command or --backup-place")
+	case b.place != "" && b.command != "":
+		return term.Usagef("set either --backup-place or --backup-command")
+	case inventory.HasURLPassword(b.command):
+		return term.Usagef("the backup command has a password in a URL, which would get into Git: put it into a file for --backup-secret")
+	case b.command != "":
+		if err := inventory.CheckBackupCommand(b.command); err != nil {
+			return term.Usagef("%v", err)
 		}
-		return nil
-	}
-	if err := inventory.CheckBackupCommand(b.command); err != nil {
-		return term.Usagef("%v", err)
 	}
 	_, err := nodeconf.ReadOffsiteSecrets(b.secrets.Value())
 	return err
 }
 
+// applyTo returns the settings with the other site of the flags. Secrets stay unless flags name others, or nothing needs them.
+func (b *backupSetup) applyTo(s inventory.BackupSettings) inventory.BackupSettings {
+	if b.leavesSite() {
+		s.Place = b.place
+		s.Command = b.command
+	}
+	if len(b.secrets.Value()) > 0 || b.place.IsDirectory() {
+		s.Secrets = nil
+	}
+	for _, file := range b.secrets.Value() {
+		s.Secrets = append(s.Secrets, filepath.Base(file))
+	}
+	slices.Sort(s.Secrets)
+	return s
+}
+
+// site returns the place that inv will have, or nil. It takes the secrets from where the flags name them, so that one is stored
+// only when it has worked.
+func (b *backupSetup) site(inv *inventory.Inventory, files clusterFiles) (*remote.Site, error) {
+	wanted := b.applyTo(inv.Backup)
+	if wanted.Place == "" {
+		return nil, nil
+	}
+	hosts, err := remote.Hosts(inv, remote.Access{SSHConfig: files.SSHConfig})
+	if err != nil {
+		return nil, err
+	}
+	paths := b.secrets.Value()
+	if len(paths) == 0 {
+		paths = nodeconf.OffsitePaths(files.Secrets, wanted.Secrets)
+	}
+	secrets, err := nodeconf.ReadOffsiteSecrets(paths)
+	if err != nil {
+		return nil, err
+	}
+	return newSite(wanted.Place, secrets, hosts)
+}
+
+func newSite(at place.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
+	if at.IsRemote() && secrets[place.RcloneConfig] == nil {
+		return nil, term.Usagef("%s is a remote of rclone: define it in a file named %s, and add --backup-secret %[2]s", at, place.RcloneConfig)
+	}
+	return &remote.Site{Place: at, Secrets: secrets, Hosts: hosts}, nil
+}
+
 // describe returns a line for the plan of a new cluster.
 func (b *backupSetup) describe() string {
-	nightly := fmt.Sprintf("every night on each node, which keeps %d", inventory.DefaultBackupKeep)
-	if b.command == "" {
-		return nightly + "; none leaves the site without --backup-command"
+	daily := fmt.Sprintf("once a day on each node, spread over the day; each keeps %d", inventory.DefaultBackupKeep)
+	switch {
+	case b.place != "":
+		return daily + "; copied off the site to " + string(b.place)
+	case b.command != "":
+		return daily + "; copied off the site by: " + b.command
 	}
-	return nightly + "; copied off the site by: " + b.command
+	return daily + "; none leaves the site without --backup-place"
 }
 
 // inventoryLines puts the backup key and the command's secrets into secretsDir, and returns the lines that declare backups.
@@ -80,7 +150,11 @@ func (b *backupSetup) inventoryLines(secretsDir string) (string, error) {
 		"# Backups: unibusctl help backups. The time is in UTC.",
 		"BACKUP_EVERY=24h",
 		"BACKUP_AT=02:00",
+		"BACKUP_SPREAD=yes",
 		fmt.Sprintf("BACKUP_KEEP=%d", inventory.DefaultBackupKeep),
+	}
+	if b.place != "" {
+		lines = append(lines, `BACKUP_PLACE="`+string(b.place)+`"`)
 	}
 	if b.command != "" {
 		lines = append(lines, "BACKUP_COMMAND='"+b.command+"'")
@@ -154,19 +228,19 @@ func backupDeclareCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
 	var b backupSetup
 	return &cli.Command{
-		Name: "declare", Usage: "add nightly backups to the inventory, or set their off-site command",
+		Name: "declare", Usage: "add daily backups to the inventory, or name their other site",
 		Description: "It makes secrets/backup.key unless that exists, writes the BACKUP_ lines, and applies them. The nodes then\n" +
-			"make their first backups. For the schedule and the number to keep, edit those lines: unibusctl help backups.\n\n" +
-			"   unibusctl backup declare --backup-secret r.conf --backup-command \\\n" +
-			"      'rclone --config r.conf rcat site:$UNIBUS_BACKUP_NAME'",
+			"make their first backups. A place is first tried from each node. For the schedule and the number to keep,\n" +
+			"edit those lines: unibusctl help backups.\n\n" +
+			"   unibusctl backup declare --backup-place offsite:unibus --backup-secret rclone.conf\n" +
+			"   unibusctl backup declare --backup-place /mnt/backups",
 		Flags:  append(b.flags(), files.flags()...),
 		Action: func(c *cli.Context) error { return runBackupDeclare(c.Context, a, &files, &b) },
 	}
 }
 
 func errNoBackupTimers() error {
-	return bus.E(bus.Invalid, "a cluster on one machine has no timers for declared backups").
-		WithHint("run unibusctl backup create regularly: unibusctl help backups")
+	return bus.E(bus.Invalid, "a cluster on one machine has no timers for declared backups").WithHint(local.BackupAdvice)
 }
 
 func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, b *backupSetup) error {
@@ -180,32 +254,58 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 	if _, isDeployed := cluster.(deployedCluster); !isDeployed {
 		return errNoBackupTimers()
 	}
-	needsNewKeys := len(b.secrets.Value()) > 0
+	outdatesRecovery := len(b.secrets.Value()) > 0
 	err = cluster.Change(ctx, func(d *declare.Draft) error {
-		needsNewKeys = needsNewKeys || !d.Before.Backup.IsDeclared()
-		return b.editInventory(d.File, d.Before.Backup, files.Secrets)
+		before := d.Before.Backup
+		if before.IsOff { // the other lines may still be there, with a key that is not ours
+			return bus.E(bus.Conflict, "%s has BACKUP_EVERY=never", d.File.Path).WithHint("remove that line, and repeat the command")
+		}
+		outdatesRecovery = outdatesRecovery || !before.IsDeclared() || b.applyTo(before).Place != before.Place
+		if err := b.adoptPlace(ctx, a, d.Before, files); err != nil {
+			return err
+		}
+		return b.editInventory(d.File, before, files.Secrets)
 	})
 	if err != nil {
 		return err
 	}
-	if needsNewKeys {
+	if outdatesRecovery {
 		warnRecoveryOutdated(a)
+	}
+	if b.command != "" {
+		a.Infof(nothingIsReadBack)
 	}
 	defer a.Infof("Next, to try them: unibusctl backup now")
 	return a.PrintResult(map[string]bool{"declared": true}, "%s declares backups", files.Inventory)
 }
 
+const nothingIsReadBack = "Nothing is read back from the other site: unibus knows only whether your command succeeds."
+
+// adoptPlace tries the place of the flags. Secrets that have worked then replace the stored ones.
+func (b *backupSetup) adoptPlace(ctx context.Context, a *cmdutil.App, inv *inventory.Inventory, files *clusterFiles) error {
+	if b.place == "" {
+		return nil
+	}
+	site, err := b.site(inv, *files)
+	if err != nil {
+		return err
+	}
+	a.PrintHeading()
+	if err := site.Try(ctx, &a.Console); err != nil {
+		return err
+	}
+	files.isPlaceTried = true
+	secrets := recovery.Keys{}
+	secrets.SetOffsite(site.Secrets)
+	_, err = preserveKeys(a, files.Secrets, func() error { return secrets.Install(files.Secrets) })
+	return err
+}
+
 // editInventory changes only what the flags name, or what a declaration lacks.
 func (b *backupSetup) editInventory(file *inventory.File, before inventory.BackupSettings, secretsDir string) error {
-	if before.IsOff { // the other lines may still be there, with a key that is not ours
-		return bus.E(bus.Conflict, "%s has BACKUP_EVERY=never", file.Path).WithHint("remove that line, and repeat the command")
-	}
-	secrets, err := b.storeSecrets(secretsDir)
-	if err == nil && b.command != "" {
-		err = file.Set("BACKUP_COMMAND", b.command)
-	}
-	if err == nil && secrets != "" {
-		err = file.Set("BACKUP_SECRETS", secrets)
+	_, err := b.storeSecrets(secretsDir)
+	if err == nil && b.leavesSite() {
+		err = file.SetOtherSite(b.applyTo(before))
 	}
 	if err != nil || before.IsDeclared() {
 		return err

@@ -29,7 +29,8 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "now", Usage: "have the nodes make their declared backups now, and verify them",
 		Description: "Over ssh, each node makes a backup, copies it off the site, and starts its timers if they have stopped.\n" +
-			"secrets/backup.key must be able to read it. If you interrupt this, the node goes on.\n\n" +
+			"It reads the copy back from a BACKUP_PLACE, and compares it. secrets/backup.key must be able to read the\n" +
+			"backup. If you interrupt this, the node goes on.\n\n" +
 			"   unibusctl backup now\n   unibusctl backup now --node n1",
 		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "only the node `NAME` (repeat)"}),
 		Action: func(c *cli.Context) error {
@@ -43,15 +44,16 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(result, "%s", result)
+			return a.PrintResult(result, "%s", a.ForStdout(result.describe()))
 		},
 	}
 }
 
 // verifiedBackups is the result of `backup now`.
 type verifiedBackups struct {
-	Backups []verifiedBackup `json:"backups"`
-	Offsite bool             `json:"offsite"`
+	Backups  []verifiedBackup `json:"backups"`
+	Offsite  bool             `json:"offsite"`
+	ReadBack bool             `json:"read_back"` // the copies were fetched again, and compared
 }
 
 type verifiedBackup struct {
@@ -61,19 +63,23 @@ type verifiedBackup struct {
 	Decrypted bool   `json:"decrypted"` // false if this machine has no backup key
 }
 
-func (v verifiedBackups) String() string {
+func (v verifiedBackups) describe() term.Text {
 	if len(v.Backups) == 0 {
-		return "made no full backup, because BACKUP_NODES names other nodes"
+		return term.Textf("made no full backup, because BACKUP_NODES names other nodes")
 	}
-	verb, where := "made", "it stays on the site"
+	verb := "made"
 	if v.Backups[0].Decrypted {
 		verb = "made and verified"
 	}
-	if v.Offsite {
-		where = "copied off the site"
-	}
 	names := cmdutil.JoinEach(v.Backups, func(b verifiedBackup) string { return b.Node })
-	return fmt.Sprintf("%s a backup of %s on %s; %s", verb, term.FormatSize(v.Backups[0].Bytes), names, where)
+	made := fmt.Sprintf("%s a backup of %s on %s", verb, term.FormatSize(v.Backups[0].Bytes), names)
+	switch {
+	case v.ReadBack:
+		return term.Textf("%s; copied off the site, read back and compared", made)
+	case v.Offsite:
+		return term.Reworded("%s; your command has taken it, and nothing was read back from the other site", "%s; copied off the site", made)
+	}
+	return term.Textf("%s; it stays on the site", made)
 }
 
 // makeVerifiedBackup has each node make and copy its declared backups. It goes on after a node has failed, because a backup matters
@@ -106,7 +112,8 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 	if keys == nil {
 		a.WarnAlways("%s has no backup.key, so nothing checks that you can read the backups", files.Secrets)
 	}
-	result.Offsite = inv.Backup.Command != ""
+	result.Offsite = inv.Backup.LeavesSite()
+	result.ReadBack = inv.Backup.Place != ""
 	var failure error
 	for _, h := range hosts {
 		if len(files.Only) > 0 && !slices.Contains(files.Only, h.Name) {

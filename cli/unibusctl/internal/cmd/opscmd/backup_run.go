@@ -37,6 +37,7 @@ type backupJob struct {
 	dir, workDir, credentials string
 	appliedPath               string
 
+	scratchDirs []string
 	declaration *backups.Declaration
 	recipients  []age.Recipient
 	secrets     map[string][]byte
@@ -88,6 +89,10 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 	if err != nil {
 		return fmt.Errorf("read the secrets of the backup command: %w", err)
 	}
+	j.scratchDirs = []string{j.workDir}
+	if isUnit := a.Getenv("RUNTIME_DIRECTORY") == j.workDir; isUnit { // it has PrivateTmp
+		j.scratchDirs = append(j.scratchDirs, "/tmp", "/var/tmp")
+	}
 	for name, secret := range j.secrets {
 		if err := os.WriteFile(filepath.Join(j.workDir, filepath.Base(name)), secret, 0o600); err != nil {
 			return err
@@ -119,7 +124,9 @@ func (j *backupJob) command(timeout time.Duration) backup.Command {
 		Environ:    cmdutil.CommandEnviron(),
 		Timeout:    timeout,
 		Supervisor: new(supervisor.Supervisor),
-		Hint:       "check BACKUP_COMMAND, its secrets and the other site; the node tries again",
+		Hint:       "check the other site, its secrets, and BACKUP_PLACE or BACKUP_COMMAND; the node tries again",
+
+		ScratchDirs: j.scratchDirs,
 	}
 }
 

@@ -1,7 +1,6 @@
 package opscmd
 
 import (
-	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -194,7 +193,9 @@ func disableStateBackups(ctx context.Context, a *cmdutil.App, cursors backup.Cur
 func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
 	switch {
 	case result.Copied || a.JSON:
-		return a.PrintResult(result, "copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)
+		return a.PrintResult(result, "%s", a.ForStdout(term.Reworded(
+			"your command has taken %s: %d bytes, signed by %s; nothing was read back",
+			"copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)))
 	case result.Name == "":
 		a.Infof("nothing to copy: the cluster has no users yet")
 	default:
@@ -218,17 +219,7 @@ func stateBackupFlags(source *backupSource) []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name:  "state-signer",
-			Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &source.stateSigner,
+			Usage: "public key `U...` that must have signed the state backup; default: as for the backup", Destination: &source.stateSigner,
 		},
 	}
-}
-
-// overlayState verifies the state backup, and replaces the records of r with its records.
-func overlayState(a *cmdutil.App, r *backup.Restorable, source backupSource) error {
-	state, err := openRestorableBackup(a, backupSource{path: source.statePath, signer: cmp.Or(source.stateSigner, r.Signer), keys: source.keys})
-	if err != nil {
-		return err
-	}
-	defer state.Close()
-	return r.Overlay(state)
 }

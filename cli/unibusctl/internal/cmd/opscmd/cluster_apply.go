@@ -122,6 +122,14 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 	if !run.Plan.HasWork() {
 		return plan
 	}
+	if !o.isPlaceTried { // after the question, because it sends the secrets to the nodes
+		plan.Act = func(ctx context.Context, lock remote.Lock) error {
+			if err := run.TryPlace(ctx); err != nil {
+				return err
+			}
+			return run.Run(ctx, lock)
+		}
+	}
 	if len(plan.Changes) == 0 {
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}

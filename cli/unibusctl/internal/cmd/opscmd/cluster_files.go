@@ -20,6 +20,8 @@ import (
 type clusterFiles struct {
 	deploy.Options
 	deploy.Sources
+
+	isPlaceTried bool // this command has tried the place of backups from each node
 }
 
 // flags returns the flags for the inventory, the keys and ssh. Call resolve after they are parsed.

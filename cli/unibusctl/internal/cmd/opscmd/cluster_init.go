@@ -69,8 +69,8 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
 				return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
-			case c.inventoryOnly && c.backups.command != "":
-				return term.Usagef("--inventory-only declares no backups: give --backup-command to the run that installs")
+			case c.inventoryOnly && c.backups.leavesSite():
+				return term.Usagef("--inventory-only declares no backups: give --backup-place or --backup-command to the run that installs")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
 			}
@@ -140,6 +140,9 @@ func (c *clusterInit) run(ctx context.Context) error {
 		if err := c.cluster.Check(ctx); err != nil {
 			return err
 		}
+	}
+	if err := c.tryPlace(ctx); err != nil {
+		return err
 	}
 	steps, err := c.steps()
 	if err != nil {

@@ -19,12 +19,22 @@ func (c *clusterInit) addsBackups() bool {
 func (c *clusterInit) checkBackupFlags() error {
 	written := c.cluster.Inventory.Backup
 	isUndeclared := func(file string) bool { return !slices.Contains(written.Secrets, filepath.Base(file)) }
-	agrees := c.backups.command == written.Command && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
-	if c.backups.command == "" || c.addsBackups() || agrees {
+	isSameSite := c.backups.command == written.Command && c.backups.place == written.Place
+	agrees := isSameSite && !slices.ContainsFunc(c.backups.secrets.Value(), isUndeclared)
+	if !c.backups.leavesSite() || c.addsBackups() || agrees {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s declares other backups than these flags", c.files.Inventory).
 		WithHint("edit its BACKUP_ lines; if the nodes run: unibusctl cluster apply; then repeat this command")
+}
+
+// tryPlace runs before anything is written here, or installed. Afterwards the first backup tries the place.
+func (c *clusterInit) tryPlace(ctx context.Context) error {
+	site, err := c.backups.site(c.cluster.Inventory, c.files)
+	if site == nil || c.dryRun || c.skipsChecks || c.cluster.HasStarted() {
+		return err
+	}
+	return site.Try(ctx, &c.app.Console)
 }
 
 func (c *clusterInit) describeBackups() (lines []string) {
@@ -64,6 +74,6 @@ func (c *clusterInit) makeFirstBackup(ctx context.Context) error {
 		c.app.Infof("The cluster works. If you correct %s or a secret of the backups, first run: unibusctl cluster apply", c.files.Inventory)
 		return err
 	}
-	c.app.Infof("%s", result)
+	c.app.Infof("%s", result.describe().Current())
 	return nil
 }

@@ -142,6 +142,9 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 	if s.HostErr != nil {
 		a.Infof("WARNING: this machine does not reach the cluster under that name, and so neither does its admin: %v", s.HostErr)
 	}
+	if s.DeclaresBackups {
+		a.WarnAlways("%s. Remove them, and %s", local.MakesNoBackups, local.BackupAdvice)
+	}
 	if s.IsOldLevel {
 		a.Infof("Its data have the format of an earlier release. To get all new features: unibusctl cluster rollout finish")
 	}

@@ -16,7 +16,7 @@ func RecoveryCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "recovery", Usage: "keep all keys of a cluster in one encrypted file",
 		Description: "The recovery file holds secrets/, with the backup key, and both CAs. With it another machine or operator\n" +
-			"takes over, and with the backups it brings back a lost cluster. Only a changed key outdates it.",
+			"takes over, and with the backups it brings back a lost cluster. status says when it is outdated.",
 		Subcommands: []*cli.Command{recoveryCreateCommand(a), recoveryVerifyCommand(a), recoveryUseCommand(a), recoveryRestoreCommand(a)},
 	}
 }
@@ -102,5 +102,6 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 		return bus.E(bus.Conflict, "%s of %s differs from this directory in %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
 			WithHint("if the file is the older one: unibusctl recovery create --out FILE")
 	}
+	noteRecoveryFile(a, f, files)
 	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&f.CreatedAt))
 }

@@ -151,6 +151,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 	if err := a.WriteFile(t.path(files), text, 0o600, false); err != nil {
 		return err
 	}
+	noteRecoveryFile(a, f, files)
 	if len(f.Secrets.BackupKeys()) == 0 {
 		a.WarnAlways("%s has no backup key, so this file cannot read your backups. If you have one, move it there, and make a new file", files.Secrets)
 	}
@@ -163,6 +164,13 @@ func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
 		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("--%s FILE, with another name", t.fileFlag())
 	}
 	return nil
+}
+
+// noteRecoveryFile lets status tell when f is outdated. The keys may be on a medium that is only for reading.
+func noteRecoveryFile(a *cmdutil.App, f *recovery.File, files clusterFiles) {
+	if err := f.Note(files.Secrets); err != nil {
+		a.Infof("WARNING: status cannot tell when this recovery file is outdated: %v", err)
+	}
 }
 
 func collectKeys(a *cmdutil.App, files clusterFiles) (*recovery.File, error) {

@@ -35,6 +35,6 @@ func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bo
 }
 
 func warnRecoveryOutdated(a *cmdutil.App) {
-	a.Infof("WARNING: a key has changed, so your recovery file is outdated. Make a new one, also for the other operators: " +
+	a.Infof("WARNING: your recovery file is outdated now. Make a new one, also for the other operators: " +
 		"unibusctl recovery create --out FILE")
 }

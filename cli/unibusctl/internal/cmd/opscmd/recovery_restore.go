@@ -1,7 +1,6 @@
 package opscmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,7 +22,8 @@ import (
 type clusterRestore struct {
 	newOperator
 	logins       []string
-	backupsDir   string
+	site         otherSite
+	ignored      []string
 	fullBackup   string
 	signers      []string
 	options      backup.Options
@@ -32,8 +32,10 @@ type clusterRestore struct {
 	skipsChecks  bool
 
 	progress      restoreProgress
-	backup        *backup.Restorable
-	choice        recovery.Choice
+	catalog       recovery.Catalog
+	backup        recovery.Choice
+	secrets       recovery.Keys            // those of the recovery file, with what the operator has added for the other site
+	droppedSite   inventory.BackupSettings // set if a secret of the other site is missing
 	inventoryText []byte
 	settingsText  []byte
 	cluster       *install.Cluster
@@ -45,14 +47,17 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 	r.options.Contents = backup.Contents{Messages: true, Files: true}
 	return &cli.Command{
 		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "bring a lost cluster back on empty machines",
-		Description: "FILE is the recovery file, and each HOST the ssh login of an empty machine, at any address. It takes the\n" +
-			"messages from the newest complete backup, and users, rights and the inventory from the newest backup\n" +
-			"of any kind. It shows its plan and asks. Then it installs, restores, makes you an admin, tests the\n" +
-			"cluster, and backs it up. After an interruption, repeat the command.\n\n" +
-			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --backups copies --handle alice",
-		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "backups", Required: true, Usage: "`DIR` with the backups from the other site", Destination: &r.backupsDir},
-			&cli.StringFlag{Name: "backup", TakesFile: true, Usage: "take the messages from this `FILE` instead", Destination: &r.fullBackup},
+		Description: "FILE is the recovery file, and each HOST the ssh login of an empty machine, at any address. They fetch\n" +
+			"the backups from BACKUP_PLACE. It takes the messages from the newest complete backup, and users, rights\n" +
+			"and the inventory from the newest of any kind. It shows its plan and asks. Then it installs, restores,\n" +
+			"makes you an admin, tests the cluster, and backs it up. After an interruption, repeat the command.\n\n" +
+			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice",
+		Flags: slices.Concat(r.site.flags(), []cli.Flag{
+			&cli.StringFlag{Name: "backup", TakesFile: true, Usage: "take the messages from this `FILE`, or the backup of this name", Destination: &r.fullBackup},
+			&cli.StringSliceFlag{
+				Name: "ignore-backup", Usage: "do without the damaged or foreign backup `NAME`, and its revokes (repeat)",
+				Action: cmdutil.ParseIntoList(&r.ignored, cmdutil.ParseString),
+			},
 			&cli.StringSliceFlag{
 				Name: "signer", Usage: "also accept backups that the former key `U...` has signed (repeat)",
 				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
@@ -89,7 +94,8 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	if err := r.refuseOtherKeys(); err != nil {
 		return err
 	}
-	if err := r.openBackups(); err != nil {
+	defer r.catalog.Close()
+	if err := r.openBackups(ctx); err != nil {
 		return err
 	}
 	defer r.backup.Close()
@@ -131,36 +137,6 @@ func (r *clusterRestore) refuseOtherKeys() error {
 	return nil
 }
 
-func (r *clusterRestore) openBackups() error {
-	trust := r.file.Trust()
-	trust.Signers = append(trust.Signers, r.signers...)
-	present, err := recovery.ReadKeys(r.files.Secrets)
-	if err != nil {
-		return err
-	}
-	if trust.Keys = append(trust.Keys, present.BackupKeys()...); len(trust.Keys) == 0 {
-		return bus.E(bus.NotFound, "the recovery file has no backup key").WithHint("put backup.key into %s", r.files.Secrets)
-	}
-	list, err := recovery.ListBackups(r.backupsDir)
-	if err != nil {
-		return err
-	}
-	list = r.progress.withoutOwnBackups(list, r.app.Now())
-	full, isFound := recovery.ChooseFull(list)
-	switch {
-	case r.fullBackup != "":
-		full, err = recovery.ReadCandidate(r.fullBackup)
-	case !isFound:
-		err = bus.E(bus.NotFound, "%s has no full backup", r.backupsDir).WithHint("copy the files *.backup and *.state of the other site there")
-	}
-	if err != nil {
-		return err
-	}
-	r.app.Infof("Verifying the backups.")
-	r.backup, r.choice, err = trust.Open(full, list)
-	return err
-}
-
 // chooseInventory takes the files that were last applied. Those of the directory may be older, and would then reopen what was
 // ended since.
 func (r *clusterRestore) chooseInventory() (err error) {
@@ -182,7 +158,15 @@ func (r *clusterRestore) chooseInventory() (err error) {
 			return err
 		}
 	}
-	changed := r.changesSince(saved[recovery.InventoryName], saved[recovery.SettingsName])
+	savedInventory := saved[recovery.InventoryName]
+	if err := r.adoptGivenSecrets(); err != nil {
+		return err
+	}
+	if !r.filesOnly {
+		savedInventory = r.withoutUnusableSite(savedInventory)
+		r.inventoryText = r.withoutUnusableSite(r.inventoryText)
+	}
+	changed := r.changesSince(savedInventory, saved[recovery.SettingsName])
 	if len(changed) == 0 || r.ownInventory {
 		return nil
 	}
@@ -275,10 +259,7 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	if r.filesOnly {
 		return fmt.Sprintf("write %s, %s and %s", r.files.Inventory, r.files.Secrets, r.files.PKI), details
 	}
-	state := r.choice.Access()
-	add("messages of %s: %s", term.FormatTime(&r.choice.Full.CreatedAt), r.choice.Full.Path)
-	add("it holds %s", cmp.Or(r.backup.SummarizeContents(), "NO messages or files; --backup FILE chooses another one"))
-	add("users and rights of %s: %s", term.FormatTime(&state.CreatedAt), state.Path)
+	details = append(details, r.describeBackups()...)
 	add("keys that were revoked later work again, unless --revoked names them")
 	switch tokens := r.options.ReviveTokens; {
 	case tokens.All:
@@ -295,6 +276,9 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	}
 	for _, change := range inventory.BackupChanges(inventory.BackupSettings{}, inv.Backup) {
 		add("%s", change.Text)
+	}
+	if warning := r.describeDroppedSite(); warning != "" {
+		add("%s", warning)
 	}
 	for _, line := range r.changesSince(r.file.Inventory, r.file.Settings) {
 		add("since the recovery file: %s", line)

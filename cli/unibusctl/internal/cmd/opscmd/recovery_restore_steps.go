@@ -27,14 +27,14 @@ type restoreProgress struct {
 }
 
 // withoutOwnBackups removes from a sorted list what the half-restored cluster has sent to the other site.
-func (p *restoreProgress) withoutOwnBackups(list []recovery.Candidate, now time.Time) []recovery.Candidate {
+func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time.Time) []*recovery.Candidate {
 	if p.LostBy.IsZero() {
 		p.LostBy = now
 		if len(list) > 0 && list[0].CreatedAt.After(now) {
 			p.LostBy = list[0].CreatedAt
 		}
 	}
-	return slices.DeleteFunc(list, func(c recovery.Candidate) bool { return c.CreatedAt.After(p.LostBy) })
+	return slices.DeleteFunc(list, func(c *recovery.Candidate) bool { return c.CreatedAt.After(p.LostBy) })
 }
 
 // progressFile exists from the first change of a machine to the last. Without it, a cluster that has started is left alone.
@@ -62,15 +62,12 @@ func (r *clusterRestore) saveProgress() error {
 }
 
 func (r *clusterRestore) writeFiles() error {
-	// The other site may have new credentials by now, which the operator has put here.
-	present, err := recovery.ReadKeys(r.files.Secrets)
-	if err != nil {
-		return err
-	}
-	r.file.Secrets.TakeOffsiteFrom(present)
+	asRead := *r.file
+	r.file.Secrets = r.secrets
 	if err := r.writeKeys(); err != nil {
 		return err
 	}
+	noteRecoveryFile(r.app, &asRead, r.files)
 	return r.writeInventory(r.inventoryText, r.settingsText)
 }
 
@@ -118,6 +115,9 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
 		a.WarnAlways("%s. Replace a lost key with unibusctl recovery use, or end it with unibusctl user revoke", others)
 	}
+	if warning := r.describeDroppedSite(); warning != "" {
+		a.WarnAlways("%s", warning)
+	}
 	a.Infof("What is left to do: unibusctl help recover")
 	return err
 }
@@ -142,7 +142,7 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 	a := r.app
 	busSeed := filepath.Join(r.files.Secrets, cmdutil.MembershipBusSeedFile)
 	err := withRawState(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-		report, err := restoreInto(ctx, a, live, rooms, r.backup, r.options)
+		report, err := restoreInto(ctx, a, live, rooms, r.backup.Restorable, r.options)
 		if err != nil {
 			return err
 		}
@@ -168,13 +168,22 @@ func (r *clusterRestore) verify(ctx context.Context) error {
 
 func (r *clusterRestore) backUp(ctx context.Context) error {
 	_, err := makeVerifiedBackup(ctx, r.app, r.files)
+	if err != nil {
+		r.app.Infof("The cluster is restored, and serves. Only its new backup has failed.")
+	}
 	return err
 }
 
 func (r *clusterRestore) reviveCommand() string {
-	access := r.choice.Access()
+	access := r.backup.Access
 	command := bus.Command("unibusctl --direct restore %s --signer %s --age-identity %s --merge --without-messages --without-files",
-		access.Path, access.Signer, r.backupKeyFile())
+		access.Name, access.Signer, r.backupKeyFile())
+	if isListedName(access.Name) && access.Where != string(r.cluster.Inventory.Backup.Place) {
+		command += bus.Command(" --backups %s", access.Where)
+		for _, file := range r.site.secrets.Value() {
+			command += bus.Command(" --backup-secret %s", file)
+		}
+	}
 	for _, user := range r.options.Revoked { // the tokens that they have seen stay dead
 		command += bus.Command(" --revoked %s", user)
 	}

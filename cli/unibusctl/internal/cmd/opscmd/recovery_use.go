@@ -36,7 +36,7 @@ func recoveryUseCommand(a *cmdutil.App) *cli.Command {
 		Name: "use", ArgsUsage: "FILE", Usage: "operate a running cluster from this machine",
 		Description: "For a new laptop, a second operator, or new keys. It unpacks the keys, gets the inventory and the\n" +
 			"certificates from the nodes over ssh, and makes you an admin with a key and a profile of your own.\n" +
-			"An inventory that is there already, as in a Git checkout, stays. An outdated file is refused.\n\n" +
+			"An inventory that is there already, as in a Git checkout, stays. A file with replaced keys is refused.\n\n" +
 			"   unibusctl recovery use recovery.age --handle bob --from bob@bus1\n" +
 			"   unibusctl recovery use recovery.age --handle alice --replace-key",
 		Flags: append(t.flags(),
@@ -149,6 +149,11 @@ func (t *takeover) describePlan(ctx context.Context) (what string, details []str
 func (t *takeover) writeFiles() error {
 	if err := t.writeKeys(); err != nil {
 		return err
+	}
+	noteRecoveryFile(t.app, t.file, t.files)
+	declared := t.inventory.Backup
+	if len(t.file.Secrets.MissingOffsite(declared)) > 0 || t.file.Backups().Place != declared.Place {
+		t.app.WarnAlways("the recovery file is outdated: it lacks the other site of the backups, or a secret for it. Ask for a newer file")
 	}
 	// A node that is down gets no new certificate here, which the next change would install without need.
 	for node, files := range t.nodeFiles {

@@ -30,8 +30,10 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 	var account bus.AppAccount
 	var onlyStream, busSeed string
 	return &cli.Command{
-		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster, or one stream or room",
-		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
+		Name: "restore", ArgsUsage: "[FILE]", Usage: "restore one stream or room, or a backup into an empty cluster",
+		Description: "In the cluster directory, it fetches the newest backup that has the stream, account or room, shows it,\n" +
+			"and asks. FILE chooses another one: a name of backup list, or with --direct a file of this machine.\n\n" +
+			"Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
 			"with its present owner. Changes after the backup are lost: name with --revoked the users who were\n" +
 			"revoked since, or got a new key. Login tokens are listed, and work again only with --revive-tokens.\n" +
 			"After an interruption, repeat the command to continue.\n\n" +
@@ -39,10 +41,10 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
 			"With --account it brings back only the streams that one application account has lost. If the\n" +
 			"one that --stream names exists with other messages, the exit code is 1; --as restores a copy beside it.\n\n" +
-			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
-			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --account shop --stream ORDERS\n" +
-			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
-		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
+			"   unibusctl restore --account shop --stream ORDERS\n" +
+			"   unibusctl restore unibus-20261226T020005Z-n1.backup --room ops\n" +
+			"   unibusctl --direct restore unibus.backup --dry-run",
+		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			cmdutil.BusSeedFlag(&busSeed),
 			mergeFlag(&o.Merge),
 			revokedFlag(&o.Revoked),
@@ -57,9 +59,15 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			replaceEmptyFlag(&o.Accounts),
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
 		}),
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
+			from.wanted = backup.Wanted{Room: room, Account: account, Stream: onlyStream}
 			switch {
+			case from.path == "" && from.wanted == backup.Wanted{}:
+				return &term.UsageError{
+					Problem: "FILE is missing, or what to restore: --account NAME --stream NAME, or --room ROOM",
+					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
+				}
 			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
 				return term.Usagef("--stream needs a name, and --account")
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
@@ -86,10 +94,10 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup.Options, seed string) error {
-	if err := cmdutil.RequireDirect(a); err != nil {
+	if err := from.findTarget(a); err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(a, from, o)
+	r, err := openBackupToRestore(ctx, a, from, o)
 	if err != nil {
 		return err
 	}
@@ -114,7 +122,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 	}
 	return withRawState(ctx, a, a.Endpoints().DialOps, seed,
 		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-			v, err := restoreInto(ctx, a, live, rooms, r, o)
+			v, err := restoreInto(ctx, a, live, rooms, r.Restorable, o)
 			if err != nil {
 				return err
 			}
@@ -140,14 +148,14 @@ func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 }
 
 func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
-	if err := cmdutil.RequireDirect(a); err != nil {
+	if err := from.findTarget(a); err != nil {
 		return err
 	}
 	seed, err := cmdutil.FindBusSeed(seed, a.Settings.OpsSeed, "unibusctl backup extract")
 	if err != nil {
 		return err
 	}
-	r, err := openBackupToRestore(a, from, o)
+	r, err := openBackupToRestore(ctx, a, from, o)
 	if err != nil {
 		return err
 	}
@@ -180,19 +188,20 @@ func backupExtractCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	var out string
 	return &cli.Command{
-		Name: "extract", ArgsUsage: "FILE", Usage: "extract one room's messages and files to a directory",
+		Name: "extract", ArgsUsage: "[FILE]", Usage: "extract one room's messages and files to a directory",
 		Description: "DIR gets messages.jsonl, with the lines of room history --json, and files/. It also has what somebody\n" +
-			"has deleted since. The cluster is not needed. Only members can read an encrypted room.\n\n" +
-			"   unibusctl backup extract unibus.backup --signer U... --age-identity backup.key --room ops --out ops",
-		Flags: append(backupReadFlags(&from),
+			"has deleted since. Only members can read an encrypted room. FILE is as for restore.\n\n" +
+			"   unibusctl backup extract --room ops --out ops",
+		Flags: append(slices.Concat(backupReadFlags(&from), from.searchFlags()),
 			&cli.StringFlag{Name: "room", Required: true, Usage: "`ROOM` to extract", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR`", Destination: &out}),
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
-		Action: func(*cli.Context) error {
+		Before: cmdutil.ParseArgs(from.fileArg()),
+		Action: func(c *cli.Context) error {
+			from.wanted.Room = room
 			if out == "-" {
 				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
 			}
-			r, err := openRestorableBackup(a, from)
+			r, err := openRestorableBackup(c.Context, a, from)
 			if err != nil {
 				return err
 			}
@@ -212,22 +221,29 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 	var from backupSource
 	var o backup.Options
 	var server string
+	from.isDrill = true
 	return &cli.Command{
-		Name: "drill", ArgsUsage: "FILE", Usage: "test a backup by restoring it into a temporary cluster",
+		Name: "drill", ArgsUsage: "[FILE]", Usage: "test a backup by restoring it into a temporary cluster",
 		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
-			"removes them. The live cluster is not touched, and not needed.\n\n" +
-			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
-		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
+			"removes them. The live cluster is not changed. In the cluster directory it fetches the newest complete\n" +
+			"backup from BACKUP_PLACE, or else from a node. FILE chooses a name of backup list, or a file of this machine.\n\n" +
+			"   unibusctl backup drill\n   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
+		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true,
 			Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
 		}}),
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&from.path)),
+		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
-			r, err := openRestorableBackup(a, from)
+			r, err := openRestorableBackup(c.Context, a, from)
 			if err != nil {
 				return err
 			}
 			defer r.Close()
+			if from.path == "" && a.CanAsk() { // a script needs no --yes for what changes nothing
+				if err := a.Confirm("restore it into three temporary servers on this machine?"); err != nil {
+					return err
+				}
+			}
 			program, err := lint.FindServer(server)
 			if err != nil {
 				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("--nats-server PROGRAM")

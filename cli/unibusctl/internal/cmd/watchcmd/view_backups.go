@@ -2,11 +2,17 @@ package watchcmd
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -15,9 +21,36 @@ func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 	if clusterReport == nil || clusterReport.Backups == nil {
 		return
 	}
-	for _, line := range describeBackups(*clusterReport.Backups, a.Now()) {
+	lines := describeBackups(*clusterReport.Backups, a.Now())
+	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil {
+		if local.IsInventory(inv.Path) && clusterReport.Backups.Declared {
+			lines = append(lines, "WARNING: "+local.MakesNoBackups+". Remove them, and "+local.BackupAdvice)
+		}
+		lines = append(lines, describeRecoveryFile(inv.Path, a.Now())...)
+	}
+	for _, line := range lines {
 		a.Infof("%s", line)
 	}
+}
+
+// describeRecoveryFile says nothing to somebody who lacks the keys, and so could not make a file.
+func describeRecoveryFile(inventoryPath string, now time.Time) []string {
+	dir := filepath.Dir(inventoryPath)
+	secrets := filepath.Join(dir, "secrets")
+	current, err := recovery.Collect(inventoryPath, secrets, pki.Dir(filepath.Join(dir, "pki")), now)
+	if err != nil {
+		return nil
+	}
+	switch changed, err := current.Outdated(secrets); {
+	case len(changed) > 0:
+		return []string{
+			"WARNING: your recovery file is outdated: it lacks the present " + term.JoinFirst(changed, 4, len(changed)),
+			"Next: unibusctl recovery create --out FILE; or, with a newer file of another operator: unibusctl recovery use FILE",
+		}
+	case err != nil && term.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
+		return []string{"It is not known whether your recovery file is current. To check it once: unibusctl recovery verify FILE"}
+	}
+	return nil
 }
 
 func describeBackups(s bus.BackupStatus, now time.Time) (lines []string) {
@@ -27,10 +60,12 @@ func describeBackups(s bus.BackupStatus, now time.Time) (lines []string) {
 	case s.Newest != nil:
 		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(s.Newest), term.FormatSize(s.Newest.Bytes), s.Newest.Host)
 		switch {
+		case s.Offsite != nil && !s.Offsite.ReadBack:
+			line += " Your command has taken one that is " + age(s.Offsite) + " old; nothing was read back from the other site."
 		case s.Offsite != nil && !s.Offsite.CreatedAt.Before(s.Newest.CreatedAt):
-			line += " It has left the site."
+			line += " It has left the site, and was found there."
 		case s.Offsite != nil:
-			line += " Off the site: " + age(s.Offsite) + " old."
+			line += " Found at the other site: " + age(s.Offsite) + " old."
 		case s.Declared:
 			line += " None has left the site."
 		}

@@ -48,6 +48,8 @@ type StreamReport struct {
 	As    string   `json:"as,omitempty"`    // its name in the cluster, if that differs from Stream
 	Notes []string `json:"notes,omitempty"` // how it differs from the backup
 
+	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty"`
+
 	saved        *savedStream
 	sources      []streamio.SourcePosition
 	maxPayload   int    // of the servers
@@ -245,7 +247,10 @@ func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, re
 	case isMissing:
 		report.skip("it exists, and stays as it is")
 	default:
-		return r.planExistingStream(ctx, c, report, list.Streams[i])
+		if err := r.planExistingStream(ctx, c, report, list.Streams[i]); err != nil {
+			return err
+		}
+		report.findMissingConsumers(ctx, c, list.Streams[i])
 	}
 	return ctx.Err()
 }

@@ -165,6 +165,7 @@ func (s Scheduler) copy(ctx context.Context, p *progress, b storedBackup) error 
 	p.CopiedTo = s.Destination
 	if b.isComplete() {
 		p.Offsite = b.info(s.Node)
+		p.Offsite.ReadBack = s.Declaration.Place != ""
 	}
 	return nil
 }

@@ -24,6 +24,8 @@ type Command struct {
 	Environ []string
 	Timeout time.Duration
 	Hint    string // what to do if it fails; the default names --exec
+	// ScratchDirs are deleted after the command, so a backup that it leaves there is nowhere.
+	ScratchDirs []string
 	// Supervisor runs the command. If it is nil, each upload makes its own. Process 1 of a container must set it, because
 	// it must start all children through one Supervisor.
 	Supervisor *supervisor.Supervisor
@@ -57,7 +59,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	output := &supervisor.Output{MaxTail: maxCommandOutput}
 	// A process that is left running, or that has time to clean up, could store a partial file.
 	hasLeftovers, err := cmp.Or(c.Supervisor, new(supervisor.Supervisor)).Run(ctx, supervisor.Command{
-		Line: c.Line, Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
+		Line: failAtFirstError(c.Line), Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
 		Stdin: stdin, Stdout: output, Stderr: output, Timeout: c.Timeout, EndsLeftovers: true,
 	})
 	close(hasEnded)
@@ -71,7 +73,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	}
 	err = cmp.Or(context.Cause(ctx), err)
 	if err == nil {
-		return nil
+		return checkNotLeftIn(c.ScratchDirs, name)
 	}
 	if last := output.LastLine(); last != "" {
 		err = fmt.Errorf("%w: %s", err, last)

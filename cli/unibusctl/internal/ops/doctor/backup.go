@@ -57,7 +57,7 @@ func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
 	switch oldest := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
 		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
-	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.Command != "": // only the nodes can judge those
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // only the nodes can judge those
 	case !cursor.Enabled():
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	"filippo.io/age"
 
+	"unibus.internal/cli/unibusctl/internal/ops/place"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -22,14 +24,17 @@ import (
 //	BACKUP_RECIPIENTS=age1...      # declares them; a comma list
 //	BACKUP_EVERY=24h BACKUP_AT=02:00 BACKUP_KEEP=2   # optional; these are the defaults
 //	BACKUP_NODES=n1,n2             # optional; the default is all
-//	BACKUP_COMMAND='rclone --config rclone.conf rcat offsite:unibus/$UNIBUS_BACKUP_NAME'
-//	BACKUP_SECRETS=rclone.conf     # files in secrets/offsite that the command needs
+//	BACKUP_SPREAD=yes              # optional; the nodes divide BACKUP_EVERY evenly
+//	BACKUP_PLACE=offsite:unibus    # or BACKUP_COMMAND='put $UNIBUS_BACKUP_NAME'
+//	BACKUP_SECRETS=rclone.conf     # files in secrets/offsite that either needs
 type BackupSettings struct {
 	Recipients []string
 	Every      time.Duration
 	At         time.Duration // after midnight, UTC
 	Keep       int
 	Nodes      []string // empty: all
+	IsSpread   bool
+	Place      place.Place
 	Command    string
 	Secrets    []string
 
@@ -41,6 +46,8 @@ const DefaultBackupKeep = 2
 
 const (
 	backupCommandKey = "BACKUP_COMMAND"
+	backupPlaceKey   = "BACKUP_PLACE"
+	backupSecretsKey = "BACKUP_SECRETS"
 	defaultBackupAt  = 2 * time.Hour
 	oneDay           = 24 * time.Hour
 	maxBackupDays    = 7
@@ -49,6 +56,9 @@ const (
 
 // IsDeclared reports whether the nodes make backups.
 func (b BackupSettings) IsDeclared() bool { return len(b.Recipients) > 0 }
+
+// LeavesSite reports whether the nodes copy their backups to another site.
+func (b BackupSettings) LeavesSite() bool { return b.Place != "" || b.Command != "" }
 
 // KeptOn returns the number of full backups that a node keeps, which is 0 if it makes none.
 func (b BackupSettings) KeptOn(node string) int {
@@ -82,7 +92,12 @@ func (p *inventoryParser) backupSetters() map[string]func(string) error {
 			b.Command = command
 			return CheckBackupCommand(command)
 		},
-		"BACKUP_SECRETS": func(list string) (err error) {
+		"BACKUP_SPREAD": b.setSpread,
+		backupPlaceKey: func(text string) (err error) {
+			b.Place, err = place.Parse(text)
+			return err
+		},
+		backupSecretsKey: func(list string) (err error) {
 			b.Secrets = splitSet(list)
 			for _, name := range b.Secrets {
 				err = cmp.Or(err, CheckBackupSecretName(name))
@@ -99,10 +114,47 @@ func splitSet(list string) []string {
 	return slices.Compact(words)
 }
 
+// wholePlaceholderPattern matches only whole names, because a bucket may be called todo-app or exchange-messages.
+var wholePlaceholderPattern = regexp.MustCompile(`(?i)(^|[\s:/=@])(change[_-]?me|replace[_-]?me|xxx+|<[\w-]+>)($|[\s:/])`)
+
+func isPlaceholderOf(key, value string) bool {
+	if strings.HasPrefix(key, "BACKUP_") {
+		return wholePlaceholderPattern.MatchString(value)
+	}
+	return IsPlaceholder(value)
+}
+
+// urlPasswordPattern matches a URL up to the end of its password, unless the shell would expand or run a part of that.
+var urlPasswordPattern = regexp.MustCompile(`(://[\w.%@+-]*:)[\w.%+=~!*,^-]+@`)
+
+// HasURLPassword reports whether a command would put a password into the inventory.
+func HasURLPassword(command string) bool { return urlPasswordPattern.MatchString(command) }
+
+// withoutURLPassword is for plans, which the audit log keeps.
+func withoutURLPassword(command string) string {
+	return urlPasswordPattern.ReplaceAllString(command, "${1}***@")
+}
+
+// SetOtherSite writes the Place, Command and Secrets of b, and removes those that b lacks.
+func (f *File) SetOtherSite(b BackupSettings) error {
+	for _, a := range []assignment{
+		{key: backupPlaceKey, value: string(b.Place)},
+		{key: backupCommandKey, value: b.Command},
+		{key: backupSecretsKey, value: strings.Join(b.Secrets, ",")},
+	} {
+		if a.value == "" {
+			f.Delete(a.key)
+		} else if err := f.Set(a.key, a.value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // CheckBackupCommand returns an error unless a command fits between single quotes on one line, and a plan can show all of it.
 func CheckBackupCommand(command string) error {
 	switch {
-	case strings.TrimSpace(command) == "" || IsPlaceholder(command):
+	case strings.TrimSpace(command) == "" || isPlaceholderOf(backupCommandKey, command):
 		return errors.New("the backup command is empty, or has a placeholder: write the real one")
 	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"):
 		return errors.New(`the backup command may contain only " for quotes`)
@@ -153,6 +205,14 @@ func (b *BackupSettings) setEvery(value string) error {
 	return nil
 }
 
+func (b *BackupSettings) setSpread(value string) error {
+	if value != "yes" && value != "no" {
+		return fmt.Errorf("BACKUP_SPREAD must be yes or no, not %q", value)
+	}
+	b.IsSpread = value == "yes"
+	return nil
+}
+
 func (b *BackupSettings) setAt(value string) error {
 	at, err := time.Parse("15:04", value)
 	if err != nil {
@@ -181,8 +241,13 @@ func (p *inventoryParser) finishBackup() error {
 			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES names %q, which is not a node in this file", name)
 		}
 	}
-	if len(b.Secrets) > 0 && b.Command == "" {
-		return p.errorf(p.seen["BACKUP_SECRETS"], "BACKUP_SECRETS needs BACKUP_COMMAND")
+	switch {
+	case len(b.Secrets) > 0 && !b.LeavesSite():
+		return p.errorf(p.seen[backupSecretsKey], "BACKUP_SECRETS needs BACKUP_COMMAND or BACKUP_PLACE")
+	case b.Place != "" && b.Command != "":
+		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND")
+	case b.Place.IsRemote() && !slices.Contains(b.Secrets, place.RcloneConfig):
+		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE names a remote of rclone, and so needs BACKUP_SECRETS=%s", place.RcloneConfig)
 	}
 	b.Every = cmp.Or(b.Every, oneDay)
 	b.Keep = cmp.Or(b.Keep, DefaultBackupKeep)
@@ -218,10 +283,19 @@ func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 		add(false, "the next one deletes all but the newest %d on its node", after.Keep)
 	}
 	if before.Command != after.Command && before.Command != "" {
-		add(true, "no longer copied off the site by: %s", before.Command)
+		add(true, "no longer copied off the site by: %s", withoutURLPassword(before.Command))
 	}
 	if before.Command != after.Command && after.Command != "" {
-		add(true, "copied off the site by: %s", after.Command)
+		add(true, "copied off the site by: %s", withoutURLPassword(after.Command))
+	}
+	if before.Place != after.Place && before.Place != "" {
+		add(true, "no longer copied off the site to %s", before.Place)
+	}
+	if before.Place != after.Place && after.Place != "" {
+		add(true, "copied off the site to %s", after.Place)
+	}
+	if !slices.Equal(before.Secrets, after.Secrets) && after.Place != "" {
+		add(true, "the nodes get from secrets/offsite: %s", cmp.Or(strings.Join(after.Secrets, ", "), "nothing"))
 	}
 	if !slices.Equal(before.Secrets, after.Secrets) && after.Command != "" {
 		add(true, "the command gets from secrets/offsite: %s", cmp.Or(strings.Join(after.Secrets, ", "), "nothing"))
@@ -240,6 +314,9 @@ func BackupChanges(before, after BackupSettings) (changes []BackupChange) {
 }
 
 func (b BackupSettings) schedule() string {
-	return fmt.Sprintf("every %s from %s UTC on %s, keeping %d", term.FormatDuration(b.Every),
-		time.Time{}.Add(b.At).Format("15:04"), cmp.Or(strings.Join(b.Nodes, ", "), "each node"), b.Keep)
+	nodes := cmp.Or(strings.Join(b.Nodes, ", "), "each node")
+	if b.IsSpread {
+		nodes += ", spread evenly"
+	}
+	return fmt.Sprintf("every %s from %s UTC on %s, keeping %d", term.FormatDuration(b.Every), time.Time{}.Add(b.At).Format("15:04"), nodes, b.Keep)
 }

@@ -31,6 +31,12 @@ func TestBackupSettings(t *testing.T) {
 		declared + "BACKUP_EVERY=never": {IsOff: true},
 		declared:                        {Recipients: recipients, Every: 24 * time.Hour, At: 2 * time.Hour, Keep: 2},
 		declared + "BACKUP_AT=23:30":    {Recipients: recipients, Every: 24 * time.Hour, At: 1410 * time.Minute, Keep: 2},
+		declared + "BACKUP_SPREAD=yes BACKUP_PLACE=/mnt/todo-app/": {
+			Recipients: recipients, Every: 24 * time.Hour, At: 2 * time.Hour, Keep: 2, IsSpread: true, Place: "/mnt/todo-app",
+		},
+		declared + "BACKUP_COMMAND='put exchange-messages/$UNIBUS_BACKUP_NAME'": {
+			Recipients: recipients, Every: 24 * time.Hour, At: 2 * time.Hour, Keep: 2, Command: "put exchange-messages/$UNIBUS_BACKUP_NAME",
+		},
 		declared + "BACKUP_EVERY=7d BACKUP_AT=0:00 BACKUP_KEEP=5 BACKUP_NODES=n1 BACKUP_SECRETS='b, a'\r\nBACKUP_COMMAND='" + command + "' # why\r\n": {
 			Recipients: recipients, Every: 168 * time.Hour, Keep: 5, Nodes: []string{"n1"}, Secrets: []string{"a", "b"}, Command: command,
 		},
@@ -47,6 +53,12 @@ func TestBackupSettings(t *testing.T) {
 		{declared + "BACKUP_EVERY=7h", "must divide a day"},
 		{declared + "BACKUP_EVERY=0d", "must divide a day"},
 		{declared + "BACKUP_AT=24:00", "time of day"},
+		{declared + "BACKUP_SPREAD=8h", "yes or no"},
+		{declared + "BACKUP_PLACE=offsite/unibus", "with its colon"},
+		{declared + "BACKUP_PLACE=/mnt/../etc", "mount the share below"},
+		{declared + "BACKUP_PLACE=offsite:unibus", "needs BACKUP_SECRETS=rclone.conf"},
+		{declared + withCommand + "BACKUP_PLACE=/mnt/b", "either"},
+		{declared + "BACKUP_COMMAND='put site:CHANGE_ME/$UNIBUS_BACKUP_NAME'", "placeholder"},
 		{declared + "BACKUP_KEEP=0", "from 1"},
 		{declared + "BACKUP_NODES=n4", "not a node in this file"},
 		{declared + "BACKUP_SECRETS=a", "needs BACKUP_COMMAND"},
@@ -83,5 +95,19 @@ func TestBackupChanges(t *testing.T) {
 	}
 	if got := BackupChanges(before, BackupSettings{}); len(got) != 1 || !strings.Contains(got[0].Text, "no more") {
 		t.Errorf("without the declaration, the plan is %v", got)
+	}
+}
+
+// A plan, and so the audit log, has no password of a URL, but all that a shell would run.
+func TestPlanHidesOnlyThePassword(t *testing.T) {
+	for command, want := range map[string]string{
+		"curl -T - https://ann:s3cr%2Ft@site/x": "curl -T - https://ann:***@site/x",
+		"curl -T - https://ann:$(cat p)@site/x": "curl -T - https://ann:$(cat p)@site/x",
+		"curl -T - https://ann:x;other;@site/x": "curl -T - https://ann:x;other;@site/x",
+	} {
+		changes := BackupChanges(BackupSettings{}, BackupSettings{Command: command})
+		if len(changes) != 1 || !strings.HasSuffix(changes[0].Text, want) || HasURLPassword(command) != (command != want) {
+			t.Errorf("%s: %v", command, changes)
+		}
 	}
 }

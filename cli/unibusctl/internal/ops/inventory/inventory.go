@@ -306,7 +306,7 @@ func (p *inventoryParser) assign(a assignment) error {
 		p.shareRows[number] = a
 		return nil
 	}
-	if a.value == "" || IsPlaceholder(a.value) {
+	if a.value == "" || isPlaceholderOf(a.key, a.value) {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
 	settings := map[string]func(string) error{

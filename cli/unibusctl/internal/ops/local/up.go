@@ -31,13 +31,14 @@ type UpOptions struct {
 // Started describes a healthy cluster.
 type Started struct {
 	Description
-	Dir         string
-	IsNew       bool   // it got its first admin
-	IsUnchanged bool   // nothing had to be started
-	Profile     string // name of the admin's profile, or its directory if it could not be given a name
-	IsEmpty     bool   // it has no users, because of UpOptions.NoAdmin
-	IsOldLevel  bool   // its data have the format of an earlier release
-	HostErr     error  // why this machine cannot reach the cluster under its public name
+	Dir             string
+	IsNew           bool   // it got its first admin
+	IsUnchanged     bool   // nothing had to be started
+	Profile         string // name of the admin's profile, or its directory if it could not be given a name
+	IsEmpty         bool   // it has no users, because of UpOptions.NoAdmin
+	IsOldLevel      bool   // its data have the format of an earlier release
+	DeclaresBackups bool   // its inventory does, although no timers run here
+	HostErr         error  // why this machine cannot reach the cluster under its public name
 }
 
 // Up creates the cluster if necessary, starts the services that do not run, restarts those whose program or configuration has
@@ -301,6 +302,7 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 		return started, err
 	}
 	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: level < stream.NewestLevel}
+	started.DeclaresBackups = c.inventory.Backup.IsDeclared()
 	started.IsNew = wasEmpty && !o.NoAdmin
 	started.IsEmpty = wasEmpty && o.NoAdmin
 	if started.Profile, err = c.linkProfile(); err != nil {

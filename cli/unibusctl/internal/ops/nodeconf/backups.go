@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/place"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/backups"
 )
@@ -36,6 +37,11 @@ func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, er
 		Keep:         b.Keep,
 		Command:      b.Command,
 		Recipients:   b.Recipients,
+		Place:        string(b.Place),
+		IsSpread:     b.IsSpread,
+	}
+	if b.Place != "" {
+		d.Command = b.Place.BackupCommand()
 	}
 	for _, n := range inv.Nodes {
 		if b.KeptOn(n.Name) > 0 {
@@ -51,16 +57,23 @@ func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, er
 	}
 	declaration.Data = text.Bytes()
 
-	var paths []string
-	for _, name := range b.Secrets {
-		paths = append(paths, filepath.Join(secretsDir, OffsiteDir, name))
-	}
-	files, err := ReadOffsiteSecrets(paths)
+	files, err := ReadOffsiteSecrets(OffsitePaths(secretsDir, b.Secrets))
 	if err != nil {
 		return nil, err
 	}
+	if b.Place != "" {
+		files = place.Files(files)
+	}
 	offsite.Data, err = json.Marshal(files)
 	return []remote.File{declaration, offsite}, err
+}
+
+// OffsitePaths returns where a cluster directory has the files of BACKUP_SECRETS.
+func OffsitePaths(secretsDir string, names []string) (paths []string) {
+	for _, name := range names {
+		paths = append(paths, filepath.Join(secretsDir, OffsiteDir, name))
+	}
+	return paths
 }
 
 // ReadOffsiteSecrets returns the files that the backup command needs, by their names without a directory.

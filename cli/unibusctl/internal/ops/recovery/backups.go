@@ -1,14 +1,13 @@
 package recovery
 
 import (
+	"cmp"
+	"context"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"filippo.io/age"
 
@@ -18,167 +17,237 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Candidate is a file that may be a backup. Nothing about it is verified.
-type Candidate struct {
-	Path      string
-	CreatedAt time.Time
-	Signer    string
-	kind      backupKind
-}
-
-type backupKind int
-
-const (
-	stateBackup backupKind = iota
-	partialBackup
-	completeBackup
-)
-
-var timeInNamePattern = regexp.MustCompile(`[0-9]{8}T[0-9]{6}Z`)
-
-// ListBackups returns the backups in dir and below it, the newest first.
-func ListBackups(dir string) ([]Candidate, error) {
-	var found []Candidate
-	err := fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() || strings.HasPrefix(entry.Name(), ".") {
-			return err
-		}
-		if ext := filepath.Ext(name); ext != ".backup" && ext != ".state" {
-			return nil
-		}
-		c, err := ReadCandidate(filepath.Join(dir, name))
-		found = append(found, c)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("look for backups in %s: %w", dir, err)
-	}
-	slices.SortStableFunc(found, func(a, b Candidate) int { return b.CreatedAt.Compare(a.CreatedAt) })
-	return found, nil
-}
-
-// ReadCandidate describes one file. If an upload has left it without a header, its name tells its age.
-func ReadCandidate(path string) (Candidate, error) {
-	head, headErr := backup.ReadHead(path)
-	c := Candidate{Path: path, CreatedAt: head.CreatedAt, Signer: head.Signer, kind: completeBackup}
-	switch {
-	case strings.HasSuffix(path, ".state"):
-		c.kind = stateBackup
-	case strings.HasSuffix(path, ".incomplete.backup"):
-		c.kind = partialBackup
-	}
-	if headErr == nil {
-		return c, nil
-	}
-	var err error
-	if c.CreatedAt, err = time.Parse(timeInName, timeInNamePattern.FindString(filepath.Base(path))); err != nil {
-		return c, headErr
-	}
-	return c, nil
-}
-
-// Choice has the backups from which a cluster is restored.
-type Choice struct {
-	Full  Candidate  // gives the messages
-	State *Candidate // gives the users and their rights; nil if Full does
-}
-
-// Access returns the backup that gives the users and their rights.
-func (c Choice) Access() Candidate {
-	if c.State != nil {
-		return *c.State
-	}
-	return c.Full
-}
-
-// ChooseFull returns the newest complete backup of a sorted list, or else the newest incomplete one.
-func ChooseFull(list []Candidate) (Candidate, bool) {
-	for _, kind := range []backupKind{completeBackup, partialBackup} {
-		if i := slices.IndexFunc(list, func(c Candidate) bool { return c.kind == kind }); i >= 0 {
-			return list[i], true
-		}
-	}
-	return Candidate{}, false
-}
+// This file chooses among the backups of a Catalog.
 
 // Trust says which backups are those of the cluster.
 type Trust struct {
 	Signers []string
 	Keys    []age.Identity
+	Origin  string // where the keys are from, for messages
 }
 
 // Trust returns the keys that sign and read the cluster's backups.
 func (f *File) Trust() Trust {
-	t := Trust{Keys: f.Secrets.BackupKeys()}
+	signers := signersOf(func(name string) []byte { return f.Secrets[name] })
+	return Trust{Signers: signers, Keys: f.Secrets.BackupKeys(), Origin: "the recovery file"}
+}
+
+// SignersIn returns the keys in a directory of secrets that sign backups: the operator's, and that of the nodes.
+func SignersIn(secrets string) []string {
+	return signersOf(func(name string) []byte {
+		seed, _ := os.ReadFile(filepath.Join(secrets, name)) // a key that cannot be read vouches for nothing
+		return seed
+	})
+}
+
+func signersOf(read func(name string) []byte) (signers []string) {
 	for _, k := range nodeconf.Keys() {
 		if k.Name != "ops" && k.Name != "membership-ctrl" {
 			continue
 		}
 		for _, name := range generations(k.File()) {
-			if public, err := k.Public(bus.NormalizeText(f.Secrets[name])); err == nil {
-				t.Signers = append(t.Signers, public)
+			if public, err := k.Public(bus.NormalizeText(read(name))); err == nil {
+				signers = append(signers, public)
 			}
 		}
 	}
-	return t
+	return signers
 }
 
-// Open opens full, with the users and rights of the newest file of a sorted list. It never passes over a newer file that it cannot
-// use, because that file may hold a revoke.
-func (t Trust) Open(full Candidate, list []Candidate) (*backup.Restorable, Choice, error) {
-	choice := Choice{Full: full}
-	r, err := t.open(full)
+func (t Trust) open(c *Candidate) (*backup.Restorable, error) {
+	if c.fetchErr != nil {
+		return nil, c.fetchErr
+	}
+	if c.Signer == "" {
+		return nil, bus.E(bus.Invalid, "%s cannot be read, or is not a backup", c)
+	}
+	if !slices.Contains(t.Signers, c.Signer) {
+		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s, but claims %s", c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
+	}
+	f, err := backup.Open(c.path, c.Signer)
 	if err != nil {
-		return nil, choice, err
+		return nil, c.refusal(err)
 	}
-	// The clocks of the nodes differ, so a state backup that seems older is tried too. Overlay compares revisions.
-	i := slices.IndexFunc(list, func(c Candidate) bool { return c.kind == stateBackup || c.CreatedAt.After(full.CreatedAt) })
-	if i < 0 {
-		return r, choice, nil
+	r, err := backup.Read(c.Name, f, t.Keys)
+	if err != nil {
+		f.Close()
+		return nil, c.refusal(err)
 	}
-	switch err := t.overlay(r, list[i]); {
-	case err == nil:
-		choice.State = &list[i]
-	case list[i].CreatedAt.After(full.CreatedAt):
-		r.Close()
-		return nil, choice, err
-	}
-	return r, choice, nil
+	return r, nil
 }
 
-func (t Trust) overlay(r *backup.Restorable, c Candidate) error {
-	state, err := t.open(c)
+const signerHint = "only for a former key that you know as the cluster's: --signer KEY"
+
+// refusal names the backup in place of its temporary file.
+func (c *Candidate) refusal(err error) error {
+	return bus.E(bus.Invalid, "%s", strings.ReplaceAll(err.Error(), c.path, c.String()))
+}
+
+// Choice is an open backup, with the reasons against all newer ones.
+type Choice struct {
+	*backup.Restorable
+	Full       *Candidate // gives the messages
+	Access     *Candidate // gives the users and their rights
+	PassedOver []Rejection
+}
+
+// Rejection is a backup that was not chosen.
+type Rejection struct {
+	*Candidate
+	Err   error  // why it cannot be used at all
+	Lacks string // or else
+	Holds string
+}
+
+func (r Rejection) String() string {
+	if r.Err != nil {
+		return r.Err.Error()
+	}
+	return fmt.Sprintf("%s of %s: %s", r.Name, term.FormatTime(&r.CreatedAt), r.Lacks)
+}
+
+// maxSearched keeps a mistyped name from fetching the backups of months.
+const maxSearched = 12
+
+// Choose opens the newest correctly signed backup that has all that is wanted. It warns of each newer one.
+func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
+	wantsAll := wanted == backup.Wanted{}
+	isLeft := func(b *Candidate) bool {
+		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(r Rejection) bool {
+			// A node that is down for long leaves many incomplete backups. The newest stands for all.
+			isAlike := r.Name == b.Name || (wantsAll && r.Kind == Incomplete && b.Kind == Incomplete)
+			return r.Candidate == b || (r.Err == nil && isAlike)
+		})
+	}
+	for range maxSearched {
+		b := c.fetchNewest(ctx, isLeft)
+		if b == nil || ctx.Err() != nil {
+			break
+		}
+		r, rejection := c.examine(b, wanted)
+		if r != nil {
+			return Choice{Restorable: r, Full: b, Access: b, PassedOver: choice.PassedOver}, nil
+		}
+		choice.PassedOver = append(choice.PassedOver, rejection)
+		// A broken link says nothing about a backup, and must not cost its messages.
+		hasOtherCopy := slices.ContainsFunc(c.List, func(other *Candidate) bool { return other.Name == b.Name && isLeft(other) })
+		if b.fetchErr != nil && !hasOtherCopy {
+			return choice, b.fetchErr
+		}
+		c.Console.WarnAlways("passed over: %s", rejection)
+		b.release()
+	}
+	return choice, cmp.Or(ctx.Err(), noChoiceError(choice.PassedOver))
+}
+
+func (c *Catalog) examine(b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
+	r, err := c.Trust.open(b)
+	if err != nil {
+		return nil, Rejection{Candidate: b, Err: err}
+	}
+	lacks := r.Lacks(wanted)
+	if b.Kind == Incomplete && wanted == (backup.Wanted{}) {
+		lacks = cmp.Or(lacks, "it is named as incomplete")
+	}
+	if lacks == "" {
+		return r, Rejection{}
+	}
+	defer r.Close()
+	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: r.Count(wanted)}
+}
+
+func isUsable(r Rejection) bool { return r.Err == nil }
+
+func noChoiceError(passedOver []Rejection) error {
+	switch {
+	case len(passedOver) == 0:
+		return bus.E(bus.NotFound, "there is no full backup").WithHint("name where they are with --backups")
+	case !slices.ContainsFunc(passedOver, isUsable):
+		return passedOver[0].Err
+	}
+	oldest := passedOver[len(passedOver)-1]
+	return bus.E(bus.NotFound, "no backup since %s has all of that", term.FormatTime(&oldest.CreatedAt)).
+		WithHint("check the spelling; or add the name of an older or incomplete backup, from unibusctl backup list")
+}
+
+// Open opens a file of this machine, or else the first good copy of the backup with this name.
+func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
+	if term.Exists(name) {
+		b, err := readCandidate(name)
+		if err != nil {
+			return Choice{}, err
+		}
+		r, err := c.Trust.open(b)
+		return Choice{Restorable: r, Full: b, Access: b}, err
+	}
+	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("unibusctl backup list")
+	var tried []*Candidate
+	for {
+		b := c.fetchNewest(ctx, func(b *Candidate) bool { return b.hasName(name) && !slices.Contains(tried, b) })
+		if b == nil {
+			return Choice{}, failure
+		}
+		if len(tried) > 0 {
+			c.Console.WarnAlways("passed over: %v", failure)
+		}
+		r, err := c.Trust.open(b)
+		if err == nil {
+			return Choice{Restorable: r, Full: b, Access: b}, nil
+		}
+		failure = err
+		tried = append(tried, b)
+	}
+}
+
+// ChooseForCluster opens the named backup, or the newest complete one, or else the newest incomplete one. It has the users and
+// rights of the newest file of any kind.
+func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (choice Choice, err error) {
+	if name == "" {
+		choice, err = c.Choose(ctx, backup.Wanted{})
+		if i := slices.IndexFunc(choice.PassedOver, isUsable); i >= 0 && bus.CodeOf(err) == bus.NotFound {
+			name = choice.PassedOver[i].Name
+		}
+	}
+	if name != "" {
+		choice, err = c.Open(ctx, name)
+	}
+	if err != nil {
+		return choice, err
+	}
+	if err = c.takeNewestAccess(ctx, &choice); err != nil {
+		choice.Close()
+	}
+	return choice, err
+}
+
+// takeNewestAccess never passes over a newer file that it cannot use, because that file may hold a revoke.
+func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
+	full := choice.Full
+	// The clocks of the nodes differ, so a state backup that seems older is tried too. Overlay compares revisions.
+	newest := c.fetchNewest(ctx, func(b *Candidate) bool { return b.Kind == State || b.CreatedAt.After(full.CreatedAt) })
+	if newest == nil {
+		return nil
+	}
+	switch err := c.overlay(choice.Restorable, newest); {
+	case err == nil:
+		choice.Access = newest
+	case newest.fetchErr != nil:
+		return err
+	case newest.CreatedAt.After(full.CreatedAt):
+		return bus.E(bus.Invalid, "%w", err).WithHint("use the newest recovery file. To do without that backup, add --ignore-backup %s, "+
+			"and name with --revoked who was revoked since the one before; "+signerHint, newest.Name)
+	}
+	return nil
+}
+
+func (c *Catalog) overlay(r *backup.Restorable, b *Candidate) error {
+	state, err := c.Trust.open(b)
 	if err != nil {
 		return err
 	}
 	defer state.Close()
 	if err := r.Overlay(state); err != nil {
-		return unusableError(fmt.Errorf("%s: %w", c.Path, err))
+		return fmt.Errorf("%s: %w", b, err)
 	}
 	return nil
-}
-
-func (t Trust) open(c Candidate) (*backup.Restorable, error) {
-	if c.Signer == "" {
-		return nil, unusableError(fmt.Errorf("%s cannot be read, or is not a backup", c.Path))
-	}
-	if !slices.Contains(t.Signers, c.Signer) {
-		return nil, bus.E(bus.Invalid, "%s is not signed by a key of the recovery file, but claims %s", c.Path, term.Quote(c.Signer)).
-			WithHint("use the newest recovery file; move a foreign backup away; only for a key that you know as the cluster's: --signer KEY")
-	}
-	f, err := backup.Open(c.Path, c.Signer)
-	if err != nil {
-		return nil, unusableError(err)
-	}
-	r, err := backup.Read(c.Path, f, t.Keys)
-	if err != nil {
-		f.Close()
-		return nil, unusableError(err)
-	}
-	return r, nil
-}
-
-func unusableError(err error) error {
-	return bus.E(bus.Invalid, "%w", err).
-		WithHint("get a complete copy, and the newest recovery file. Or move that backup away to use an older one, and name with --revoked who was revoked since")
 }

@@ -2,17 +2,22 @@ package recovery
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // emptyBackup returns the backup of a cluster without records, in the format of docs/reference/backup.md.
@@ -59,9 +64,9 @@ func TestChoiceOfBackups(t *testing.T) {
 			dir := t.TempDir()
 			check(test.files.write(dir))
 			check(os.WriteFile(filepath.Join(dir, "full.backup"), signed(0, node), 0o600))
-			list := must(ListBackups(dir))
-			full, _ := ChooseFull(list)
-			r, choice, err := trust.Open(full, list)
+			catalog := Catalog{Console: newConsole(io.Discard), Trust: trust}
+			check(catalog.AddDirectory(dir))
+			choice, err := catalog.ChooseForCluster(t.Context(), "")
 			if test.refusal != "" {
 				wantError(t, err, test.refusal)
 				return
@@ -69,9 +74,81 @@ func TestChoiceOfBackups(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.Close()
-			if got := filepath.Base(choice.Full.Path) + " " + filepath.Base(choice.Access().Path); got != test.want {
+			choice.Close()
+			if got := filepath.Base(choice.Full.Name) + " " + filepath.Base(choice.Access.Name); got != test.want {
 				t.Errorf("chose %s, want %s", got, test.want)
+			}
+		})
+	}
+}
+
+func newConsole(stderr io.Writer) *term.Console {
+	return &term.Console{Err: term.NewScreen(stderr), Getenv: func(string) string { return "" }, Now: time.Now}
+}
+
+// shelf is a Source. The link breaks while a file without contents is fetched.
+type shelf map[string][]byte
+
+func (shelf) String() string { return "the shelf" }
+
+func (s shelf) List(context.Context) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	for name, data := range s {
+		sizes[name] = int64(len(data))
+	}
+	return sizes, nil
+}
+
+func (s shelf) Fetch(_ context.Context, name string, w io.Writer) error {
+	if s[name] == nil {
+		return errors.New("broken link")
+	}
+	_, err := w.Write(s[name])
+	return err
+}
+
+// Among backups that must be fetched, the signed time decides, and none that is newer is passed over in silence.
+func TestChoiceAtAnotherSite(t *testing.T) {
+	d := newDirectory(t)
+	at := func(hour int) time.Time { return noon.Add(time.Duration(hour) * time.Hour) }
+	name := func(hour int, suffix string) string { return "unibus-" + at(hour).Format(timeInName) + "-n1." + suffix }
+	signed := func(hour int) []byte { return d.emptyBackup(at(hour), "membership-ctrl.nk") }
+	longOutage := shelf{}
+	for hour := range 30 {
+		longOutage[name(hour+1, "incomplete.backup")] = signed(hour + 1)
+	}
+	for what, c := range map[string]struct {
+		files          shelf
+		named, ignored string
+		full, access   int
+		says           string
+		isRefused      bool
+	}{
+		"renamed":      {files: shelf{name(5, "backup"): signed(-5), name(6, "state"): signed(-6), name(1, "state"): signed(1)}, access: 1},
+		"incomplete":   {files: longOutage, access: 30, says: "passed over: " + name(30, "incomplete.backup")},
+		"no complete":  {files: longOutage, ignored: name(0, "backup"), full: 30, access: 30},
+		"an earlier":   {files: shelf{name(1, "backup"): signed(1)}, named: name(0, "backup"), access: 1},
+		"cut, and old": {files: shelf{name(1, "backup"): signed(1)[:600], name(2, "state"): signed(2)}, access: 2, says: "no signature at its end"},
+		"cut":          {files: shelf{name(1, "backup"): signed(1)[:600]}, isRefused: true, says: "no signature at its end"},
+		"cut, ignored": {files: shelf{name(1, "backup"): signed(1)[:600]}, ignored: name(1, "backup")},
+		"broken link":  {files: shelf{name(1, "backup"): nil, name(2, "state"): signed(2)}, isRefused: true, says: "broken link"},
+		"second copy":  {files: shelf{name(0, "backup"): nil}, says: "broken link"},
+	} {
+		t.Run(what, func(t *testing.T) {
+			var said bytes.Buffer
+			catalog := Catalog{Console: newConsole(&said), Trust: d.collect().Trust()}
+			defer catalog.Close()
+			check(errors.Join(catalog.Add(t.Context(), c.files, shelf{name(0, "backup"): signed(0)})...))
+			catalog.Ignore(c.ignored)
+			choice, err := catalog.ChooseForCluster(t.Context(), c.named)
+			if c.isRefused {
+				wantError(t, err, c.says)
+				return
+			}
+			check(err)
+			defer choice.Close()
+			if !choice.CreatedAt.Equal(at(c.full)) || !choice.StateAt().Equal(at(c.access)) || !strings.Contains(said.String(), c.says) {
+				t.Errorf("chose %s and %s, and said:\n%s", choice.Full, choice.Access, &said)
 			}
 		})
 	}

@@ -3,6 +3,7 @@ package recovery
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -11,9 +12,11 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
+	"golang.org/x/text/unicode/norm"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -92,10 +95,8 @@ func (f *File) keysByPath() map[string][]byte {
 // KeyNames returns the paths of the keys in a cluster directory, sorted.
 func (f *File) KeyNames() []string { return slices.Sorted(maps.Keys(f.keysByPath())) }
 
-// Differences returns the paths of the keys that are not the same in both files, sorted.
-func (f *File) Differences(other *File) []string {
-	return Keys(f.keysByPath()).differences(other.keysByPath())
-}
+// Differences returns the paths of the keys that are not the same in both files, sorted, and BACKUP_PLACE if that differs.
+func (f *File) Differences(other *File) []string { return f.digests().differences(other.digests()) }
 
 // Read decrypts the recovery file at path.
 func Read(path string, identities []age.Identity) (*File, error) {
@@ -134,11 +135,26 @@ func readEncrypted(path string) (io.Reader, error) {
 	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the program age has encrypted it again
 		return bytes.NewReader(data), nil
 	}
-	text := bytes.TrimSpace(bus.NormalizeText(data))
-	if !bytes.HasPrefix(text, []byte(armor.Header)) { // the error of age would quote the first line, which may be a secret
+	return decodeArmor(path, string(bus.NormalizeText(data)))
+}
+
+// decodeArmor ignores all white space, which a password manager may have changed, and notes around the markers. age
+// authenticates what is left. No error quotes the text, which may be another secret.
+func decodeArmor(path, text string) (io.Reader, error) {
+	_, body, hasHeader := strings.Cut(withoutSpace(text), withoutSpace(armor.Header))
+	if !hasHeader {
 		return nil, bus.E(bus.Invalid, "%s is not a recovery file: it is not encrypted with age", path)
 	}
-	return armor.NewReader(bytes.NewReader(text)), nil
+	body, _, hasFooter := strings.Cut(body, withoutSpace(armor.Footer))
+	if !hasFooter {
+		return nil, bus.E(bus.Invalid, "%s is damaged: its end is cut off, as by a field that is too short for it", path).WithHint("use another copy")
+	}
+	return base64.NewDecoder(base64.StdEncoding, strings.NewReader(body)), nil
+}
+
+func withoutSpace(text string) string {
+	isInvisible := func(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
+	return strings.Join(strings.FieldsFunc(text, isInvisible), "")
 }
 
 func parseArchive(r io.Reader) (*File, error) {
@@ -205,9 +221,25 @@ func (p Passphrase) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	if err != nil {
 		return nil, identityError{err}
 	}
-	identity, err := age.NewScryptIdentity(passphrase)
-	if err != nil { // it is empty
-		return nil, age.ErrIncorrectIdentity
+	for _, spelling := range spellingsOf(passphrase) {
+		identity, err := age.NewScryptIdentity(spelling)
+		if err != nil { // it is empty
+			continue
+		}
+		if key, err := identity.Unwrap(stanzas); !errors.Is(err, age.ErrIncorrectIdentity) {
+			return key, err
+		}
 	}
-	return identity.Unwrap(stanzas)
+	return nil, age.ErrIncorrectIdentity
+}
+
+// spellingsOf returns a passphrase as it is, and as it may have been before it was pasted, or typed on another system.
+func spellingsOf(passphrase string) (spellings []string) {
+	tidy := strings.Join(strings.Fields(passphrase), " ")
+	for _, s := range []string{passphrase, strings.TrimSpace(passphrase), norm.NFC.String(tidy), norm.NFD.String(tidy)} {
+		if !slices.Contains(spellings, s) {
+			spellings = append(spellings, s)
+		}
+	}
+	return spellings
 }

@@ -3,6 +3,8 @@ package recovery
 import (
 	"bytes"
 	"crypto/rand"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -83,7 +85,11 @@ func TestFileRoundTrip(t *testing.T) {
 	text := must(f.Encrypt([]age.Recipient{recipient}))
 	says := func(s string) Passphrase { return func() (string, error) { return s, nil } }
 	fromNotepad := append([]byte("\uFEFF"), bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))...)
-	for _, text := range [][]byte{text, fromNotepad} {
+	pasted := [][]byte{text, fromNotepad}
+	for _, lineEnd := range []string{"", " ", "\n\t  ", "  \n", "\n\n", "\u00a0", "\u200b"} {
+		pasted = append(pasted, bytes.ReplaceAll(text, []byte("\n"), []byte(lineEnd)))
+	}
+	for _, text := range pasted {
 		got := must(readText(t, text, says("right")))
 		if len(got.Differences(f)) > 0 || string(got.Inventory) != inventoryText || !got.CreatedAt.Equal(noon) {
 			t.Errorf("read %q of %s", got.KeyNames(), got.CreatedAt)
@@ -142,4 +148,41 @@ func FuzzArchive(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestPastedPassphrase(t *testing.T) {
+	recipient := must(age.NewScryptRecipient("caf\u00e9 noir"))
+	recipient.SetWorkFactor(1)
+	text := must(newDirectory(t).collect().Encrypt([]age.Recipient{recipient}))
+	for typed, opens := range map[string]bool{"caf\u00e9 noir ": true, "cafe\u0301\u00a0noir": true, "cafe noir": false, " ": false} {
+		if _, err := readText(t, text, Passphrase(func() (string, error) { return typed, nil })); (err == nil) != opens {
+			t.Errorf("%q: %v", typed, err)
+		}
+	}
+}
+
+// Only what a recovery needs from the file outdates it, also if it has come by Git.
+func TestOutdated(t *testing.T) {
+	d := newDirectory(t)
+	if _, err := d.collect().Outdated(d.secrets); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("without a note: %v", err)
+	}
+	declared := inventoryText + "BACKUP_RECIPIENTS=" + d.backupKey.Recipient().String() + "\n"
+	for _, step := range []struct {
+		lines string
+		keys  Keys
+		want  string
+	}{
+		{lines: "ACCOUNT_1=shop"},
+		{keys: Keys{"offsite/rclone.conf": []byte("renewed")}, want: "secrets/offsite/rclone.conf"},
+		{lines: "BACKUP_PLACE=/mnt/backups", want: "BACKUP_PLACE"},
+		{lines: "BACKUP_PLACE=/mnt/backups BACKUP_SECRETS=login", want: "secrets/offsite/login"},
+	} {
+		check(d.collect().Note(d.secrets))
+		check(step.keys.write(d.secrets))
+		check(os.WriteFile(d.inventory.Path, []byte(declared+step.lines), 0o644))
+		if got := strings.Join(must(d.collect().Outdated(d.secrets)), " "); got != step.want {
+			t.Errorf("after %q: %q is outdated, want %q", step.lines, got, step.want)
+		}
+	}
 }

@@ -54,3 +54,10 @@ func settingLines(text []byte) (lines []string) {
 	}
 	return lines
 }
+
+// WithoutOtherSite returns an inventory whose backups stay on the nodes.
+func WithoutOtherSite(text []byte) []byte {
+	file := inventory.Edit(InventoryName, text)
+	_ = file.SetOtherSite(inventory.BackupSettings{}) // only a value can be refused
+	return file.Bytes()
+}

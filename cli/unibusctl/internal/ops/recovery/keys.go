@@ -96,6 +96,29 @@ func (k Keys) TakeOffsiteFrom(other Keys) {
 	}
 }
 
+// Offsite returns the secrets of the other site that have these names.
+func (k Keys) Offsite(names []string) map[string][]byte {
+	files := map[string][]byte{}
+	for _, name := range names {
+		if data, exists := k[offsiteDir+name]; exists {
+			files[name] = data
+		}
+	}
+	return files
+}
+
+// SetOffsite adds or replaces secrets of the other site.
+func (k Keys) SetOffsite(files map[string][]byte) {
+	for name, data := range files {
+		k[offsiteDir+name] = data
+	}
+}
+
+// MissingOffsite returns the names of BACKUP_SECRETS that are not among the keys.
+func (k Keys) MissingOffsite(declared inventory.BackupSettings) []string {
+	return slices.DeleteFunc(slices.Clone(declared.Secrets), func(name string) bool { return k[offsiteDir+name] != nil })
+}
+
 func isSameText(a, b []byte) bool {
 	return bytes.Equal(bytes.TrimSpace(bus.NormalizeText(a)), bytes.TrimSpace(bus.NormalizeText(b)))
 }

@@ -3,24 +3,26 @@
 
 backup_template=/usr/lib/systemd/system/unibus-backup@.timer
 
-# backup_timers: makes the timers of a running node follow the declaration. Their
+# backup_timers [start]: makes the timers of a running node follow the declaration. Their
 # condition keeps them from starting without one.
 backup_timers() {
 	[ -f "$backup_template" ] && systemctl --quiet is-active unibus.target || return 0
-	systemctl restart unibus-backup@full.timer unibus-backup@state.timer ||
+	systemctl "${1:-restart}" unibus-backup@full.timer unibus-backup@state.timer ||
 		fault "the timers of backups did not start: systemctl status 'unibus-backup@*'"
 }
 
-# backup_units: says whether this node has a release without declared backups.
+# backup_units: says whether this node has a release without declared backups, or one that
+# cannot write to a mounted directory.
 backup_units() {
 	[ -f "$backup_template" ] || [ ! -f /usr/lib/systemd/system/unibus.target ] || echo "release old"
+	systemctl cat unibus-backup@full.service 2>/dev/null | grep -q '^ReadWritePaths=' || echo "mounts read-only"
 }
 
 # backup_start JOB: starts a backup, which goes on if the connection breaks.
 backup_start() {
 	[ -f "$backup_template" ] || fault "its release is too old for declared backups: upgrade it"
 	[ -s /etc/unibus/backup.json ] || fault "it has no declaration of backups yet: unibusctl cluster apply"
-	backup_timers
+	backup_timers start
 	systemctl start --no-block "unibus-backup@$1.service"
 }
 
@@ -51,4 +53,25 @@ backup_newest() {
 	echo "path $file"
 	echo "size $(stat -c %s "$file")"
 	echo "head $(runuser -u unibus-backup -- head -c "$1" "$file" | base64 -w0)"
+}
+
+# backup_files COMMAND [NAME CONTENT]...: runs a command as the user of backups, in a directory with
+# these files. Its output is the whole answer. An empty machine does not have that user yet.
+backup_files() {
+	line=$1
+	shift
+	user=unibus-backup
+	id "$user" >/dev/null 2>&1 || user=nobody
+	umask 077
+	dir=$(mktemp -d /run/unibus-place.XXXXXX)
+	trap 'rm -rf "$dir"' EXIT
+	trap 'exit 1' HUP PIPE TERM
+	while [ $# -gt 0 ]; do
+		echo "$2" | base64 -d >"$dir/$1"
+		shift 2
+	done
+	chown -R "$user" "$dir"
+	cd "$dir" || exit
+	runuser -u "$user" -- env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME="$dir" sh -c "$line"
+	exit
 }

@@ -26,7 +26,7 @@ func joinScripts() string {
 // IsReadOnly reports whether a function of the script leaves the node as it is.
 func IsReadOnly(function string) bool {
 	return slices.Contains([]string{
-		"applied_record", "applied_state", "backup_newest", "backup_units", "backup_wait", "contents", "digest", "disk_show", "due",
+		"applied_record", "applied_state", "backup_files", "backup_newest", "backup_units", "backup_wait", "contents", "digest", "disk_show", "due",
 		"entries", "join_list", "join_state", "machine_facts", "machine_programs", "machine_reach", "probe", "program_marks",
 		"report", "statuses", "stored", "streams", "trial", "violations",
 	}, function)

@@ -71,18 +71,10 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
-	var in bytes.Buffer
 	stdout := limitedBuffer{limit: maxStdoutBytes}
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
-	in.WriteString(nodeScript)
-	fmt.Fprintf(&in, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
-	in.WriteString("main")
-	for _, w := range append([]string{h.Name}, words...) {
-		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
-	}
-	in.WriteString("\n")
 	cmd := h.sshCommand(ctx, rootShellCommand)
-	cmd.Stdin = &in
+	cmd.Stdin = h.scriptCalling(ctx, words)
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
 	err := cmd.Run()
@@ -110,6 +102,19 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String()) // cloud images print the permitted login user on stdout
 	}
 	return output[:end], nil
+}
+
+// scriptCalling returns the script for a node, with a call of the function in words.
+func (h *Host) scriptCalling(ctx context.Context, words []string) *bytes.Buffer {
+	var in bytes.Buffer
+	in.WriteString(nodeScript)
+	fmt.Fprintf(&in, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
+	in.WriteString("main")
+	for _, w := range append([]string{h.Name}, words...) {
+		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
+	}
+	in.WriteString("\n")
+	return &in
 }
 
 // limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which ends the program;

@@ -74,14 +74,15 @@ function gauge(used, limit) {
   return svg("svg", { class: "gauge" + (share > 80 ? " high" : ""), role: "img", "aria-label": share + " %" }, svg("rect", { width: Math.max(share, used ? 1 : 0) + "%", height: 8 }));
 }
 
-/** @param {{at: string, old: boolean, say: string, offsite_at?: string, scheduled: boolean, problems: string[], next?: string}} saved */
+/** @param {{at: string, old: boolean, say: string, offsite_at?: string, read_back?: boolean, scheduled: boolean, problems: string[], next?: string}} saved */
 function backupsPart(saved) {
   /** @param {string} word */
   const plate = word => el("span", { class: "plate warn" }, word);
   const lines = saved.problems.map(what => el("p", {}, plate("problem"), ` ${what[0].toUpperCase()}${what.slice(1)}.`));
   if (saved.say) {
     let offsite = "No copy off the site is on record.";
-    if (saved.offsite_at === saved.at) offsite = "It has left the site.";
+    if (saved.offsite_at && !saved.read_back) offsite = `Your command has taken the one made ${when(saved.offsite_at)}; nothing was read back.`;
+    else if (saved.offsite_at === saved.at) offsite = "It has left the site, and was found there.";
     else if (saved.offsite_at) offsite = `The newest off the site was made ${when(saved.offsite_at)}.`;
     const isOnlyOld = saved.old && !saved.problems.length;
     lines.push(el("p", {}, isOnlyOld && plate("old"), ` The newest was made ${when(saved.at)}: ${saved.say}. ${offsite}`));

@@ -1,0 +1,278 @@
+package opscmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/ops/recovery"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file opens the backup that a command means: a file, one that backup list names, or the newest that has what is wanted.
+
+// backupSource says which backup to read, and how.
+type backupSource struct {
+	path   string // as given on the command line; empty for the newest
+	signer string
+	keys   []age.Identity // those of --age-identity
+
+	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
+
+	backupSearch
+	wanted backup.Wanted
+}
+
+func backupReadFlags(source *backupSource) []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: "signer", EnvVars: []string{"UNIBUS_BACKUP_SIGNER"},
+			Usage: "public key `U...` that must have signed it; default: your cluster's keys", Destination: &source.signer,
+		},
+		&cli.StringFlag{
+			Name: "age-identity", TakesFile: true,
+			Usage:  "`FILE` with the key that can read it, such as secrets/backup.key",
+			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&source.keys, readIdentities)),
+		},
+	}
+}
+
+// fileArg refuses an empty argument: an unset variable in a script must not choose a backup.
+func (s *backupSource) fileArg() cmdutil.ValueParser {
+	return cmdutil.ParseInto(&s.path, func(path string) (string, error) {
+		if path == "" {
+			return "", term.Usagef("FILE is empty: name a backup, or leave it out for the newest")
+		}
+		return path, nil
+	})
+}
+
+// isListedName reports whether a word means a backup of backup list, and not a file of this machine.
+func isListedName(word string) bool { return recovery.IsBackupName(word) && !term.Exists(word) }
+
+func (s *backupSource) needsSearch() bool {
+	return s.path == "" || isListedName(s.path) || isListedName(s.statePath)
+}
+
+// findCluster resolves the cluster directory for a search. A command with files follows the profile, unless --inventory says otherwise.
+func (s *backupSource) findCluster(a *cmdutil.App) error {
+	isNamedByFlag := s.files.Inventory != a.Getenv("UNIBUS_INVENTORY") && s.files.Inventory != ""
+	if a.Cluster != nil || (!s.needsSearch() && !isNamedByFlag) {
+		return nil
+	}
+	return s.files.resolve(a, target.AnyCluster)
+}
+
+// findTarget is findCluster for a restore. A search needs the operator's keys anyway, and so implies --direct.
+func (s *backupSource) findTarget(a *cmdutil.App) error {
+	if err := s.findCluster(a); err != nil {
+		return err
+	}
+	a.Settings.Direct = a.Settings.Direct || s.needsSearch()
+	if err := cmdutil.RequireDirect(a); err != nil {
+		return err
+	}
+	s.files.Secrets = cmp.Or(s.files.Secrets, filepath.Dir(a.Settings.OpsSeed))
+	return nil
+}
+
+// keyDirs returns the directories whose keys count. For a restore, that is only the one of its cluster.
+func (s *backupSource) keyDirs(a *cmdutil.App) (dirs []string) {
+	if s.files.Secrets != "" {
+		return []string{s.files.Secrets}
+	}
+	if a.Settings.OpsSeed != "" {
+		dirs = append(dirs, filepath.Dir(a.Settings.OpsSeed))
+	}
+	if term.Exists(target.InventoryName) {
+		dirs = append(dirs, "secrets")
+	}
+	return dirs
+}
+
+// signers returns the keys of which one must have signed the backup.
+func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
+	if s.signer != "" {
+		return []string{s.signer}, nil
+	}
+	if a.Settings.OpsSeed != "" {
+		ops, err := audit.SeedSigner(a.Settings.OpsSeed).PublicKey()
+		if err != nil {
+			return nil, err
+		}
+		signers = append(signers, ops)
+	}
+	for _, dir := range s.keyDirs(a) {
+		signers = append(signers, recovery.SignersIn(dir)...)
+	}
+	if len(signers) == 0 {
+		return nil, &term.UsageError{Problem: "the signer is missing: set --signer U...", Next: "run it in the cluster directory, which has the keys"}
+	}
+	return signers, nil
+}
+
+// findKeys takes the backup keys of the cluster directory, unless a flag names one.
+func (s *backupSource) findKeys(a *cmdutil.App) error {
+	if s.keys != nil {
+		return nil
+	}
+	for _, dir := range s.keyDirs(a) {
+		keys, err := readKeysOfBackups(dir)
+		if err != nil {
+			return err
+		}
+		s.keys = append(s.keys, keys...)
+	}
+	if s.keys == nil {
+		return term.Usagef("--age-identity FILE is missing: the key that can read the backup, which a cluster directory has as secrets/backup.key")
+	}
+	return nil
+}
+
+// openVerifiedBackup opens a file, and checks its signature.
+func openVerifiedBackup(a *cmdutil.App, source backupSource) (*backup.File, error) {
+	file, err := a.InputPath(source.path)
+	if err != nil {
+		return nil, err
+	}
+	signers, err := source.signers(a)
+	if err != nil {
+		return nil, err
+	}
+	head, err := backup.ReadHead(file)
+	switch {
+	case err != nil: // Open says what is wrong
+		return backup.Open(file, signers[0])
+	case slices.Contains(signers, head.Signer):
+		return backup.Open(file, head.Signer)
+	}
+	return nil, bus.E(bus.Invalid, "%s is refused: it is signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
+		WithHint("use the directory and the profile of its cluster; only for a former key that you know as the cluster's: --signer KEY")
+}
+
+// openBackup is a backup that is ready to restore.
+type openBackup struct {
+	*backup.Restorable
+	catalog *recovery.Catalog
+}
+
+func (b openBackup) Close() {
+	if b.Restorable != nil {
+		b.Restorable.Close()
+	}
+	b.catalog.Close()
+}
+
+// openBackupToRestore is openRestorableBackup for a command that asks before it writes. If it cannot ask, it fails at once, and not
+// after reading a file of many gigabytes.
+func openBackupToRestore(ctx context.Context, a *cmdutil.App, source backupSource, o backup.Options) (openBackup, error) {
+	if err := source.findKeys(a); err != nil {
+		return openBackup{}, err
+	}
+	if !o.DryRun && !a.CanConfirm() {
+		return openBackup{}, a.Confirm("restore " + cmp.Or(source.path, "from the newest backup") + "?")
+	}
+	return openRestorableBackup(ctx, a, source)
+}
+
+// openRestorableBackup opens a backup, verifies its signature, and decrypts and checks its records.
+func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSource) (b openBackup, err error) {
+	if err := source.findCluster(a); err != nil {
+		return b, err
+	}
+	if err := source.findKeys(a); err != nil {
+		return b, err
+	}
+	b.catalog = &recovery.Catalog{Console: &a.Console}
+	if source.needsSearch() {
+		unlisted, err := source.search(ctx, a, b.catalog)
+		if err != nil {
+			return b, err
+		}
+		for _, err := range unlisted {
+			a.WarnAlways("a newer backup may be missed: %v", err)
+		}
+	}
+	b.Restorable, err = source.open(ctx, a, b.catalog)
+	if err == nil && source.statePath != "" {
+		err = b.overlayState(ctx, a, source)
+	}
+	if err != nil {
+		b.Close()
+	}
+	return b, err
+}
+
+func (s *backupSource) open(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
+	if s.path == "" || isListedName(s.path) {
+		return s.choose(ctx, a, catalog)
+	}
+	f, err := openVerifiedBackup(a, *s)
+	if err != nil {
+		return nil, err
+	}
+	r, err := backup.Read(s.path, f, s.keys)
+	if err != nil {
+		f.Close()
+	}
+	return r, err
+}
+
+func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *recovery.Catalog) (*backup.Restorable, error) {
+	signers, err := s.signers(a)
+	if err != nil {
+		return nil, err
+	}
+	catalog.Trust = recovery.Trust{Signers: signers, Keys: s.keys, Origin: "your cluster"}
+	var choice recovery.Choice
+	if s.path == "" {
+		choice, err = catalog.Choose(ctx, s.wanted)
+	} else {
+		choice, err = catalog.Open(ctx, s.path)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range choice.PassedOver {
+		if s.isDrill && r.Err != nil {
+			choice.Close()
+			return nil, bus.E(bus.Invalid, "the drill has failed: %w", r.Err).WithHint("unibusctl backup now; to try the one before: unibusctl backup drill %s", choice.Full.Name)
+		}
+	}
+	a.PrintHeading()
+	a.Infof("The backup of %s is %s.", describeTime(choice.CreatedAt, a.Now()), choice.Full)
+	if choice.Full.Kind != recovery.State {
+		a.Infof("It holds %s.", choice.Count(s.wanted))
+	}
+	if s.path == "" {
+		a.Infof("For an earlier one, add its name from: unibusctl backup list")
+	}
+	return choice.Restorable, nil
+}
+
+func describeTime(at, now time.Time) string {
+	return fmt.Sprintf("%s (%s ago)", term.FormatTime(&at), term.FormatDuration(max(time.Second, now.Sub(at))))
+}
+
+// overlayState verifies the state backup, and replaces the records of b with its records.
+func (b openBackup) overlayState(ctx context.Context, a *cmdutil.App, source backupSource) error {
+	source.path = source.statePath
+	source.signer = cmp.Or(source.stateSigner, source.signer)
+	state, err := source.open(ctx, a, b.catalog)
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	return b.Overlay(state)
+}
