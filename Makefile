@@ -256,6 +256,10 @@ needs-manual: site
 	$(call need,chromium)
 	@mkdir -p $(BIN)/pictures
 
+needs-fleet:
+	$(call want,sshfs)
+	@test/tools.sh conda $(TOOLS) minio $(MINIO_VERSION) minio-server
+
 needs-backup:
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs

@@ -420,9 +420,8 @@ func (b *backupSuite) checkScheduledBackup(t *testing.T) {
 	if len(names) != 3 || names[0] != "mine.backup" || names[1] != "unibus-20200102T000000Z.backup" {
 		t.Errorf("left are %v", names)
 	}
-	// This backup is signed with the key of the node, not with the ops key, so its
-	// signer must be given.
-	b.run(t, 1, "signed by", "backup", "verify", filepath.Join(dir, names[len(names)-1]))
+	// The key of the nodes has signed it, which lies beside the ops key.
+	b.run(t, 0, "signed by", "backup", "verify", filepath.Join(dir, names[len(names)-1]))
 }
 
 // checkBadFilesRefused checks that a damaged file, or one with another signer, is refused as a

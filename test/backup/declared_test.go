@@ -58,7 +58,7 @@ func TestMissingBackupIsNoticed(t *testing.T) {
 	toSecond := fmt.Sprintf(`head -c "$UNIBUS_BACKUP_BYTES" >'%s'/"$UNIBUS_BACKUP_NAME"`, second)
 	s.Declare(t, toSecond)
 	s.RunJob(t, 1, "full", 0, "-n1.backup")
-	statusSays("It has left the site")
+	statusSays("nothing was read back")
 
 	// The operator's own timer and the declared one each get every change.
 	s.RunTimer(t, 1, true)

@@ -48,6 +48,21 @@ var backupControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadCountsOnlyIfTheCommandStoredEverything"}},
 	},
 	{
+		"copy-pipe", "a copy that has failed within a pipe counts",
+		[]Edit{{"cli/unibusctl/internal/data/backup/upload_checks.go", "-e -o pipefail -c", "-e -c"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadToNowhereFails"}},
+	},
+	{
+		"copy-vanishes", "a copy in a directory that systemd deletes counts",
+		[]Edit{{"cli/unibusctl/internal/data/backup/upload.go", "checkNotLeftIn(c.ScratchDirs, name)", "nil"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadToNowhereFails"}},
+	},
+	{
+		"backup-renamed", "an old backup under a new name brings back revoked users",
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/catalog.go", "c.CreatedAt = head.CreatedAt", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestChoiceAtAnotherSite"}},
+	},
+	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
 		[]Edit{{"bus/rescue/restore.go", "p.widerAccess = findWiderAccess(snap, live, p)", ""}},
 		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},

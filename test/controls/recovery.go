@@ -19,7 +19,7 @@ var recoveryControls = []Control{
 	},
 	{
 		"recovery-newest", "a damaged state backup is passed over, with its revokes",
-		[]Edit{{"cli/unibusctl/internal/ops/recovery/backups.go", `case list[i].CreatedAt.After(full.CreatedAt):`, `case false:`}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/backups.go", `case newest.CreatedAt.After(full.CreatedAt):`, `case false:`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestChoiceOfBackups"}},
 	},
 	{

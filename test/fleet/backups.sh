@@ -47,7 +47,7 @@ first_backup() {
 	done
 	verify_newest_offsite '*.state'
 	! grep -F -- "$(sed -n 's/^pass = //p' "$work/rclone.conf")" "$directory/nodes.env" || fail "the inventory has the password"
-	within 20 status_says 'It has left the site'
+	within 20 status_says 'nothing was read back'
 	step "cluster init has made the first backups, and both kinds are at the other site"
 }
 

@@ -18,15 +18,19 @@ reboot_if_asked() {
 }
 
 scenario() {
-	local verb='' n
 	own_login alice
 	own_login bob
 	other_site
+	hold_machines
+}
+
+hold_machines() {
+	local verb='' n
 	mkfifo "$work/power"
 	{
 		declare -p repo bin id work api nats began rclone
 		declare -f laptop operator on own_login firewall install_rclone within refuses step fail healthy started
-	} >"$work/functions"
+	} >>"$work/functions"
 	cat <<-END
 		The machines are 10.77.0.1, 10.77.0.2 and 10.77.0.3. alice and bob each have their own login there, with sudo.
 		  source $work/functions

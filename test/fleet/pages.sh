@@ -84,7 +84,7 @@ install_page() {
 	take 'ssh-keygen -Y verify' # these two need a signed release: make elsewhere
 	take 'apt-get install'
 	run_next 'cluster init' "${confirmed[@]}" --handle alice --recovery-passphrase-file "$safe/passphrase" \
-		--backup-command "${offsite_command/offsite:/offsite:unibus/}" --backup-secret "$work/rclone.conf"
+		--backup-place offsite:unibus --backup-secret "$work/rclone.conf"
 	compgen -G "$work/offsite/unibus/*.backup" >/dev/null || fail "no backup has left the site"
 	mv "$directory/recovery.age" "$safe"
 	take 'unibusctl status'
@@ -226,14 +226,9 @@ last_full_backup() {
 }
 
 deleted_stream() {
-	local here=bus backups export_signer
-	backups=("$work"/offsite/unibus/*-n3.backup)
-	cp "${backups[-1]}" "$directory/today.backup"
+	local here=bus
 	program billing 1 stream rm ORDERS --force
-	take 'export signer='
-	export_signer=$line
-	take 'restore today.backup'
-	enter "$export_signer; $line" "${confirmed[@]}"
+	run_next 'restore --account shop' "${confirmed[@]}"
 	serves_data 2
 	step "recover: a deleted stream is back, from a backup of the new node"
 }
@@ -269,10 +264,6 @@ lost_machines() {
 	rm -rf "$work/alice" "$work/lost"
 	own_login alice
 	laptop alice cp "$safe/recovery.age" .
-	take 'age -d'
-	# age takes a passphrase only from a terminal.
-	laptop alice script -qec "$line" /dev/null <"$safe/passphrase" >"$work/said" || fail "$line: $(<"$work/said")"
-	run_next 'rclone --config'
 	for n in 1 2 3; do comes_up "$n" || fail "machine $n does not boot"; done
 	install_rclone 1 2 3
 	run_next 'recovery restore' --revive-tokens all --passphrase-file "$safe/passphrase" "${confirmed[@]}"

@@ -46,6 +46,7 @@ var notRun = []rule{
 		"needs root on three machines, or the image; make grow runs those of one-machine.md as they stand",
 	},
 	{`unibusctl backup (declare|now)|^copy=.rclone `, "needs ssh to three machines; test/fleet/backups.sh does the same"},
+	{`unibusctl (backup (list|drill$|extract --room)|restore --room)`, "needs ssh to three machines; test/fleet/place.sh does the same"},
 	{`unibusctl cluster (apply|fetch)`, "needs ssh to three machines; test/fleet/apply.sh does the same"},
 	{`unibusctl cluster login`, "needs ssh to three machines; test/fleet/team.sh does the same"},
 	{

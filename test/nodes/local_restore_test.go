@@ -15,6 +15,28 @@ import (
 	"unibus.internal/test/tier"
 )
 
+// A cluster on one machine says that it ignores declared backups, and what it advises instead works.
+func TestLocalClusterMakesNoDeclaredBackups(t *testing.T) {
+	tier.Long(t)
+	r := restoredFleet{cluster.NewLocalRunner(t)}
+	r.Must(0, "up")
+	r.sh("", "unibusctl backup key --out backup.key")
+	const warning = "makes no backups by itself"
+	if said := r.sh("", "unibusctl local up 2>&1; unibusctl status 2>&1"); strings.Contains(said, warning) {
+		t.Errorf("without a declaration: %s", said)
+	}
+	r.sh(warning, fmt.Sprintf(`echo "BACKUP_RECIPIENTS=$(cat backup.key.pub)" >>'%s/nodes.env'; unibusctl local up 2>&1`, r.Dir))
+	cluster.WaitFor(t, time.Minute, "the warning of status", func() error {
+		if said, _ := runShell(r.LocalRunner, "unibusctl status 2>&1"); !strings.Contains(said, warning) {
+			return errors.New(said)
+		}
+		return nil
+	})
+	r.sh("wrote", "mkdir kept; unibusctl --direct backup create --dir kept --keep 7 --every 24h --recipients-file backup.key.pub")
+	r.shFails("--backups DIR", "unibusctl backup list")
+	r.sh("full", "unibusctl backup list --backups kept")
+}
+
 // A local cluster is restored as one-machine.md says, with and without a state backup. The admin has their rooms again, even
 // if their key was lost. Hosts keep their topics, their invite admits nobody, and nobody's absence is counted from before.
 func TestLocalClusterRestore(t *testing.T) {

@@ -44,17 +44,17 @@ var dailyDisconnect = map[string]string{
 // when it is no longer true.
 var amendments = map[string][]amendment{
 	cluster.Release6: slices.Concat(amendments6, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM,
-		longerAnswer("currency")),
+		longerAnswer("currency"), ownBackup("operate")),
 	cluster.Release7: slices.Concat(amendments7, stepDownRight, noAuthService, emptyClusterCloses7, moreSubscriptions, commandWithM,
-		longerAnswer("currency")),
+		longerAnswer("currency"), ownBackup("operate")),
 	cluster.Release8: slices.Concat([]amendment{finishReachesNewestLevel, knownInvite}, noAuthService, emptyClusterCloses8, moreSubscriptions,
 		commandWithM,
-		longerAnswer("lease_fencing")),
+		longerAnswer("lease_fencing"), ownBackup("operate")),
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
-		longerAnswer("lease_fencing")),
-	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), silentPlan, separateMachines, fixedConnectionLimit),
-	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess),
+		longerAnswer("lease_fencing"), ownBackup("operate")),
+	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), ownBackup("operate"), silentPlan, separateMachines, fixedConnectionLimit),
+	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess, ownBackup("backup"), unreadCopy),
 }
 
 func longerAnswer(file string) []amendment {
@@ -63,6 +63,17 @@ func longerAnswer(file string) []amendment {
 		"an admission expired after 2 s, so a server that stalled for a moment refused valid clients",
 	}}
 }
+
+func ownBackup(folder string) []amendment {
+	return []amendment{{
+		"test/" + folder + "/backup_test.go", `1, "signed by", "backup", "verify"`, `0, "signed by", "backup", "verify"`,
+		"the backups of the cluster's own nodes were refused like forged ones",
+	}}
+}
+
+var unreadCopy = []amendment{{
+	"test/backup/declared_test.go", `"It has left the site"`, `"nothing was read back"`, "status vouched for a copy that nothing had seen",
+}}
 
 const deafPrograms = "a program in an account heard nothing on its subscriptions beyond 4,096"
 
