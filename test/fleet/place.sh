@@ -113,22 +113,28 @@ older_release() {
 	step "a node that has gone back to the older release goes on copying"
 }
 
+deleted_consumer() {
+	local advice
+	program consumer rm ORDERS billing --force
+	advice=$(alice restore --account shop --stream ORDERS --yes | grep 'nats consumer add')
+	eval "${advice/| nats/| program}" >/dev/null
+	prints billing program consumer ls ORDERS
+}
+
 # deleted_stream PLACE MESSAGES
 deleted_stream() {
-	local advice n
+	local n
 	let_timers_back_up "$1"
 	prints "n3, $1" alice backup list
 	prints "at $1" alice backup drill
 	prints 'room ops with 1 message' alice backup extract --room ops --out "$work/ops-$2"
 	prints 'there already' alice restore "$(alice backup list | awk '$2 == "full" { name = $1 } END { print name }')" --room ops --yes
+	deleted_consumer
 	program stream rm ORDERS --force
 	prints "ORDERS with $2 messages and 1 consumer" alice restore --account shop --stream ORDERS --dry-run
 	for n in 1 2 3; do on "$n" 'sudo sh -c "truncate -s -1 /var/lib/unibus-backup/declared/*.backup"'; done
 	alice restore --account shop --stream ORDERS --yes
 	prints 'order 20' program stream get ORDERS "$2"
-	program consumer rm ORDERS billing --force
-	advice=$(alice restore --account shop --stream ORDERS --yes | grep 'nats consumer add')
-	eval "${advice/| nats/| program}" >/dev/null
 	prints billing program consumer ls ORDERS
 	step "one command has restored a deleted stream from $1, although the nodes' copies are damaged"
 }
@@ -141,9 +147,11 @@ lose_everything() {
 	for n in 1 2 3; do comes_up "$n" || fail "machine $n does not boot"; done
 }
 
+machines=(root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3)
+
 # recover FILE FLAG...
 recover() {
-	with_file alice restore "$safe/$1" root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --handle alice --revive-tokens all "${@:2}"
+	with_file alice restore "$safe/$1" "${machines[@]}" --handle alice --revive-tokens all "${@:2}"
 }
 
 lost_with_bucket() {
@@ -195,10 +203,12 @@ declare_share() {
 }
 
 lost_with_share() {
-	local n
+	local n revive
 	lose_everything
 	for n in 1 2 3; do mount_share "$n" backups; done
-	recover share.age
+	with_file alice restore "$safe/share.age" "${machines[@]}" --handle alice 2>&1 | tee "$work/restore.log"
+	read -ra revive < <(sed -n 's/.*For each that was not: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
+	prints 'is revived' alice "${revive[@]}" all --yes
 	within 30 prints 'order 20' program stream get ORDERS 40
 	step "one command has restored the lost cluster from the share"
 }

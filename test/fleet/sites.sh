@@ -31,7 +31,7 @@ open_bucket() {
 }
 
 file_server() {
-	command -v sshfs >/dev/null && [[ -c /dev/fuse ]] || skip "there is no sshfs or no FUSE: make needs-fleet installs sshfs"
+	[[ -n $(command -v sshfs) && -c /dev/fuse ]] || skip "there is no sshfs or no FUSE: make needs-fleet installs sshfs"
 	anew 4
 	comes_up 4 || fail "the file server does not boot"
 	ssh-keygen -q -t ed25519 -N '' -f "$work/share-key"
