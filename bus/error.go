@@ -39,8 +39,13 @@ type Error struct {
 // errors.As. The message passes through [RedactSecrets].
 func E(code Code, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
-	return &Error{Code: code, Msg: RedactSecrets(err.Error()), Err: errors.Unwrap(err)}
+	message := strings.ReplaceAll(err.Error(), natsReconnectingText, "the connection to nats-server is lost")
+	return &Error{Code: code, Msg: RedactSecrets(message), Err: errors.Unwrap(err)}
 }
+
+// natsReconnectingText is the error of nats.go for any write during a reconnect, because the connections of unibus buffer nothing.
+// It would send its reader looking for a limit.
+const natsReconnectingText = "nats: outbound buffer limit exceeded"
 
 // WithHint returns a copy of e with a hint: the next command to run. The arguments are
 // quoted for a shell: see [Command].

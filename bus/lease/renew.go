@@ -166,7 +166,7 @@ func (v *View) keepLease(ctx context.Context) {
 			err = errors.Join(err, writeRollbackRecord(v.cfg.Conn, *unreported))
 		}
 		if err != nil {
-			v.setFault(fmt.Sprintf("not connected to NATS: %v", err))
+			v.setFault(bus.E(bus.Unavailable, "not connected to NATS: %w", err).Msg)
 			next.wait = max(next.wait, minBarrierInterval)
 		}
 		timer.Reset(next.wait) // zero after a step: continue at once
