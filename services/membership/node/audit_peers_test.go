@@ -26,3 +26,41 @@ func TestReturnOfTheFirstNodeIsAudited(t *testing.T) {
 		t.Errorf("the audit log has %q, want %q", written, want)
 	}
 }
+
+// A node that was without its server does not write that the others are back.
+func TestOwnReturnIsNoReturnOfAPeer(t *testing.T) {
+	audit := func(e bus.AuditEntry) { t.Errorf("the audit log has %q", e.Detail) }
+	n := &Node{cfg: Config{Node: "n2", Audit: audit}, auditedStatus: map[string]bus.NodeStatus{}}
+	now := time.Now()
+	first := bus.NodeReport{Node: "n1", Able: true}
+	n.auditPeerChanges(healthInput{now: now, peers: []peer{{NodeReport: first, lastSeen: now.Add(-time.Minute)}}})
+	now = now.Add(3 * time.Second)
+	n.auditPeerChanges(healthInput{now: now, operational: true, peers: []peer{{NodeReport: first, lastSeen: now}}})
+}
+
+// A node writes once why it has restarted its server. It claims neither a stop that has had no effect, nor one by somebody else.
+func TestOwnRestartIsAudited(t *testing.T) {
+	for _, c := range []struct {
+		reason, server string
+		want           []string
+	}{
+		{frozenText, "new", []string{"n3: its nats-server was stopped: it was frozen"}},
+		{frozenText, "old", nil},
+		{"", "new", nil},
+	} {
+		var written []string
+		audit := func(e bus.AuditEntry) { written = append(written, e.Detail) }
+		n := &Node{cfg: Config{Node: "n3", Audit: audit}, supervisor: &supervisor{}}
+		step := func(reason, server string) {
+			n.supervisor.stopReason = reason
+			n.auditRestart(bus.NodeReport{Able: server != ""}, func() string { return server })
+		}
+		step("", "old")
+		step(c.reason, "")
+		step("", c.server)
+		step("", c.server)
+		if !slices.Equal(written, c.want) {
+			t.Errorf("the audit log has %q, want %q", written, c.want)
+		}
+	}
+}

@@ -66,6 +66,7 @@ func (n *Node) publishStats(ctx context.Context) {
 				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
 			}
 			out.Warnings = append(out.Warnings, out.Config.CheckMemory(out.Memory.Limit)...)
+			out.Warnings = append(out.Warnings, out.Config.CheckAccounts()...)
 			if isReady, problem := n.cfg.Ready(); isReady && problem != "" {
 				notice := healthz.SplitFix(problem)
 				out.Notice = &notice

@@ -86,6 +86,9 @@ type Node struct {
 	lastReport    bus.NodeReport
 	lastReportAt  time.Time
 	auditedStatus map[string]bus.NodeStatus // the status of each peer that was last written to the audit log
+	unauditedStop string                    // why this node has stopped its server, until the audit log has that
+	servingServer string                    // the ID of the server with which this node has last served
+	cutOffAt      time.Time                 // when it last could not hear its peers
 	supervisor    *supervisor
 	blockedSince  time.Time // since when this node is faulty and may not leave
 	restartedFor  map[restartReason]time.Time
@@ -334,6 +337,7 @@ func (n *Node) evaluateAndReport(due bool) {
 	}
 	n.updateClusterView(in, r)
 	n.auditPeerChanges(in)
+	n.auditRestart(r, n.cfg.Conn.ConnectedServerId)
 }
 
 // newReport returns this node's health report, without the times, so that it can be compared with the previous one.
@@ -410,6 +414,9 @@ func (n *Node) updateClusterView(in healthInput, own bus.NodeReport) {
 // auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the first
 // working one by name writes.
 func (n *Node) auditPeerChanges(in healthInput) {
+	if !in.operational {
+		n.cutOffAt = in.now
+	}
 	for _, p := range in.peers {
 		status := peerStatus(p, in.now)
 		if status == bus.NodeUnavailable { // it may just be starting
@@ -433,10 +440,29 @@ func (n *Node) auditPeerChanges(in healthInput) {
 		isEarlierWriter := func(other peer) bool {
 			return other.Node != p.Node && other.Node < n.cfg.Node && other.Able && in.isFresh(other)
 		}
-		if in.operational && !slices.ContainsFunc(in.peers, isEarlierWriter) {
+		isOwnReturn := !isFailed && in.now.Sub(n.cutOffAt) < silenceTimeout // the peer has only seemed to be away
+		if in.operational && !isOwnReturn && !slices.ContainsFunc(in.peers, isEarlierWriter) {
 			n.cfg.Audit(e)
 		}
 	}
+}
+
+// auditRestart writes to the audit log why this node has restarted its server, once it serves again. The others cannot: of a frozen
+// server they know only that its reports have ended. The proof is a new ID, because a quick restart can fall between two checks.
+func (n *Node) auditRestart(own bus.NodeReport, serverID func() string) {
+	n.unauditedStop = cmp.Or(n.supervisor.stopReason, n.unauditedStop)
+	if isServing := own.Able && !own.Away && own.Why == ""; !isServing {
+		return
+	}
+	server := serverID()
+	if server == "" {
+		return
+	}
+	if n.unauditedStop != "" && server != n.servingServer {
+		n.cfg.Audit(bus.AuditEntry{Kind: bus.AuditNode, Action: "node.restarted", Result: "ok", Detail: n.cfg.Node + ": " + n.unauditedStop})
+	}
+	n.unauditedStop = ""
+	n.servingServer = server
 }
 
 func peerStatus(p peer, now time.Time) bus.NodeStatus {

@@ -105,7 +105,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 }
 
 func restartRequest(text string) []fault {
-	return []fault{{NodeFault: bus.NodeFault{Code: restartCode(text), What: text, Next: "unibusctl cluster status"}, mustStop: true}}
+	return []fault{{NodeFault: bus.NodeFault{Code: restartCode(text), What: text, Next: "unibusctl cluster wait"}, mustStop: true}}
 }
 
 // isStoppingFor reports whether this node has already left service for the restart with this text.

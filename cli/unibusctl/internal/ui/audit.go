@@ -396,10 +396,13 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Kind = "node"
 		e.Detail = why
 		e.Words = []string{"", node, " failed"}
-		if r.Action == "node.back" {
+		switch r.Action {
+		case "node.back":
 			e.Words = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}
 			e.Detail = ""
-		} else {
+		case "node.restarted":
+			e.Words = []string{"", node, " restarted its server"}
+		default:
 			e.Kind = "down"
 		}
 	case r.Kind == bus.AuditConnect && r.Result == "allow":

@@ -39,6 +39,8 @@ type Config struct {
 	RoutePort      int               `json:"route_port"`
 	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
 	AccountsMemory int64             `json:"-"`
+
+	mismatches []string // between the accounts that the server declares and those that it has
 }
 
 type varz struct {
@@ -53,16 +55,19 @@ type varz struct {
 
 // Reader follows the configuration of one server. The zero value is ready for use.
 type Reader struct {
-	last      Config
-	changedAt time.Time
+	last           Config
+	changedAt      time.Time
+	seenMismatches []string
 }
 
 // Read returns the server's configuration, or the last known one if the server does not respond.
 func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
 	var v varz
-	if err := monitoring.Get(ctx, server, "/varz", &v); err == nil {
+	var loaded accountz
+	if monitoring.Get(ctx, server, "/varz", &v) == nil && monitoring.Get(ctx, server, "/accountz", &loaded) == nil {
 		v.revision = readRevision()
 		r.update(v, now)
+		r.compareAccounts(sys.AppAccountsIn(v.Metadata), loaded)
 	}
 	return r.last
 }
@@ -150,9 +155,7 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 			differences = append(differences, "has another limit for "+name)
 		}
 	}
-	if more := len(differences) - maxNamed; more > 0 {
-		differences = append(differences[:maxNamed], fmt.Sprintf("and %d more", more))
-	}
+	differences = limitDifferences(differences)
 	what := "its configuration differs from the others: it "
 	if own.Revision > 0 && own.Revision < newest {
 		what = "it is behind: it "
@@ -162,4 +165,11 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 		return nil
 	}
 	return []bus.NodeFault{{Code: bus.FaultConfigDiffers, What: what + strings.Join(differences, ", "), Next: applyCommand}}
+}
+
+func limitDifferences(all []string) []string {
+	if more := len(all) - maxNamed; more > 0 {
+		return append(slices.Clip(all[:maxNamed]), fmt.Sprintf("and %d more", more))
+	}
+	return all
 }

@@ -84,3 +84,24 @@ func TestCompareRevisions(t *testing.T) {
 		t.Error("another node is blamed")
 	}
 }
+
+// The accounts that a server has count, and not those that it declares. A single reading proves nothing.
+func TestCheckAccounts(t *testing.T) {
+	var r Reader
+	for i, step := range []struct{ loaded, want string }{
+		{"BUS APP_shop", ""},
+		{"BUS APP_old", ""},
+		{"BUS APP_old", "it lacks account shop, also has account old"},
+		{"BUS APP_shop", ""},
+		{"BUS APP_shop", ""},
+	} {
+		r.compareAccounts(sys.AppAccounts{"shop": {}}, accountz{strings.Fields(step.loaded)})
+		got := ""
+		for _, w := range r.last.CheckAccounts() {
+			_, got, _ = strings.Cut(w.What, ": ")
+		}
+		if got != step.want {
+			t.Errorf("reading %d: %q, want %q", i, got, step.want)
+		}
+	}
+}
