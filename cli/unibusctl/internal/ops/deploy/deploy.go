@@ -190,7 +190,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	if err != nil || sources.Bin == "" || exec.CommandContext(ctx, server, "--version").Run() != nil {
 		server = "" // perhaps it is for another system: Check then looks for one that runs here
 	}
-	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: inv, Server: server, Now: d.Now()}) {
+	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
 		switch f.Severity {
 		case term.Unknown: // the node checks its configuration before a restart
 			if !sources.KeepsPrograms { // or else its own server tries it
@@ -204,6 +204,9 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	if h == d.hosts[0] { // nats.conf is the same for all nodes
 		for _, f := range lint.CheckFeatures(out) {
 			d.WarnAlways("nats.conf: %s. To mend that, %s", f.Problem, f.Fix)
+		}
+		for _, f := range lint.CheckEncryption(d.mayUseEncryption(), out) {
+			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)
 		}
 	}
 	h.files = slices.Concat(common, files)

@@ -238,7 +238,11 @@ func (l *linter) checkTLSPaths() {
 		{"cluster.tls.ca_file", "cluster-ca.crt", "with another CA, whoever has one of its certificates could join as a node"},
 	} {
 		v := l.setting(r.path)
-		switch {
+		block := r.path[:strings.LastIndexByte(r.path, '.')]
+		switch list := l.setting(block + ".certs|certificates"); {
+		case list != nil && !strings.HasSuffix(r.path, ".ca_file"):
+			l.addCritical(list.pos, block+".certs is set: unibus checks, renews and watches only one certificate on each port",
+				"remove the block; a public certificate belongs on a load balancer: unibusctl help load-balancer")
 		case !isSet(v):
 			l.addCritical(l.settingPos(r.path),
 				r.path+" is missing: this connection would be without encryption or authentication", hintRenderAgain)

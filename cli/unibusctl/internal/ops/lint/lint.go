@@ -25,13 +25,15 @@ type Options struct {
 	RunningDir string               // the directory that the server runs with now; "": not compared
 	Server     string               // nats-server binary; "": the one beside this program, or on PATH
 	Now        time.Time
+
+	IsKeyInUse bool // the caller knows that the cluster may have stores that JetStream has encrypted
 }
 
 // Check returns the findings about a node's configuration, the worst first. It
 // reads files and runs nats-server -t. If it cannot read or run something, it
 // adds a finding of severity Unknown.
 func Check(ctx context.Context, o Options) term.Findings {
-	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now}
+	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now, isKeyInUse: o.IsKeyInUse}
 	l.check(o.RunningDir)
 	l.validateWithServer(ctx, o.Server)
 	l.findings.Sort()
@@ -40,9 +42,10 @@ func Check(ctx context.Context, o Options) term.Findings {
 
 // linter checks one node's directory and collects the findings. It only reads.
 type linter struct {
-	dir       string
-	inventory *inventory.Inventory // nil: no comparison
-	now       time.Time
+	dir        string
+	inventory  *inventory.Inventory // nil: no comparison
+	now        time.Time
+	isKeyInUse bool
 
 	conf     *confFile // nil until loadConfig succeeds
 	running  *linter   // the configuration that the server runs with; nil: no comparison
@@ -113,6 +116,7 @@ func (l *linter) check(against string) {
 		l.checkReloadFrom(filepath.Clean(against))
 	}
 	l.checkRemovedAccounts()
+	l.checkEncryption()
 }
 
 // loadConfig parses the configuration, and reports whether that worked.

@@ -200,8 +200,10 @@ func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 
 // checkOwnSettings refuses a setting of nats-server with which no node would become healthy, or that would let strangers in.
 func (c *Cluster) checkOwnSettings() error {
+	var dirs []string
 	for _, n := range c.localNodes() {
 		etc := c.path(n.Name, "etc")
+		dirs = append(dirs, etc)
 		for _, f := range lint.CheckFeatures(etc) {
 			if f.Severity == term.Critical {
 				return refuseSetting(f).WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), c.sourceOf(f))
@@ -210,6 +212,12 @@ func (c *Cluster) checkOwnSettings() error {
 		if forbidden := lint.CheckForbidden(etc); len(forbidden) > 0 {
 			return refuseSetting(forbidden[0]).WithHint("remove it from %s, and repeat the command", c.sourceOf(forbidden[0]))
 		}
+	}
+	switch keys := lint.CheckEncryption(false, dirs...); {
+	case keys.Worst() == term.Critical:
+		return refuseSetting(keys[0]).WithHint("remove it from %s, and encrypt the disk instead", c.sourceOf(keys[0]))
+	case len(keys) > 0:
+		c.WarnAlways("%s; %s", keys[0].Problem, keys[0].Fix)
 	}
 	return nil
 }
