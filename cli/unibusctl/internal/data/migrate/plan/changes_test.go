@@ -25,6 +25,7 @@ func manyUsers(count int, password string) string {
 func TestPlanNamesWhatProgramsNotice(t *testing.T) {
 	const (
 		users     = "jetstream: on\nauthorization {users: [{user: u, password: hunter2}, {user: v, password: hunter2}]}\n"
+		withStar  = `accounts {A {users: [{user: u, password: p, permissions: {subscribe: "orders.*"}}]}}`
 		withTLS   = "tls {cert_file: c}\n"
 		oneStream = `{"Streams": [{"config": {"name": "S", "storage": "file", "num_replicas": %d}}]}`
 		mirror    = `{"Account": "B", "Streams": [{"config": {"name": "M", "mirror": {"name": "S", "external": {"api": "JS.a"}}}}]}`
@@ -38,6 +39,8 @@ func TestPlanNamesWhatProgramsNotice(t *testing.T) {
 		{"optional TLS", users + withTLS + "allow_non_tls: true", `{"Connections": [{"authorized_user": "u", "tls_version": "1.3"}]}`, "use it. Who: v Do"},
 		{"only TLS", withTLS, "", "--tls-cert|!demand TLS"},
 		{"certificates", users + "tls {verify_and_map: true}", "", "its own proxy|--client-name|certificate is no longer checked"},
+		{"a star on a lenient server", withStar, `{"Account": "A", "Version": "2.15.3"}`, "also accept a subscription to orders.>"},
+		{"a star on a strict server", withStar, `{"Account": "A", "Version": "2.15.4"}`, "Fewer rights: 0"},
 		{"open monitor", "http_port: 8222", "", "The monitor port"},
 		{"monitor on loopback", `http: "localhost:8222"`, "", "!The monitor port"},
 		{"server on loopback", "http_port: 8222\nlisten: \"127.0.0.1:4222\"", "", "!The monitor port"},

@@ -73,6 +73,12 @@ func planCases() []planCase {
 		return "accounts {A {exports: [" + export + "], users: [{user: a}]}, B {imports: [" + imported + "], users: [{user: b}]}}"
 	}
 	return []planCase{
+		{
+			"unknown settings in blocks", "ws {port: 1, new_a: hunter2, tls {new_b: 1}, headers {Any: x}}\ncluster {tls {verify: true, new_c: 1}}\n" +
+				"jetstream {limits {batch {new_d: 1}}}\nleaf {remotes: [{url: x, new_e: 1}]}\nserver_metadata {any: x}",
+			"websocket.new_a|websocket.tls.new_b|cluster.tls.new_c|jetstream.limits.batch.new_d|leafnodes.remotes.new_e|Unknown settings: 5",
+		},
+		{"WebSocket's own open user", "authorization {users: [{user: u, password: p}]}\nws {no_auth_user: u}", "send no login|Cannot move: 1"},
 		{"no login", "port: 4222", "app: full|Connections without a login|generate_key: true|has its own port"},
 		{"token", "authorization {token: hunter2}", "app: full|!without a login"},
 		{"open beside the system", "accounts {$SYS {users: [{user: s, pass: hunter2}]}}", "without a login|system account $SYS|!s: full"},

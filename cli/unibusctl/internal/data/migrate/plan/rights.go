@@ -102,9 +102,19 @@ func widenToFit(subject string) string {
 	return strings.Join(tokens, ".")
 }
 
+// isOldServerAtLeast reports whether the old server is known to have this version or a later one.
+func (p *planner) isOldServerAtLeast(major, minor, patch int) bool {
+	var old [3]int
+	_, _ = fmt.Sscanf(p.OldVersion, "%d.%d.%d", &old[0], &old[1], &old[2]) // an unknown version counts as the oldest
+	return slices.Compare(old[:], []int{major, minor, patch}) >= 0
+}
+
 // explainStars names the patterns that end in *. Up to nats-server 2.15.3 they also allow a subscription that ends in >. The server
 // of a release refuses it, so the program then lacks even the subjects that its pattern names.
 func (p *planner) explainStars(a *Account, program *Program) {
+	if p.isOldServerAtLeast(2, 15, 4) {
+		return
+	}
 	permissions := bus.SubjectPermissions{Subscribe: program.Rights.Subscribe}
 	for _, pattern := range permissions.Subscribe.Allow {
 		subject, queue, _ := strings.Cut(pattern, " ")
@@ -135,9 +145,7 @@ func (p *planner) explainStars(a *Account, program *Program) {
 // explainStricterDenies names the denies that an older server has not always enforced: nats-server 2.9 delivers their subjects to a
 // subscription that overlaps the pattern only in part, and to a subscription with wildcards in a denied queue group.
 func (p *planner) explainStricterDenies(program *Program) {
-	var major, minor int
-	_, _ = fmt.Sscanf(p.OldVersion, "%d.%d", &major, &minor) // an unknown version counts as old
-	if major > 2 || (major == 2 && minor >= 15) {
+	if p.isOldServerAtLeast(2, 15, 0) {
 		return
 	}
 	allowed := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}

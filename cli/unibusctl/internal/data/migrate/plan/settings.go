@@ -36,6 +36,8 @@ func explanationOf(setting string) (explanation, bool) {
 			Note, "WebSocket has another address, and takes the same logins as the NATS port. Its own logins, cookies and origins do not move.",
 			"Use wss://HOST:8470/nats.", "websocket",
 		},
+		"websocket.no_auth_user": cannot("WebSocket clients that send no login, and act as its no_auth_user: the nodes demand one.",
+			"Give those programs a login token of that user."),
 		"streaming": cannot("NATS Streaming (STAN) is no part of unibus.", "Move its channels to JetStream first."),
 		"http_port": cannot("The monitor port has no login, so the nodes have it only on loopback. Exporters and autoscalers cannot read it.",
 			"Use the metrics of unibus: unibusctl help monitoring"),

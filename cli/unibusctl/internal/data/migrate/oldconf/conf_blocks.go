@@ -1,0 +1,94 @@
+package oldconf
+
+import (
+	"slices"
+	"strings"
+)
+
+const (
+	listenerSettings   = "listen port host net tls authorization "
+	linkSettings       = "advertise write_deadline write_timeout ping_interval ping_max "
+	simpleAuthSettings = "user username pass password token timeout "
+	fullAuthSettings   = simpleAuthSettings + "users default_permission default_permissions permissions auth_callout auth_hook proxy_required"
+)
+
+// blockSettings has what nats-server knows inside the blocks of which no value moves, by the path of the block, or by its last
+// name if it is the same everywhere. A block whose keys are free, such as server_metadata, has no entry.
+var blockSettings = map[string]string{
+	"websocket": listenerSettings + `advertise no_tls same_origin allowed_origins allowed_origin allow_origins allow_origin origins origin
+		handshake_timeout compress compression authentication jwt_cookie user_cookie pass_cookie token_cookie no_auth_user headers ping_interval`,
+	"mqtt": listenerSettings + `authentication no_auth_user ack_wait ackwait js_api_timeout api_timeout max_ack_pending max_pending
+		max_inflight js_domain stream_replicas consumer_replicas consumer_memory_storage consumer_inactive_threshold consumer_auto_cleanup
+		reject_qos2_publish downgrade_qos2_subscribe`,
+
+	"gateway":               listenerSettings + linkSettings + "name connect_retries connect_backoff gateways reject_unknown reject_unknown_cluster",
+	"gateway.gateways":      "name tls url urls",
+	"gateway.authorization": fullAuthSettings,
+	"cluster.authorization": fullAuthSettings,
+
+	"leafnodes": listenerSettings + linkSettings + `remotes reconnect reconnect_delay reconnect_interval dial_timeout leafnode_advertise
+		no_advertise min_version minimum_version compression isolate_leafnode_interest isolate`,
+	"leafnodes.authorization":       "user username pass password nkey timeout users account proxy_required",
+	"leafnodes.authorization.users": "user username pass password account proxy_required",
+	"leafnodes.remotes": `no_randomize dont_randomize url urls account local creds credentials nkey seed tls hub deny_imports deny_import
+		deny_exports deny_export ws_compress ws_compression websocket_compress websocket_compression ws_no_masking websocket_no_masking
+		jetstream_cluster_migrate js_cluster_migrate isolate_leafnode_interest isolate request_isolation compression first_info_timeout
+		dial_timeout disabled proxy ignore_discovered_servers`,
+	"leafnodes.remotes.proxy": "url username password timeout tls",
+
+	"jetstream.key":          "keys_file encryption_password srk_password pcr cipher", // the block tpm
+	"jetstream.limits":       "max_ack_pending max_ha_assets max_request_batch default_max_consumers duplicate_window batch",
+	"jetstream.limits.batch": "max_inflight_per_stream max_inflight_total max_msgs timeout",
+
+	"auth_callout":    "issuer account acc auth_users users xkey key allowed_accounts",
+	"authorization":   simpleAuthSettings,
+	"authentication":  simpleAuthSettings,
+	"permissions":     "pub publish import sub subscribe export allow_responses publish_allow_responses",
+	"compression":     "mode rtt_thresholds thresholds rtts rtt",
+	"proxies":         "trusted",
+	"proxies.trusted": "key public_key",
+
+	"tls":          allTLSSettings,
+	"resolver_tls": allTLSSettings,
+	"certs":        "cert_file key_file",
+	"certificates": "cert_file key_file",
+	"ocsp":         "mode url urls allowed_clockskew",
+	"ocsp_cache":   "type local_store preserve_revoked save_interval",
+	"ocsp_peer":    "verify allowed_clockskew ca_timeout cache_ttl_when_next_update_unset warn_only unknown_is_good allow_when_ca_unreachable",
+}
+
+const allTLSSettings = otherTLSSettings + " verify verify_and_map handshake_first first immediate"
+
+// maxInnerValues bounds the time for nested lists, which a few variables can make huge.
+const maxInnerValues = 1 << 20
+
+// noteUnknownInside records the unknown fields of the block at path, or of each block of that list, and of the blocks in them.
+func (r *reader) noteUnknownInside(v value, path, account string) {
+	known, isListed := blockSettings[path]
+	if !isListed {
+		known, isListed = blockSettings[v.name()]
+	}
+	if !isListed {
+		return
+	}
+	for _, block := range r.items(v) {
+		fields, isBlock := block.raw.(map[string]any)
+		if r.innerValues += 1 + len(fields); r.innerValues > maxInnerValues {
+			r.fail(v, "the blocks of the server have more than %d settings", maxInnerValues)
+			return
+		}
+		if !isBlock {
+			continue
+		}
+		for _, field := range r.fields(block) {
+			switch inner := path + "." + field.name(); {
+			case inner == "websocket.no_auth_user":
+				r.note(field, inner, account)
+			case slices.Contains(strings.Fields(known), field.name()):
+				r.noteUnknownInside(field, inner, account)
+			default:
+				r.noteOther(field, path+".", "", account)
+			}
+		}
+	}
+}
