@@ -274,21 +274,34 @@ func decideWithServers(ctx context.Context, a *cmdutil.App, info bus.AccessInfo,
 		return answer
 	}
 	account := cmp.Or(o.account, info.User.DefaultAccount)
-	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
-		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
-	})
-	switch {
-	case err != nil:
-		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", account, err)
-		return answer
-	case len(list.Accounts) == 0:
+	servers, isKnown := fetchAccountOfServers(ctx, a, account)
+	if !isKnown {
 		return answer
 	}
-	answer = decideInAccount(info, o, list.Accounts[0])
-	if answer.Allowed && !list.Accounts[0].Declared {
+	answer = decideInAccount(info, o, servers)
+	if answer.Allowed && !servers.Declared {
 		return canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, info.User.Handle)}
 	}
 	return answer
+}
+
+// fetchAccountOfServers returns what the servers say about an account. It warns if they do not tell, or if only some have it.
+func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAccount) (account bus.AppAccountInfo, isKnown bool) {
+	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+	})
+	if err != nil {
+		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", name, err)
+	}
+	if len(list.Accounts) == 0 {
+		return account, false
+	}
+	account = list.Accounts[0]
+	if len(account.MissingOn) > 0 {
+		a.Infof("WARNING: account %s is missing on %s, where its logins are refused: %s",
+			name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
+	}
+	return account, true
 }
 
 func checkCanI(verb, subject string) error {

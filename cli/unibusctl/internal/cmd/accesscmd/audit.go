@@ -131,7 +131,7 @@ func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) 
 			return err
 		}
 		if len(records) == 0 {
-			a.Infof("no entries since %s", term.FormatTime(&q.Since))
+			a.Infof("no matching entries since %s", term.FormatTime(&q.Since))
 		}
 		if a.IsBrief() {
 			return showAudit(a, records, handleOf)
@@ -476,6 +476,9 @@ func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error
 	if len(signers) > 0 && !slices.ContainsFunc(r.Signers, func(s string) bool { return slices.Contains(signers, s) }) {
 		r.OK = false
 		r.Findings = append(r.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
+	}
+	if r.OK && len(signers) == 0 && !a.JSON {
+		defer a.Infof("Not checked: who has signed. A log that was rewritten as a whole shows only with --signer.")
 	}
 	return printAuditReport(a, map[string]any{"report": r}, r, nil)
 }

@@ -207,7 +207,7 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	if len(tokens) == 0 && !a.JSON {
-		a.Infof("no login tokens; unibusctl token create makes one")
+		a.Infof("no matching login tokens that you may see; unibusctl token create makes one")
 	}
 	if a.IsBrief() {
 		return showTokens(a, tokens)

@@ -157,7 +157,7 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(logins) == 0 && !a.JSON {
-				a.Infof("no workload logins; unibusctl workload create makes one")
+				a.Infof("no matching workload logins that you may see; unibusctl workload create makes one")
 			}
 			return printWorkloads(a, logins)
 		},
@@ -268,9 +268,23 @@ func workloadTestCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return printWorkloadTest(a, result)
+			return printWorkloadTest(a, checkWorkloadAccount(c.Context, a, result))
 		},
 	}
+}
+
+// checkWorkloadAccount fails a token that the auth service would admit to an account which no server has.
+func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.WorkloadTest) bus.WorkloadTest {
+	if !result.Admitted {
+		return result
+	}
+	if account, isKnown := fetchAccountOfServers(ctx, a, result.Login.Account); isKnown && !account.Declared {
+		result.Admitted = false
+		result.Failed = "account"
+		result.Detail = "no server has account " + string(account.Name)
+		result.Hint = "unibusctl account list"
+	}
+	return result
 }
 
 // readWorkloadToken reads a token from a file, or from stdin for "-". It refuses any other secret, such as a seed whose

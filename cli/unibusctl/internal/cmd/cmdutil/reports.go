@@ -62,8 +62,8 @@ func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {
 	isInSummary := code == bus.Unavailable && a.IsBrief() && !isAnyReady
 	isOlderNode := bus.CodeOf(r.attentionErr) == bus.NotFound
 	switch {
-	case code == bus.Forbidden, isInSummary:
-	case r.clusterErr != nil:
+	case isInSummary:
+	case r.clusterErr != nil && code != bus.Forbidden:
 		a.Infof("WARNING: no node reports the state of the others: %v", r.clusterErr)
 	case r.attentionErr != nil && isAnyReady && !isOlderNode:
 		a.Infof("WARNING: no node reports the state of the application accounts: %v", r.attentionErr)

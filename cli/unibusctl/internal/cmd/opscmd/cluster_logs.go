@@ -140,8 +140,8 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string
 		what := cmdutil.NKeyPattern.ReplaceAllStringFunc(describeLogEntry(e), func(nkey string) string { return "<" + nameOf(nkey) + ">" })
 		return table.Row{e.Last.Format("01-02 15:04:05"), e.Count, nameOf(e.NKey), describeLogAccount(e), what}
 	})
-	if len(shown) == 0 {
-		a.Infof("no permission violations or slow consumers since %s", term.FormatTime(&o.since))
+	if len(shown) == 0 && len(report.Missing) == 0 {
+		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", term.FormatTime(&o.since))
 	}
 	if len(leftOut) > 0 {
 		a.Infof("--user shows more of %s", term.JoinFirst(leftOut, 5, len(leftOut)))

@@ -251,6 +251,9 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 					a.Reportf("%s", f.Text())
 				}
 			}
+			if s == term.OK && o.Inventory == nil && !a.JSON {
+				a.Infof("Not checked: whether names, ports and addresses are those of the cluster. That needs --inventory.")
+			}
 			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
 				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
 		},

@@ -216,6 +216,9 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 					a.Reportf("%s", formatPKIFinding(f))
 				}
 			}
+			if s == term.OK && inv == nil && !a.JSON {
+				a.Infof("Not checked: whether each node has certificates for its addresses. That needs --inventory.")
+			}
 			return a.ReportCheck(map[string]any{
 				"status": s, "files": report.Files,
 				"findings": append(term.Findings{}, report.Findings...),

@@ -69,8 +69,9 @@ func runAlertList(ctx context.Context, a *cmdutil.App, session *messaging.Sessio
 	}
 	alerts := describeAlerts(open, cmdutil.ClusterNow(a))
 	err = printAlerts(a, alerts)
-	if len(alerts) == 0 && !namesRooms && a.IsPretty() {
-		a.Infof("This lists only alerts that were sent to rooms. For the cluster and its streams: unibusctl status")
+	if len(alerts) == 0 && !namesRooms {
+		a.Infof("This lists only alerts that were sent to your %s. For the cluster and its streams: unibusctl status",
+			term.Pluralize(len(open), "durable room"))
 	}
 	return err
 }

@@ -200,7 +200,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(hooks) == 0 {
-				a.Infof("no hooks; unibusctl hook create makes one")
+				a.Infof("no matching hooks that you may see; unibusctl hook create makes one")
 			}
 			if a.IsBrief() {
 				return showHooks(a, hooks)

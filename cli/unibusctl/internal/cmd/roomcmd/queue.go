@@ -174,7 +174,12 @@ func queueListCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return WithMessagingSession(a, func(session *messaging.Session) error {
-				return session.WatchQueues(c.Context, room, func(all []client.QueueInfo) error { return printQueues(a, all) })
+				return session.WatchQueues(c.Context, room, func(all []client.QueueInfo) error {
+					if len(all) == 0 && room == "" && !a.JSON {
+						defer a.Infof("This lists only the rooms of which you are a member.")
+					}
+					return printQueues(a, all)
+				})
 			})
 		},
 	}

@@ -197,7 +197,7 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 	}
 	doc := map[string]any{"rooms": rooms, "invitations": invited}
 	if len(rooms)+len(invited) == 0 && !a.JSON {
-		a.Infof("no rooms yet; unibusctl room create ROOM makes one")
+		a.Infof("no rooms that you may see; unibusctl room create ROOM makes one")
 	}
 	for _, i := range invited {
 		rooms = append(rooms, bus.RoomInfo{

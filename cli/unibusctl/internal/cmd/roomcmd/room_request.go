@@ -71,7 +71,7 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 				if len(all) == 0 && !a.JSON {
-					a.Infof("no access requests")
+					a.Infof("no access requests that you may see")
 				}
 				if a.IsPretty() {
 					return showRequests(a, all)

@@ -3,7 +3,6 @@ package watchcmd
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -50,7 +49,7 @@ func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, roo
 		o.Room, err = bus.ParseRoomID(room)
 	}
 	if err == nil {
-		o.URLs = strings.Split(a.Settings.NATSURL, ",")
+		o.Reach = a.Endpoints()
 		o.Rand = a.Rand
 		err = cmdutil.WithMemberClient(a, "check connects as a client",
 			func(m cmdutil.MemberClient) error {

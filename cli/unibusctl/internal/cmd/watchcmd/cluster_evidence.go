@@ -1,6 +1,7 @@
 package watchcmd
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
@@ -33,6 +35,9 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	if a.Settings.Direct {
 		requests.Go(func() { e.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
 	}
+	if a.SettingSource("nats-url") != "default" { // the default need not be an address of this cluster
+		requests.Go(func() { e.ClosedPorts = a.Endpoints().TryClientPorts(ctx) })
+	}
 	e.Health, err = fetchHealth(ctx, a)
 	isAnyReady := nodes.CountReady(e.Health) > 0
 	if !isAnyReady { // then a long --timeout would only delay the verdict
@@ -42,15 +47,46 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 	if err != nil {
 		return e, nil, err
 	}
+	asked := a.Settings.APIURL
 	e.Health = followMovedNodes(ctx, a, e.Health)
+	if a.Settings.APIURL != asked { // the client port of a replaced node is rightly closed
+		e.ClosedPorts = nil
+	}
 	if streamsErr != nil {
 		a.Infof("WARNING: streams: %v", streamsErr)
 	}
 	signed.WarnOfFailure(a, isAnyReady)
 	if e.Report = signed.Cluster; e.Report != nil {
 		nodes.NameSilent(e.Health, e.Report.Nodes)
+		e.Report = awaitCurrentReport(ctx, a, e)
 	}
 	return e, signed.Attention, nil
+}
+
+const (
+	// lateReportTimeout allows for two reports of a node to the others.
+	lateReportTimeout  = 5 * time.Second
+	lateReportInterval = 500 * time.Millisecond
+)
+
+// awaitCurrentReport returns e.Report, or a later one if that has not heard of a node's return yet. It never delays the verdict on
+// an outage.
+func awaitCurrentReport(ctx context.Context, a *cmdutil.App, e nodes.Evidence) *bus.Cluster {
+	ctx, cancel := context.WithTimeout(ctx, a.Endpoints().StepTimeout(lateReportTimeout))
+	defer cancel()
+	for {
+		v := nodes.Assess(e, a.Now())
+		hasOutage := len(v.Missing())+len(v.LinkProblems()) > 0
+		if hasOutage || !slices.ContainsFunc(v.Nodes, isReportedOtherwise) || stream.Pause(ctx, lateReportInterval) != nil {
+			return e.Report
+		}
+		e.Report = cmp.Or(cmdutil.FetchReports(ctx, a, false).Cluster, e.Report)
+	}
+}
+
+// isReportedOtherwise reports whether a node's own response and the report on it disagree about whether it serves.
+func isReportedOtherwise(n nodes.NodeVerdict) bool {
+	return n.Health != nil && n.Report != nil && n.Health.Ready != (n.Report.Status == bus.NodeServing)
 }
 
 // followMovedNodes asks for the health again if a signed request has just given the profile other addresses. The old address of a

@@ -23,7 +23,8 @@ func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 		Name: "status", Usage: "show the health of the cluster, and the next step",
 		Description: "With --direct it also checks the replicas of every stream. Exit code 0 if all nodes are ready and every\n" +
 			"stream works, else 3. What needs attention inside application accounts, or expires soon, is listed, and\n" +
-			"changes no exit code. --verbose lists everything in use that will expire.\n\n" +
+			"changes no exit code. Neither does a client port that this machine cannot reach.\n" +
+			"--verbose lists everything in use that will expire.\n\n" +
 			"   unibusctl status\n   unibusctl cluster status --verbose --direct",
 		Flags: []cli.Flag{a.WatchFlag()},
 		Action: func(c *cli.Context) error {
@@ -40,9 +41,10 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	health := e.Health
 	streams := e.Streams
 	clusterReport := e.Report
-	if attention != nil {
-		defer noteIncomplete(a, attention.AppCoverage)
-	}
+	verdict := nodes.Assess(e, a.Now())
+	closedPorts := verdict.ClosedAtServingNodes(e.ClosedPorts)
+	defer noteClosedPorts(a, closedPorts)
+	defer noteUnseen(a, verdict, attention)
 	if a.Verbose && !a.JSON {
 		defer noteAllExpiries(a, attention)
 	}
@@ -52,17 +54,19 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		defer printClusterNotes(a, health, clusterReport)
 		return showClusterStatus(a, health, clusterReport, streams, attention)
 	}
-	verdict := nodes.Assess(e, a.Now())
 	rewrite := cmdutil.NewHintRewriter(a)
 	doc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
+	doc["closed_client_ports"] = closedPorts
 	err = term.PrintRows(&a.Console, doc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
-		return table.Row{n.Node, n.Status, n.Version, n.URL, rewrite(n.Node, n.Problem(a.Now()))}
+		why := strings.TrimSuffix(n.Problem(a.Now()), ": "+nodes.StatusCommand)
+		return table.Row{n.Node, n.Status, n.Version, n.URL, rewrite(n.Node, why)}
 	})
 	if err != nil {
 		return err
 	}
 	if !a.JSON && clusterReport != nil {
 		err = printCluster(a, clusterReport)
+		noteLateReports(a, verdict, clusterReport.Node)
 	}
 	if !a.JSON && err == nil {
 		err = printClusterProblems(a, verdict)
@@ -145,6 +149,9 @@ func printClusterProblems(a *cmdutil.App, v nodes.Verdict) error {
 		rows = append(rows, table.Row{strings.Join(p.Nodes, ","), p.What, p.Next})
 	}
 	for _, p := range v.ProblemsOf(nodes.ProblemFault, nodes.ProblemWarning, nodes.ProblemCopying, nodes.ProblemLimit) {
+		if p.Next == nodes.StatusCommand { // here it would lead in a circle
+			p.Next = troubleshootingCommand
+		}
 		if !p.IsOwnAnswer {
 			rows = append(rows, table.Row{cmp.Or(strings.Join(p.Nodes, ","), "all"), p.What, p.Next})
 		}

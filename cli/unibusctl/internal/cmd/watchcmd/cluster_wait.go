@@ -30,6 +30,9 @@ func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
 func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error {
 	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
 	defer cancel()
+	if asked := len(a.Endpoints().API); asked < stream.Replicas && minReady <= 0 {
+		a.Infof("Note: this asks only %d of the %d nodes, for lack of more addresses.", asked, stream.Replicas)
+	}
 	lastStatus := ""
 	var log rollout.WaitLog
 	rewrite := cmdutil.NewHintRewriter(a)

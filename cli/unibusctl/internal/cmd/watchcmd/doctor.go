@@ -107,6 +107,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	r := doctor.Run(ctx, o)
 	if !a.JSON {
 		defer noteDoctorExpiries(a, reports.Attention)
+		defer noteNodeWarnings(a, reports.Cluster)
 	}
 	rewrite := cmdutil.NewHintRewriter(a)
 	for i, c := range r.Checks {

@@ -226,16 +226,17 @@ func listConsumersOfNamesake(ctx context.Context, a *cmdutil.App, api *client.Cl
 	if bus.CodeOf(failure) != bus.NotFound {
 		return failure
 	}
-	list, _ := api.AppStreams(ctx, bus.AppFiguresQuery{Limit: bus.MaxAppFigures}) // without it there is no better hint
+	accounts, _ := api.AppAccounts(ctx, bus.AppAccountQuery{Account: bus.AppAccount(room)}) // without them there is no better hint
+	if len(accounts.Accounts) > 0 {
+		q.Account = accounts.Accounts[0].Name
+		if a.IsPretty() {
+			return runAppConsumerList(ctx, a, api, q)
+		}
+		return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list --account %s", q.Account)
+	}
+	list, _ := api.AppStreams(ctx, bus.AppFiguresQuery{Limit: bus.MaxAppFigures})
 	for _, s := range list.Streams {
-		switch string(room) {
-		case string(s.Account):
-			if a.IsPretty() {
-				q.Account = s.Account
-				return runAppConsumerList(ctx, a, api, q)
-			}
-			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list --account %s", s.Account)
-		case s.Name:
+		if s.Name == string(room) {
 			return bus.E(bus.NotFound, "%w", failure).WithHint("unibusctl consumer list %s", streamFullName(s))
 		}
 	}

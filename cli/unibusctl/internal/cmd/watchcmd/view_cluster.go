@@ -34,6 +34,8 @@ func diskFree(n nodes.NodeVerdict) string {
 
 func nodeStatusWord(n nodes.NodeVerdict) string {
 	switch {
+	case n.IsRepairing() && n.Copying == nil:
+		return "repairing"
 	case n.State != nodes.Serving:
 		return n.State.String()
 	case n.Copying != nil:
@@ -47,11 +49,10 @@ func nodeStatusWord(n nodes.NodeVerdict) string {
 // nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already timed
 // out.
 func nextStep(a *cmdutil.App, health []nodes.Health, waited bool) string {
-	const wait = "unibusctl cluster wait"
 	next := nodes.NextCommand(health)
 	silent := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
 	switch {
-	case next != wait:
+	case next != nodes.WaitCommand:
 		return next
 	case len(silent) == len(health):
 		return cmp.Or(cmdutil.LocalStartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
@@ -60,7 +61,7 @@ func nextStep(a *cmdutil.App, health []nodes.Health, waited bool) string {
 	case waited:
 		return troubleshootingCommand
 	}
-	return wait
+	return nodes.WaitCommand
 }
 
 func startNodesHint(a *cmdutil.App, names string) string {
@@ -87,7 +88,8 @@ func checkAllServing(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) err
 	}
 	next := nextStep(a, health, false)
 	isBeyondAddresses := nodes.CountReady(health) == len(health)
-	if isBeyondAddresses || v.State == nodes.LinkFails || len(v.NodesIn(nodes.Unreachable)) > 0 {
+	isRepair := slices.ContainsFunc(v.Missing(), nodes.NodeVerdict.IsRepairing)
+	if isBeyondAddresses || isRepair || next == nodes.StatusCommand || v.State == nodes.LinkFails || len(v.NodesIn(nodes.Unreachable)) > 0 {
 		why = "; " + v.Headline()
 		next = nextSteps(a, v, health)[0]
 	}
@@ -152,6 +154,9 @@ func nextSteps(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) (steps []
 		steps = append(steps, nextStep(a, health, false))
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name })))
+	}
+	if slices.ContainsFunc(v.Nodes, nodes.NodeVerdict.IsRepairing) {
+		steps = append(steps, nodes.WaitCommand)
 	}
 	rewrite := cmdutil.NewHintRewriter(a)
 	for _, p := range v.Problems {

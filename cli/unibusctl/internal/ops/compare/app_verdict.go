@@ -109,7 +109,8 @@ func (c AppComparison) evaluate() term.CheckResult {
 		return critical(fmt.Sprintf("the replica of %s on %s is damaged; fix: %s", c.Stream, first.Node, fix))
 	case isOneFault && first.Holder != "":
 		giveUp := bus.Command("unibusctl cluster refill %s --stream %s --discard-last-copies", first.Holder, c.Stream)
-		return critical(fmt.Sprintf("only %s has some messages of %s; make a backup now; to give them up: %s", first.Holder, c.Stream, giveUp))
+		return critical(fmt.Sprintf("only %s has some messages of %s; a backup may leave them out; to save them: %s; to give them up: %s",
+			first.Holder, c.Stream, "unibusctl help account-streams", giveUp))
 	}
 	return term.NewCheckResult(term.Critical, term.Reworded(
 		"CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s",

@@ -251,7 +251,11 @@ func (c *checker) runChecks(ctx context.Context) {
 	}
 	live, err := c.Live(ctx, c.Reach)
 	if err != nil {
-		c.addError(term.Critical, "cluster", "store", "unibusctl cluster status", term.Reworded(
+		next := nodes.StatusCommand
+		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) { // a quorum that is late looks like a missing one
+			next += "; " + nodes.SlowLinkHint
+		}
+		c.addError(term.Critical, "cluster", "store", next, term.Reworded(
 			"cannot confirm that the control-plane state is current",
 			"the state cannot be proven current").Wrap(err))
 		return

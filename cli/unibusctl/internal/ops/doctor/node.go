@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"net/http"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -28,7 +27,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/healthz"
 )
 
 // checkServer reads the INFO of a server, and checks that the server belongs to this
@@ -149,12 +147,6 @@ func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with
 	}
 }
 
-// The offsets between a node's clock and this machine's from which the check "clock" warns, and fails.
-const (
-	warningClockOffset  = 2 * time.Second
-	criticalClockOffset = 5 * time.Second
-)
-
 // checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with
 // the local clock.
 func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady bool) {
@@ -162,13 +154,10 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		c.addSkipped("the API of " + n.name + ": give its --api-url")
 		return false
 	}
-	began := c.Now()
-	health, err := nodes.Reach{API: []string{n.apiURL}, CA: c.Reach.CA, Timeout: c.Reach.Timeout}.Health(ctx)
-	ended := c.Now()
+	h, offset, err := c.fetchHealth(ctx, n)
 	if err != nil {
 		return false // checkServer has reported it
 	}
-	h := health[0]
 	severity := term.Critical
 	next := "unibusctl cluster status"
 	var why term.Text
@@ -196,42 +185,8 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		why = term.Textf("healthz 200, %s", h.Version)
 	}
 	c.addText(severity, n.name, "membership", next, why)
-	at, err := http.ParseTime(h.Date)
-	off := clockOffset(at, began, ended)
-	fix := "chronyc tracking, on the node"
-	switch {
-	case err != nil:
-		c.addCheck(term.Unknown, n.name, "clock", fix, "the API sends no date")
-	case hasWrongClock(h):
-		c.addCheck(term.Critical, n.name, "clock", fix, "the node and the others disagree: %s", h.Error)
-	case off.Abs() >= criticalClockOffset:
-		c.addCheck(term.Critical, n.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
-	case off.Abs() >= warningClockOffset:
-		c.addCheck(term.Warning, n.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
-	default:
-		c.addCheck(term.OK, n.name, "clock", "", "at most about 3 s from this machine's")
-	}
+	c.checkClock(ctx, n, h, offset)
 	return h.Ready
-}
-
-// hasWrongClock reports whether a node says that the others disagree with its clock.
-func hasWrongClock(h nodes.Health) bool {
-	if h.Overview == nil { // a release up to level 10 sends only the text, and so does a node without its server
-		return strings.Contains(h.Error, "clock")
-	}
-	return slices.ContainsFunc(h.Overview.Nodes, func(n healthz.Node) bool { return n.Node == h.Node && n.WrongClock })
-}
-
-// clockOffset returns the smallest offset from the local clock that explains a remote timestamp, date, produced between the
-// local times began and ended. date has a resolution of one second. The result is 0 if the clocks may agree.
-func clockOffset(date, began, ended time.Time) time.Duration {
-	if ahead := date.Sub(ended); ahead > 0 {
-		return ahead
-	}
-	if behind := date.Add(time.Second).Sub(began); behind < 0 {
-		return behind
-	}
-	return 0
 }
 
 // checkCertificate checks the certificate of a port.
@@ -410,6 +365,9 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		}
 	}
 	work.Wait()
+	if len(open) == 0 && n.info.ID == "" { // every port of a dead node is closed, and nats.tls has reported that
+		return
+	}
 	if len(open) == 0 && c.isOutOfTime() { // silence proves nothing then
 		c.addError(term.Unknown, n.name, "monitor.loopback", "", context.DeadlineExceeded)
 		return

@@ -115,7 +115,7 @@ func NextCommand(nodes []Health) string {
 			return next
 		}
 	}
-	return "unibusctl cluster wait"
+	return WaitCommand
 }
 
 const (

@@ -19,12 +19,17 @@ const quorum = stream.Replicas/2 + 1
 // StatusCommand shows all problems.
 const StatusCommand = "unibusctl cluster status"
 
+// WaitCommand returns when the nodes have recovered by themselves.
+const WaitCommand = "unibusctl cluster wait"
+
 // Evidence is what a caller has learned about a cluster. Health is enough for a verdict on the nodes and their links.
 type Evidence struct {
 	Health  []Health         // of each address
 	Report  *bus.Cluster     // has the texts of the problems that Health only counts; nil without a quorum or the right to it
 	Streams []StreamHealth   // from Reach.Streams
 	Writes  map[string]error // from Reach.ProbeWrites
+
+	ClosedPorts []ClosedPort // from Reach.TryClientPorts
 
 	// IsDeep says that the caller compares the replicas itself. The warnings of the nodes' periodic measurements then do not count,
 	// because they outlast the repair that such a comparison is to confirm.

@@ -32,6 +32,9 @@ func (v Verdict) Headline() string {
 		if copies := v.ProblemsOf(ProblemCopying); len(copies) > 0 {
 			return copies[0].What
 		}
+		if i := slices.IndexFunc(v.Nodes, NodeVerdict.IsRepairing); i >= 0 {
+			return fmt.Sprintf("all %d nodes are serving, and %s is repairing replicas by itself", len(v.Nodes), v.Nodes[i].Name)
+		}
 		return fmt.Sprintf("all %d nodes are serving, with %s", len(v.Nodes), term.Pluralize(len(v.Problems), "problem"))
 	case Healthy:
 		if len(v.Nodes) == 1 {
@@ -43,7 +46,11 @@ func (v Verdict) Headline() string {
 			parts = append(parts, p.What)
 		}
 		for _, n := range v.Missing() {
-			parts = append(parts, fmt.Sprintf("%s is %s", n.Name, n.State))
+			state := n.State.String()
+			if n.IsRepairing() {
+				state = "restarting its server for an automatic repair"
+			}
+			parts = append(parts, n.Name+" is "+state)
 		}
 	}
 	return strings.Join(parts, ", ")

@@ -45,6 +45,9 @@ func Read(ctx context.Context, hosts []*remote.Host, since time.Time) (Report, e
 			} else {
 				logs[i].err = logs[i].readJournal(ctx, h)
 			}
+			if logs[i].err == nil {
+				logs[i].err = checkLogSettings(ctx, h)
+			}
 		})
 	}
 	reading.Wait()

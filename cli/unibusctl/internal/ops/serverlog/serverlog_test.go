@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"unibus.internal/bus"
@@ -167,5 +168,37 @@ func TestReadJournal(t *testing.T) {
 	report, err := Read(t.Context(), hosts, time.Unix(1_800_000_000, 0))
 	if err != nil || len(report.Entries) != 1 || report.Entries[0].Count != 2 {
 		t.Errorf("%+v, %v", report, err)
+	}
+}
+
+// A server that logs elsewhere counts as missing, and not as one without faults.
+func TestLogElsewhereIsMissing(t *testing.T) {
+	for conf, want := range map[string]string{
+		`log_file: "/var/log/a b.log"`:            "log_file: /var/log/a b.log",
+		"debug: false; LogFile = x.log # comment": "logfile: x.log",
+		`remote_syslog "udp://logs.invalid:514"`:  "remote_syslog",
+		"include more.conf":                       "syslog: true",
+		"logtime: false":                          "logtime",
+		"# once, log_file: x\nsyslog: false":      "",
+		"logfile_size_limit: 1MB\nlogtime: true":  "",
+		"include local.conf":                      "",
+	} {
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, fstest.MapFS{
+			"n1/log/nats.log":               {},
+			"n1/etc/tls/server.crt":         {},
+			"n1/etc/nats/conf.d/local.conf": {Data: []byte(conf)},
+			"n1/etc/nats/conf.d/more.conf":  {Data: []byte("syslog: true")},
+		}); err != nil {
+			t.Fatal(err)
+		}
+		hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}}}, remote.Access{Local: dir})
+		if err != nil {
+			t.Fatal(err)
+		}
+		report, err := Read(t.Context(), hosts, time.Time{})
+		if (len(report.Missing) == 0) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: missing %v: %v, want %q", conf, report.Missing, err, want)
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"net/url"
@@ -16,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -62,8 +64,8 @@ type CheckOptions struct {
 	Plain    bool       // make a room that is not encrypted
 	Room     bus.RoomID // empty: a new one
 
-	URLs []string // NATS server URLs
-	Rand io.Reader
+	Reach nodes.Reach // only its addresses are used
+	Rand  io.Reader
 }
 
 // ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
@@ -140,7 +142,8 @@ func (c *checker) run(ctx context.Context) (r checkReport, err error) {
 	if err != nil {
 		return r, err
 	}
-	defer conn.Close()
+	disconnect := sync.OnceFunc(conn.Close)
+	defer disconnect()
 	var id [8]byte
 	if _, err := io.ReadFull(c.Rand, id[:]); err != nil {
 		return r, fmt.Errorf("cannot read random bytes: %w", err)
@@ -154,14 +157,9 @@ func (c *checker) run(ctx context.Context) (r checkReport, err error) {
 	if c.publishRoom, err = c.openRoom(ctx, conn); err != nil {
 		return r, err
 	}
-	for _, u := range c.URLs {
-		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, u))
+	for i, u := range c.Reach.NATS {
+		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, u, c.Reach.APIBeside(i)))
 	}
-	defer func() {
-		for _, e := range c.subscribers {
-			e.close()
-		}
-	}()
 	start := c.Now()
 	c.publishMessages(ctx)
 	r.DurationSecs = c.Now().Sub(start).Seconds()
@@ -169,7 +167,17 @@ func (c *checker) run(ctx context.Context) (r checkReport, err error) {
 	r.Room = c.Room
 	r.Interrupted = ctx.Err() != nil
 	c.fillReport(&r)
+	// The archive takes the room away. A subscriber that is still there would ask for it again, which its server logs as a violation.
+	var closing sync.WaitGroup
+	for _, e := range c.subscribers {
+		closing.Go(e.close)
+	}
+	closing.Go(disconnect)
+	closing.Wait()
 	r.CleanedUp = clean()
+	if r.Sent == 0 {
+		return r, errors.New("no message was sent, so nothing was tested: raise --duration or --rate")
+	}
 	return r, nil
 }
 
@@ -222,7 +230,7 @@ func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room
 
 // subscribeOnNode subscribes to the test room through the server at the given URL only. On failure it prints a warning and
 // returns a subscriber that is marked as not reached.
-func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
+func (c *checker) subscribeOnNode(ctx context.Context, at, apiURL string) *nodeSubscriber {
 	sub := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
 	if u, err := url.Parse(at); err == nil && u.Host != "" {
 		sub.name = u.Host
@@ -234,10 +242,7 @@ func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 		return sub
 	}
 	var err error
-	if sub.conn, err = c.session.Dial(ctx, func(cfg *client.DialConfig) {
-		cfg.URLs = []string{at}
-		cfg.OnStatus = sub.handleStatus
-	}); err != nil {
+	if sub.conn, err = c.dialNode(ctx, sub, at, apiURL); err != nil {
 		return fail(err)
 	}
 	room, err := c.openRoom(ctx, sub.conn)
@@ -251,6 +256,34 @@ func (c *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 	}
 	sub.result.Reached = true
 	return sub
+}
+
+// dialNode connects to one node, whose apiURL may be unknown. The SDK falls back to the WebSocket of any node, which would then
+// pass the check in the place of a dead one.
+func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, apiURL string) (*client.Conn, error) {
+	dial := func(at string) (*client.Conn, error) {
+		return c.session.Dial(ctx, func(cfg *client.DialConfig) {
+			cfg.URLs = []string{at}
+			cfg.OnStatus = sub.handleStatus
+		})
+	}
+	conn, err := dial(natsURL)
+	if err != nil {
+		return nil, err
+	}
+	server, isOverWebSocket := conn.Server()
+	switch {
+	case !isOverWebSocket, strings.HasPrefix(natsURL, "wss://"):
+		return conn, nil
+	case apiURL == "":
+		c.Infof("Not checked: %s. Its row is that of %s, over WebSocket.", sub.name, server)
+		return conn, nil
+	}
+	conn.CloseNow()
+	if conn, err = dial(nodes.WebSocketURLs([]string{apiURL})); err == nil {
+		c.Infof("Not checked: the client port %s. Its node is tested over WebSocket.", sub.name)
+	}
+	return conn, err
 }
 
 func (ns *nodeSubscriber) handleStatus(s client.Status) {

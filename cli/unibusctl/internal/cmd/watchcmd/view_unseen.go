@@ -1,0 +1,67 @@
+package watchcmd
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// This file says on stderr what the verdicts of status and doctor do not cover.
+
+func noteClosedPorts(a *cmdutil.App, closed []nodes.ClosedPort) {
+	for _, port := range closed {
+		a.Infof("WARNING: this machine reaches the API of %s, but not its client port %s: %s",
+			cmp.Or(port.Node, "the cluster"), port.Address, port.Error)
+	}
+	if len(closed) > 0 {
+		a.Infof("NATS programs on this machine cannot connect there. Unless that is intended, check the firewalls.")
+	}
+}
+
+// noteUnseen says what status does not know about the accounts. The verdict names the nodes that do not serve. attention may be nil.
+func noteUnseen(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
+	if !a.HasIdentity() && v.Serving() > 0 {
+		a.Infof("Not checked: application accounts, backups and expiries. That needs a profile.")
+	}
+	if attention == nil {
+		return
+	}
+	var unread []string
+	for _, n := range v.NodesIn(nodes.Serving) {
+		if slices.Contains(attention.Missing, n.Name) {
+			unread = append(unread, n.Name)
+		}
+	}
+	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(unread) > 0 {
+		a.Infof("Not checked: some streams and consumers, for lack of current figures from %s.", strings.Join(unread, ", "))
+	}
+	noteIncomplete(a, attention.AppCoverage)
+}
+
+// noteLateReports explains why the two tables of status differ about a node. The second is that of the node called witness.
+func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
+	for _, n := range v.Nodes {
+		if isReportedOtherwise(n) {
+			age := (time.Duration(n.Report.HeardMS) * time.Millisecond).Round(100 * time.Millisecond)
+			a.Infof("Note: %s is %s now. The second table has what %s heard of it %s ago.", n.Name, n.State, witness, age)
+		}
+	}
+}
+
+// noteNodeWarnings prints the first warning of each node, which no check of doctor may cover. report may be nil.
+func noteNodeWarnings(a *cmdutil.App, report *bus.Cluster) {
+	if report == nil {
+		a.Infof("Not checked: full backups, and the nodes' own warnings. That needs the profile of an admin or auditor, and a ready node.")
+		return
+	}
+	for _, n := range report.Nodes {
+		if n.Status == bus.NodeServing && len(n.Warnings) > 0 {
+			a.Infof("WARNING: %s: %s. For all its warnings: unibusctl status", n.Node, n.Warnings[0].What)
+		}
+	}
+}
