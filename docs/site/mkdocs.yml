@@ -112,6 +112,7 @@ nav:
       - NEWS.md
       - operate/uninstall.md
   - Reference:
+      - reference/known-limits.md
       - reference/commands.md
       - reference/installation.md
       - reference/install-by-hand.md
