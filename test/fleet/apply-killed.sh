@@ -10,7 +10,7 @@ scenario() {
 	install_cluster
 	make_fatal_ssh
 	# The second place and reload are those that bring the share.
-	for phase in 'n2 lock_take 1' 'n2 prepare 1' 'n1 applied_save 1' 'n2 place 1' 'n1 reload 1' 'n1 place 2' 'n3 reload 2'; do
+	for phase in 'n2 lock_take 1' 'n2 receive 1' 'n1 applied_save 1' 'n2 place 1' 'n1 reload 1' 'n1 place 2' 'n3 reload 2'; do
 		number=$((number + 1))
 		append alice "ACCOUNT_$number=\"a$number disk=1MB memory=1MB\"" "SHARE_$number=\"from=shop to=a$number subjects=orders.>\""
 		killed_at "$phase"

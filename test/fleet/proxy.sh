@@ -39,6 +39,7 @@ scenario() {
 	on 1 'unibusctl proxy --check'
 	[[ $(on 1 'nats kv add carts >/dev/null && nats kv get carts ann --raw') == apples ]] || fail "the bucket has not moved"
 	within 30 responds
+	firewall 1 'tcp dport 4222 accept' # so that only the proxy's address keeps others out
 	refuses 'Connection refused' on 2 ': </dev/tcp/10.77.0.1/4222'
 
 	step "a new credential needs no restart, and the unit sees no other"
