@@ -195,6 +195,7 @@ recover_page() {
 	lost_node
 	last_full_backup
 	deleted_stream
+	only_in_full backup_guide
 	only_in_full new_laptop 'recovery use'
 	second_operator
 	lost_machines
@@ -205,9 +206,10 @@ lost_node() {
 	power_off 3
 	anew 4
 	comes_up 4 || fail "machine 4 does not boot"
-	install_rclone 4
 	serves_data 1
 	take 'cluster replace n3'
+	! is_full || within 60 refuses 'it has no rclone' enter "$line" --dry-run
+	install_rclone 4
 	within 60 enter "$line" --dry-run # until the two others have noticed the loss
 	enter "$line" "${confirmed[@]}"
 	prints '"messages": 20,' on 4 "curl -s 'http://127.0.0.1:8222/jsz?acc=APP_shop&streams=true'"
@@ -231,6 +233,19 @@ deleted_stream() {
 	run_next 'restore --account shop' "${confirmed[@]}"
 	serves_data 2
 	step "recover: a deleted stream is back, from a backup of the new node"
+}
+
+# Other tests check what these commands do. Here they must leave no secret for Git.
+backup_guide() {
+	local here=bus lines guide_line
+	mapfile -t lines < <(sed -n '/\/mnt\//d; s/ *#.*//; s/prices/carts/g; /^unibusctl /p' "$repo/docs/operate/backups.md" | awk '!seen[$0]++')
+	((${#lines[@]} > 5)) || fail "backups.md has only ${#lines[@]} commands"
+	cp "$work/rclone.conf" "$directory"
+	for guide_line in "${lines[@]}"; do
+		[[ $guide_line != *'--stream KV_carts' ]] || program billing 1 kv del carts --force
+		enter "$guide_line" "${confirmed[@]}"
+	done
+	step "backups: no command of the guide leaves a secret for Git"
 }
 
 new_laptop() {

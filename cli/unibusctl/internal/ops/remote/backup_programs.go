@@ -32,6 +32,9 @@ func programsOf(line string) (programs []string) {
 // CheckBackupPrograms finds the programs that the machine lacks for copying backups off the site.
 func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Inventory, severity term.Severity) (term.Findings, error) {
 	programs := programsOf(inv.Backup.Command)
+	if inv.Backup.Place.IsRemote() {
+		programs = []string{"rclone"}
+	}
 	if len(programs) == 0 {
 		return nil, nil
 	}
