@@ -273,12 +273,13 @@ func (s story) mayRefuse(step grantStep) bool {
 		g = own
 	}
 	hasBan := g.IsExtended() && slices.Contains(slices.Concat(g.Publish.Deny, g.Subscribe.Deny), ">") // it may overrule a preset or an inbox
+	prolongs := own.Afterwards != nil && step.namesTerms() && step.hours > s.term
 	switch {
-	case step.replaces, len(s.user.AccountGrants()) == 0:
+	case len(s.user.AccountGrants()) == 0:
 		return false
-	case s.minted[0] == 0 && step.isLimit:
-		return true
-	case own.Afterwards != nil && step.namesTerms() && step.hours > s.term:
+	case step.replaces: // it names all rights, but not the connections of an exception
+		return prolongs && own.MaxConnections == 0 && strings.Contains(s.path, "--max-connections 2")
+	case prolongs, s.minted[0] == 0 && step.isLimit:
 		return true
 	case s.minted[0] == 0 && (usesSSO || strings.Count(s.path, "--expires") > 1):
 		return true
