@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
@@ -137,7 +138,7 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 	}
 	if inv.Backup.KeptOn(h.Name) > 0 {
 		a.Infof("%s: making a backup", h.Name)
-		if err := h.RunBackupJob(ctx, remote.BackupJobFullNow); err != nil {
+		if err := h.RunBackupJob(longwork.WithLog(ctx, a.Infof), remote.BackupJobFullNow); err != nil {
 			return err
 		}
 		stored, err := h.NewestBackup(ctx)

@@ -26,7 +26,7 @@ backup_start() {
 	systemctl start --no-block "unibus-backup@$1.service"
 }
 
-# backup_wait JOB: waits for up to a minute, and prints the job's result if it has ended.
+# backup_wait JOB: waits for up to a minute, and prints the job's result if it has ended, and otherwise its latest line.
 backup_wait() {
 	unit=unibus-backup@$1.service
 	for _ in $(seq 240); do
@@ -43,6 +43,7 @@ backup_wait() {
 		systemctl reset-failed "$unit"
 		return 0
 	done
+	echo "progress $(journalctl -q -o cat -u "$unit" --since=-1min | tail -n 1)"
 }
 
 # backup_newest BYTES: prints the path, the size and the first bytes of the newest backup.

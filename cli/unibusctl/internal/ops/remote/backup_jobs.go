@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
@@ -45,6 +46,9 @@ func (h *Host) RunBackupJob(ctx context.Context, job string) error {
 	output, err := h.call(ctx, "backup_start", job)
 	for err == nil && output.Get("result") == "" {
 		output, err = h.Run(ctx, "backup_wait", job)
+		if line := output.Get("progress"); line != "" {
+			longwork.Report(ctx, func() string { return h.Name + ": " + line })
+		}
 	}
 	if err != nil || output.Get("result") == "success" {
 		return err
