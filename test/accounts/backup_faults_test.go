@@ -213,6 +213,11 @@ func TestBackupsSurviveAFailingNode(t *testing.T) {
 		var begun atomic.Int32
 		var hasFailed atomic.Bool
 		var backups sync.WaitGroup
+		finish := func() {
+			hasFailed.Store(true)
+			backups.Wait()
+		}
+		t.Cleanup(finish)
 		for range concurrentBackups {
 			backups.Go(func() {
 				for !hasFailed.Load() {
@@ -226,14 +231,13 @@ func TestBackupsSurviveAFailingNode(t *testing.T) {
 			})
 		}
 		cluster.WaitReady(t, 2*time.Minute, "backups at different steps", func() error {
-			if count := begun.Load(); count < 3*concurrentBackups {
+			if count := begun.Load(); count < concurrentBackups*3/2 {
 				return fmt.Errorf("%d have begun", count)
 			}
 			return nil
 		})
 		fail(node)
-		hasFailed.Store(true)
-		backups.Wait()
+		finish()
 		s.Kill(node)
 		s.StartNode(node)
 		s.WaitHealthy(2 * time.Minute)

@@ -1,6 +1,7 @@
 package opscmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"runtime/debug"
@@ -11,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/longwork"
@@ -32,6 +34,12 @@ const (
 	// roomsGCPercent is the garbage that may pile up while rooms are read. Each of a room's three replicas sends up to 32 MiB
 	// ahead, which a client cannot lower, and Go's default would double that.
 	roomsGCPercent = 25
+
+	// The attempts of a backup outlast the elections after a node has frozen. One that fails later than failoverTimeout after the first has
+	// another cause, and may have cost hours.
+	maxBackupAttempts     = 4
+	backupAttemptInterval = 3 * time.Second
+	failoverTimeout       = 3 * time.Minute
 )
 
 type (
@@ -106,19 +114,24 @@ func withFailover(a *cmdutil.App, dial dialFunc) dialFunc {
 	}
 }
 
-// repeatWithRawState is withRawState for a backup. The failure of a node can end any of its steps, so it begins once more on new
+// repeatWithRawState is withRawState for a backup. The failure of a node can end any of its steps, so it begins again on new
 // connections, if mayRepeat allows that.
 func repeatWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busSeedPath string, mayRepeat func() bool, do rawStateFunc) error {
 	ctx, cancel := a.WithTimeout(ctx, farDeadline)
 	defer cancel()
 	hasBegun := false
-	err := withRawState(ctx, a, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
-		hasBegun = true
-		return do(ctx, live, rooms)
-	})
-	if !hasBegun || term.ExitCode(err) != term.ExitUnavailable || ctx.Err() != nil || !mayRepeat() {
-		return err
+	var failedAt time.Time // for the first time
+	for attempt := 1; ; attempt++ {
+		err := withRawState(ctx, a, dial, busSeedPath, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+			hasBegun = true
+			return do(ctx, live, rooms)
+		})
+		failedAt = cmp.Or(failedAt, time.Now())
+		isLast := attempt == maxBackupAttempts || time.Since(failedAt) > failoverTimeout
+		mayBeOfNode := hasBegun && term.ExitCode(err) == term.ExitUnavailable
+		if isLast || !mayBeOfNode || !mayRepeat() || stream.Pause(ctx, backupAttemptInterval) != nil {
+			return err
+		}
+		a.Infof("the backup begins again, because a node may have failed: %v", err)
 	}
-	a.Infof("the backup begins again, because a node may have failed: %v", err)
-	return withRawState(ctx, a, dial, busSeedPath, do)
 }
