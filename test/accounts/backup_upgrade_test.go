@@ -115,3 +115,36 @@ func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
 	s.Bin = released
 	s.want(t, 0, s.read("verify", "today.backup"), "stream ORDERS: 100 messages, 3 consumers")
 }
+
+// Today's program restores the backup of each release.
+func TestBackupsOfReleasesRestore(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	for commit, hasAccounts := range map[string]bool{
+		cluster.Release6: false, cluster.Release7: false, cluster.Release8: false,
+		cluster.Release9: true, cluster.Release10: true, cluster.Release10b: true,
+	} {
+		t.Run(commit, func(t *testing.T) {
+			options := cluster.Options{Bin: cluster.Released(t, commit)}
+			want := []string{"the restore worked", "room log: 1 messages written, read back"}
+			var s *backupSite
+			if hasAccounts {
+				options.Accounts = []string{"shop"}
+				s = startBackupSiteWith(t, options)
+				fillQuickly(t, s.enter(t, 1, "shop"), jetstream.StreamConfig{Name: "LOG", Replicas: 3})
+				want = append(want, "stream LOG: 5000 messages, 1 consumers written, read back")
+			} else {
+				s = &backupSite{World: startWorld(t, options), dir: t.TempDir(), key: filepath.Join(t.TempDir(), "backup.key")}
+				mustRun(t, s.World, "backup", "key", "--out", s.key)
+			}
+			mustRun(t, s.World, "room", "create", "log", "--durable")
+			mustRun(t, s.World, "room", "pub", "log", "hello")
+			s.mustCreate(t, "released.backup")
+			for _, node := range s.Nodes() {
+				s.Kill(node)
+			}
+			s.Bin = cluster.Binaries(t)
+			s.want(t, 0, s.read("drill", "released.backup", "--nats-server", filepath.Join(s.Bin, "nats-server")), want...)
+		})
+	}
+}
