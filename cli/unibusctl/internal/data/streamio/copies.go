@@ -20,6 +20,11 @@ const (
 	CopyPatience = 5 * time.Minute
 	// copyStartDelay is how long a leader may call a follower current that has yet to ask for the messages.
 	copyStartDelay = 300 * time.Millisecond
+	// lateCopyDelay takes its place if that request may be lost, because the leader did not listen yet. It is repeated every 5 s.
+	lateCopyDelay = 12 * time.Second
+	// A copy of more than maxUnseenBytes shows as a lag of more than maxLogLag. A smaller one can end between two requests.
+	maxUnseenBytes = 16 << 20
+	maxLogLag      = 10
 	// minPollInterval is for the first moments of a wait. The servers scale a stream in a few steps of 50 ms.
 	minPollInterval = 50 * time.Millisecond
 )
@@ -44,6 +49,7 @@ func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.Stream
 			})
 		}
 		lastLag = lag
+		w.hasSeenCopy = w.hasSeenCopy || lag > maxLogLag
 		if err = check(info); err == nil {
 			longwork.Advance(ctx)
 		}
@@ -63,13 +69,15 @@ func sumLags(info jsapi.StreamInfo) (sum uint64) {
 	return sum
 }
 
-// waitForCopies waits until the leader sends the stream to no follower any more, except to those that are down.
-func (w *Writer) waitForCopies(ctx context.Context) (jsapi.StreamInfo, error) {
+// waitForCopies waits until the leader sends the stream to no follower any more, except to those that are down. Unless a copy has
+// been seen, it waits startDelay for one to begin.
+func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (jsapi.StreamInfo, error) {
 	began := time.Now()
 	return w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		count := replicaCount{waited: time.Since(began)}
 		count.add(info, true)
-		if count.isBehind || count.waited < copyStartDelay || info.State.LastSeq < w.LastSeq {
+		mayYetBegin := count.waited < copyStartDelay || (count.waited < startDelay && !w.hasSeenCopy)
+		if count.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {
 			return errCopyStalled
 		}
 		return nil

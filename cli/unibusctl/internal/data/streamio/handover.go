@@ -131,11 +131,17 @@ func (w *Writer) handOver(ctx context.Context) error {
 // moveLeaderFrom returns what the follower says about the stream once it leads, and has come to its end.
 func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.StreamInfo, error) {
 	const maxStepDowns = 5
-	for range maxStepDowns {
-		info, err := w.waitForCopies(ctx)
+	for attempt := range maxStepDowns {
+		// A follower cannot copy during an election, so stepping down early again and again would keep it empty.
+		startDelay := lateCopyDelay
+		if attempt == 0 && w.Bytes <= maxUnseenBytes {
+			startDelay = copyStartDelay
+		}
+		info, err := w.waitForCopies(ctx, startDelay)
 		if err != nil || info.Cluster.Leader != uploader {
 			return info, err
 		}
+		w.hasSeenCopy = false
 		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil) // the next leader shows the result
 		info, err = w.Client.WaitForLeader(ctx, w.name())
 		if err != nil || (info.Cluster.Leader != uploader && info.State.LastSeq >= w.LastSeq) {

@@ -42,7 +42,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		err = w.scaleConsumers(ctx)
 	}
 	if err == nil && (w.isPair || w.Bytes > MaxSmallStream || w.mayLoseInterest()) {
-		_, err = w.waitForCopies(ctx)
+		_, err = w.waitForCopies(ctx, copyStartDelay)
 	}
 	if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its %d replicas: %w", replicas, err)

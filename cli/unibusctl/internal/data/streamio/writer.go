@@ -59,6 +59,7 @@ type Writer struct {
 	states       map[string]jsapi.ConsumerState // by the consumer's name
 	sent         checksum
 	mayHaveBegun bool
+	hasSeenCopy  bool // a follower was copying, since the last step down
 	isPair       bool // it is, or was, uploaded to two replicas
 }
 
