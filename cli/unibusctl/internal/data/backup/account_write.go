@@ -133,9 +133,6 @@ func (j *streamJob) load(ctx context.Context) error {
 			return err
 		}
 		j.log("a node has not answered; trying again")
-		if attempt+1 == maxWriteAttempts {
-			j.whyAlone = streamio.AloneAfterFailure
-		}
 		j.resetWriter()
 	}
 }

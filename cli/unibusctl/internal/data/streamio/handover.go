@@ -24,11 +24,8 @@ const (
 // errNotHandedOver is worth another upload.
 var errNotHandedOver = errors.New("the node that has received it could not hand it over")
 
-// The reasons for Writer.WhyAlone.
-const (
-	AloneForRoom      = "its account has no room for a second replica during the upload"
-	AloneAfterFailure = "two attempts have failed"
-)
+// AloneForRoom is a reason for Writer.WhyAlone.
+const AloneForRoom = "its account has no room for a second replica during the upload"
 
 // SpareDisk is what an account has left when all planned streams have their own replicas.
 type SpareDisk struct{ Limit, Needed int64 }

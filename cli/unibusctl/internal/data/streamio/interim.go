@@ -31,7 +31,10 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 // replicas, the one that receives an upload keeps its own time of creation. That time identifies the stream, so a stream that sources it
 // would take each new leader for a new origin, and copy everything again.
 func (w *Writer) beginsAlone() bool {
-	return w.isPair || (w.own().Replicas > 1 && w.rights.updatesStreams)
+	if w.isPair {
+		return true
+	}
+	return w.own().Replicas > 1 && w.rights.updatesStreams
 }
 
 // mayLoseInterest reports whether a new replica could remove a message that a consumer still needs. It gets the messages first and then

@@ -22,17 +22,20 @@ func (r *run) estimateDowntime(elapsed time.Duration) time.Duration {
 	}
 	var sum time.Duration
 	for _, wave := range streamio.InWaves(r.jobs, (*job).follows) {
-		var longest, transfers, all time.Duration
+		var longest, large, transfers, all time.Duration
 		for _, j := range wave {
 			took := j.record.Took
 			if len(j.old.Config.Sources) > 0 { // the final run reads it twice, to find its positions
 				took.Transfer *= 2
 			}
 			longest = max(longest, took.Transfer+took.Replication)
+			if j.isLarge() {
+				large += took.Transfer
+			}
 			transfers += took.Transfer
 			all += took.Transfer + took.Replication
 		}
-		sum += max(longest, transfers/maxConcurrentTransfers, all/streamio.MaxConcurrentStreams)
+		sum += max(longest, large, transfers/maxConcurrentTransfers, all/streamio.MaxConcurrentStreams)
 	}
 	return max(sum, elapsed)
 }

@@ -177,9 +177,7 @@ func (j *job) do(ctx context.Context) error {
 		case attempt == maxAttempts:
 			return err
 		}
-		if attempt+1 == maxAttempts {
-			j.whyAlone = streamio.AloneAfterFailure
-		}
+		j.log(fmt.Sprintf("%v; trying again", err))
 		j.run.addProgress(-j.progress)
 		if err := stream.Pause(ctx, retryInterval); err != nil {
 			return err
@@ -206,8 +204,14 @@ func (j *job) takeNotes() {
 	j.writer.Notes = nil
 }
 
+func (j *job) isLarge() bool { return j.old.State.Bytes > maxSharedBytes }
+
 // transfer returns when one replica has all messages.
 func (j *job) transfer(ctx context.Context) error {
+	if j.isLarge() {
+		j.run.largeTransfer.Lock()
+		defer j.run.largeTransfer.Unlock()
+	}
 	j.run.transfers <- struct{}{}
 	defer func() { <-j.run.transfers }()
 	began := time.Now()

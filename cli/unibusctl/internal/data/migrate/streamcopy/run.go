@@ -21,6 +21,8 @@ const (
 	maxConcurrentQueries = 16
 	// maxConcurrentTransfers bounds the streams whose messages are on their way.
 	maxConcurrentTransfers = 4
+	// Streams above maxSharedBytes take turns. The server gives up an upload whose next chunk waits for 5 s behind those of others.
+	maxSharedBytes = 32 << 20
 
 	streamNamesHint = "the stream of a bucket is called KV_NAME, and that of an object store OBJ_NAME"
 )
@@ -114,6 +116,7 @@ type run struct {
 	notes          []string
 	hasBegunCopies bool
 	transfers      chan struct{} // has an item for each
+	largeTransfer  sync.Mutex
 
 	mu          sync.Mutex // guards the callbacks, done and total
 	done, total int64
