@@ -50,7 +50,7 @@ func TestRecipesInARestrictedNamespace(t *testing.T) {
 	if r := strangersProbe(); r.Code != 1 {
 		t.Errorf("the probe under another service account: %+v", r)
 	}
-	stranger.WaitForLog("no workload login for account shop admits")
+	stranger.WaitForLog(`sub "system:serviceaccount:shop:default" and iss "` + w.kube.URL)
 
 	w.run(0, "workload revoke billing k8s --yes")
 	cluster.WaitFor(t, patience, "the program's connection to end", func() error {

@@ -136,6 +136,8 @@ func (c credential) explainRefusal(now time.Time) string {
 	}
 	var claims struct {
 		Audience json.RawMessage `json:"aud"`
+		Subject  string          `json:"sub"`
+		Issuer   string          `json:"iss"`
 		Expiry   float64         `json:"exp"`
 	}
 	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(c.token, ".")[1])
@@ -145,6 +147,6 @@ func (c credential) explainRefusal(now time.Time) string {
 	if expiry := time.Unix(int64(claims.Expiry), 0); claims.Expiry > 0 && expiry.Before(now) {
 		return fmt.Sprintf("the platform's token has expired at %s, and nothing has renewed its file", expiry.UTC().Format(time.RFC3339))
 	}
-	return fmt.Sprintf("no workload login for account %s admits the platform's token with the audience %.200s. "+
-		"An admin sees why with: unibusctl workload test FILE", c.account, claims.Audience)
+	return fmt.Sprintf("no workload login for account %s admits the platform's token with the audience %.200s, sub %.200q and iss %.200q. "+
+		"An admin sees why with: unibusctl workload test FILE", c.account, claims.Audience, claims.Subject, claims.Issuer)
 }
