@@ -108,11 +108,11 @@ func TestLocalChangesAreConfirmedAndAudited(t *testing.T) {
 	if code != 1 || !strings.Contains(out, "have changed since that plan") {
 		t.Fatalf("a node has stopped during the question: exit %d: %s", code, out)
 	}
+	run(0, "local node server n2 start", "")
+	run(0, "cluster gate", "")
 	if out := run(0, "share list", ""); strings.Contains(out, "cards") {
 		t.Fatalf("a raised limit has opened a share:\n%s", out)
 	}
-	run(0, "local node server n2 start", "")
-	run(0, "cluster gate", "")
 	if code, out := confirmAfter(r, "account set stats --streams 300", func() {}); code != 0 {
 		t.Fatalf("a confirmed change: exit %d: %s", code, out)
 	}
