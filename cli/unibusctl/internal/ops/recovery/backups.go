@@ -137,7 +137,7 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		c.Console.WarnAlways("passed over: %s", rejection)
 		b.release()
 	}
-	return choice, cmp.Or(ctx.Err(), noChoiceError(choice.PassedOver))
+	return choice, cmp.Or(ctx.Err(), c.noChoiceError(choice.PassedOver))
 }
 
 func (c *Catalog) examine(b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
@@ -158,10 +158,20 @@ func (c *Catalog) examine(b *Candidate, wanted backup.Wanted) (*backup.Restorabl
 
 func isUsable(r Rejection) bool { return r.Err == nil }
 
-func noChoiceError(passedOver []Rejection) error {
+func (c *Catalog) describeEmpty() string {
+	switch len(c.searched) {
+	case 0:
+		return "no backups could be listed"
+	case 1:
+		return c.searched[0] + " has no full backup"
+	}
+	return strings.Join(c.searched, ", ") + " have no full backup"
+}
+
+func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	switch {
 	case len(passedOver) == 0:
-		return bus.E(bus.NotFound, "there is no full backup").WithHint("name where they are with --backups")
+		return bus.E(bus.NotFound, "%s", c.describeEmpty()).WithHint("name where they are with --backups")
 	case !slices.ContainsFunc(passedOver, isUsable):
 		return passedOver[0].Err
 	}

@@ -113,7 +113,8 @@ type Catalog struct {
 	Trust   Trust
 	List    []*Candidate // the newest first; of two copies, the one that was added first
 
-	tempDir string
+	searched []string // the directories and sources that could be listed
+	tempDir  string
 }
 
 // Close removes what was fetched.
@@ -144,6 +145,7 @@ func (c *Catalog) AddDirectory(dir string) error {
 	if err != nil {
 		return fmt.Errorf("look for backups in %s: %w", dir, err)
 	}
+	c.searched = append(c.searched, dir)
 	return nil
 }
 
@@ -162,6 +164,8 @@ func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error)
 		source := sources[i]
 		if l.err != nil {
 			failures = append(failures, bus.E(bus.Unavailable, "cannot list the backups at %s: %w", source, l.err))
+		} else {
+			c.searched = append(c.searched, source.String())
 		}
 		for _, name := range slices.Sorted(maps.Keys(l.sizes)) {
 			if at, err := timeOfName(name); err == nil && IsBackupName(name) {
