@@ -35,7 +35,7 @@ file_server() {
 	anew 4
 	comes_up 4 || fail "the file server does not boot"
 	ssh-keygen -q -t ed25519 -N '' -f "$work/share-key"
-	on 4 'sudo sh -c "rm -f /root/.bashrc && mkdir -p /root/.ssh /srv/closed && mkdir -m 777 /srv/backups /srv/other /srv/full && cat >>/root/.ssh/authorized_keys"' <"$work/share-key.pub"
+	on 4 'sudo sh -c "rm -f ~root/.bashrc && mkdir -p ~root/.ssh /srv/closed && mkdir -m 777 /srv/backups /srv/other /srv/full && cat >>~root/.ssh/authorized_keys"' <"$work/share-key.pub"
 	on 4 'sudo mount -t tmpfs -o size=4k,mode=777 tmpfs /srv/full && echo x >/srv/full/x'
 }
 

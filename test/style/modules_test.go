@@ -15,7 +15,7 @@ func TestModulesRequireOnlyThoseBelowThem(t *testing.T) {
 	for module, allowed := range map[string][]string{
 		"bus":                  nil,
 		"deploy/monitoring":    nil,
-"deploy/systemd": nil,
+		"deploy/systemd":       nil,
 		"docs":                 nil,
 		"internal":             {"bus"},
 		"cli/unibusctl":        {"bus", "deploy/monitoring", "deploy/systemd", "docs", "internal"},
