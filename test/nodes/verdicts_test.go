@@ -96,6 +96,8 @@ func (w *verdictWorld) testPartialSources() {
 	w.run(0, "account add empty", "")
 	w.run(1, "consumer list empty", "consumer list --account empty")
 	w.wantWithout(1, "consumer list neither", "--account")
+	w.run(0, "logs --account emty", "declares no account emty")
+	w.wantWithout(0, "logs --account empty", "declares no account")
 }
 
 // A listener that never answers stands for a firewall that drops, and a free port for one that rejects.

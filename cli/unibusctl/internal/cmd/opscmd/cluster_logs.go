@@ -75,6 +75,9 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	if err != nil {
 		return err
 	}
+	if o.account != "" && !slices.Contains(inventory.AccountNames(), o.account) { // a removed one may still be in the logs
+		a.WarnAlways("%s declares no account %s", o.Inventory, o.account)
+	}
 	hosts, err := remote.Hosts(inventory, o.Access)
 	if err != nil {
 		return err

@@ -481,6 +481,10 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, membe
 					missing--
 				}
 			}
+			if len(tokens) < len(c.nodes) {
+				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(tokens), len(c.nodes))
+				return
+			}
 			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
 		})
 	}
