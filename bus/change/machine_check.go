@@ -53,7 +53,7 @@ func checkRevivesNothing(state access.State, u bus.User, setup bus.MachineSetup)
 	for _, r := range setup.Rooms {
 		if last, _ := transition.Last(state, r.Room, u.Key); last.Status != bus.Present && last.RemovedAt != nil {
 			return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and a new credential does not bring it back", u.Handle, r.Room).
-				WithHint("leave out that room, or first: unibusctl room add %s %s --role %s", r.Room, u.Handle, last.Role)
+				WithHint("leave out that room, or first: unibusctl room add %s %s %s", r.Room, u.Handle, roleFlags(r.Role, r.ExpiresAt))
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -22,9 +23,9 @@ func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Member
 	switch {
 	case changesTopics && g.ExpiresAt != nil && hasLastingRole:
 		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, g.room).
-			WithHint("change the permanent role first: give --role and the topics, without --expires")
+			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))
 	case !g.namesTopics() && next.Topics != nil && next.Role == bus.Owner:
-		return limitedOwnerError(name, old)
+		return limitedOwnerError(name, old, g.ExpiresAt)
 	case limitsItself && user.Role != bus.Admin: // a user could spend their whole quota of patterns, and then nobody else could limit them
 		return bus.E(bus.Forbidden, "you cannot limit yourself to some topics").WithHint("ask another owner of room %s, or an admin", g.room)
 	}
@@ -40,13 +41,22 @@ func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Member
 }
 
 // limitedOwnerError returns the error for making an owner of a user who has, or last had, the limited membership m.
-func limitedOwnerError(name string, m bus.Membership) error {
+func limitedOwnerError(name string, m bus.Membership, until *time.Time) error {
 	verb := "was"
 	if m.Status == bus.Present || m.Status == bus.Invited {
 		verb = "is"
 	}
 	return bus.E(bus.Conflict, "%s %s limited to some topics of room %s, and an owner cannot be", name, verb, m.Room).
-		WithHint("unibusctl room add %s %s --role owner --all-topics", m.Room, name)
+		WithHint("unibusctl room add %s %s %s --all-topics", m.Room, name, roleFlags(bus.Owner, until))
+}
+
+// roleFlags returns the flags of room add for a role. A hint that left out the expiry would give the role for good.
+func roleFlags(role bus.RoomRole, until *time.Time) []string {
+	flags := []string{"--role", string(role)}
+	if until != nil {
+		flags = append(flags, "--expires", until.UTC().Format(time.RFC3339))
+	}
+	return flags
 }
 
 // narrowerTopics returns permissions that allow the member h only what both old and offered allow. In each direction it returns

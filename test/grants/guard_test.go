@@ -117,12 +117,13 @@ func checkEndedMembership(w team.GrantWorld) {
 	w.Want(0, "user revoke left --yes")
 	w.Want(0, create+" --replace --yes")
 	w.Want(0, add+" --role writer --expires 1h")
-	w.Want(1, add+" --all-topics --expires 5h", "does not name that role")
+	w.Want(1, add+" --all-topics --expires 5h", "does not name that role", add+" --role writer --expires")
+	w.Want(1, add+" --subscribe a", "give --role reader and the topics")
 	w.Want(0, add+" --expires 5h")
 	wantEnded := func() {
 		w.WaitInRooms(w.T, "left", "")
-		w.Want(1, create+" --replace --yes", "has ended", add+" --role")
-		w.Want(1, add+" --subscribe a", "has ended", add+" --role")
+		w.Want(1, create+" --replace --yes", "has ended", add+" --role reader")
+		w.Want(1, add+" --subscribe a", "has ended", add+" --role reader")
 		w.Want(1, "--direct "+add+" --all-topics", "has ended")
 	}
 	w.Want(0, "room remove jobs left")

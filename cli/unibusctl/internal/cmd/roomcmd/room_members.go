@@ -44,7 +44,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Writer),
-				Usage:  "`reader|writer|owner`; a member keeps the role they have unless it is given",
+				Usage:  "`reader|writer|owner`; without it and --expires, a member keeps their role",
 				Action: cmdutil.ParseInto(&o.role, bus.ParseRoomRole),
 			},
 			&cli.StringFlag{
