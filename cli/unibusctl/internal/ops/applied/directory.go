@@ -21,7 +21,7 @@ import (
 type Seen map[Item]string
 
 const seenHeader = `# What this directory has last seen on the nodes. unibusctl writes this file.
-# Commit it with the inventoryPath: it has no secrets.
+# Commit it with the inventory: it has no secrets.
 `
 
 var seenLinePattern = regexp.MustCompile(`^([0-9a-f]{16}) (.+)$`)
