@@ -242,7 +242,7 @@ clients controls monitoring programs sso upstream:
 
 ui: ## [area] The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
 	@$(MAKE) --no-print-directory soak AREA=$@
-	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/use/
+	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/images/
 
 # Most areas need only make tools.
 needs-%:

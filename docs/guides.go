@@ -2,25 +2,10 @@
 // anywhere.
 package docs
 
-import (
-	"embed"
-	"strings"
-)
+import "embed"
 
-// Guides are the pages for people who use unibus, and for those who run it.
+// Guides are the pages for people who use unibus, and for those who run it. Embedding a directory leaves out its symbolic links, which
+// are the former paths of pages.
 //
-//go:embed start/*.md use/*.md operate/*.md
+//go:embed start operate programs access rooms
 var Guides embed.FS
-
-//go:embed moved.txt
-var movedTable string
-
-// Moved maps the former path of each renamed page to its present one. A file at a former path only links to the present one.
-func Moved() map[string]string {
-	moved := map[string]string{}
-	for line := range strings.Lines(movedTable) {
-		former, present, _ := strings.Cut(strings.TrimSpace(line), " ")
-		moved[former] = present
-	}
-	return moved
-}

@@ -32,10 +32,10 @@ example() (
 	set -m # each program in the background gets a process group, with what it starts
 	trap 'kill -- $(jobs -p | sed s/^/-/) 2>/dev/null || true' EXIT
 	local log=$HOME/example command
-	mapfile -t commands < <(sed -n '/^## Try it/,/^## When/s/^\$ //p' README.md && sed -n 's/^\$ //p' docs/use/go-sdk.md)
+	mapfile -t commands < <(sed -n '/^## Try it/,/^## When/s/^\$ //p' README.md && sed -n 's/^\$ //p' docs/rooms/go-sdk.md)
 	((${#commands[@]} > 10)) || fail "README.md has no example"
 	mkdir hello
-	awk '/^```/ { open = $0 == "```go"; next } open' docs/use/go-sdk.md >hello/main.go
+	awk '/^```/ { open = $0 == "```go"; next } open' docs/rooms/go-sdk.md >hello/main.go
 	for command in "${commands[@]}"; do
 		echo "$ $command"
 		case $command in

@@ -26,7 +26,7 @@
 //	defer sub.Unsubscribe()
 //	_, err = room.Publish(ctx, "disk", []byte("full"))
 //
-// The guide docs/use/go-sdk.md has a complete program. Environment uses the profile
+// The guide docs/rooms/go-sdk.md has a complete program. Environment uses the profile
 // that unibusctl join has created. A program can also fill in a DialConfig:
 //
 //	id, err := sig.ParseIdentity(seed) // one line SU..., from unibusctl identity new

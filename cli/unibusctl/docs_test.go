@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -30,7 +29,7 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 		if err == nil && d.IsDir() && path == "../../bin" { // what make has built and unpacked
 			return fs.SkipDir
 		}
-		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".md") {
+		if err != nil || !d.Type().IsRegular() || !strings.HasSuffix(path, ".md") {
 			return err
 		}
 		text, err := os.ReadFile(path)
@@ -186,7 +185,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 		if err == nil && d.IsDir() && path == "../../bin" { // what make has built and unpacked
 			return fs.SkipDir
 		}
-		if err != nil || d.IsDir() || !slices.Contains([]string{".md", ".go", ".yml", ".service"}, filepath.Ext(path)) {
+		if err != nil || !d.Type().IsRegular() || !slices.Contains([]string{".md", ".go", ".yml", ".service"}, filepath.Ext(path)) {
 			return err
 		}
 		text, err := os.ReadFile(path)
@@ -232,9 +231,9 @@ func TestReleasedGuideNames(t *testing.T) {
 	for _, line := range strings.Split(strings.TrimSpace(string(table)), "\n")[1:] {
 		words := strings.Fields(line)
 		for _, name := range words[1:] {
-			file := cmp.Or(docs.Moved()[words[0]], words[0])
+			file := words[0]
 			if name == "proxy" { // now the name of a command, which has a guide of its own
-				file = "use/proxy.md"
+				file = "programs/proxy.md"
 			}
 			checkGuide(t, name, file)
 		}

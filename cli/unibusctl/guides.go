@@ -40,36 +40,39 @@ Everything   unibusctl help --all            all commands, guides and flags
 `
 
 // guideTopics maps a guide's file name to its alternative names. The help lists the first one instead of the file
-// name. A former file name needs no entry: docs/moved.txt has those.
+// name. The former names of a renamed file stay here.
 var guideTopics = map[string][]string{
+	"account-limits":          {"account-limits", "declare-accounts"},
 	"alerts":                  {"alerts", "alerting", "severity"},
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
 	"ci":                      {"ci", "credentials", "gitops", "service-accounts"},
 	"clients":                 {"clients", "nats"},
-	"watching":                {"streams", "consumers", "lag"},
-	"database-import":         {"database-import", "importing"},
+	"database-import":         {"database-import", "importing", "moving-in"},
 	"encrypted-rooms":         {"encryption", "e2e", "end-to-end"},
+	"forwarders":              {"forwarders", "programs"},
 	"go-sdk":                  {"go-sdk", "sdk"},
-	"hooks":                   {"webhooks", "webhook", "alertmanager"},
 	"load-balancer":           {"load-balancer", "failover"},
-	"monitoring":              {"monitoring", "metrics", "prometheus"},
+	"metrics-and-logs":        {"monitoring", "metrics", "prometheus"},
 	"moving-an-application":   {"migration", "moving"},
 	"networks":                {"proxies", "firewall", "websocket", "browsers"},
-	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation"},
-	"programs":                {"programs", "forwarders"},
+	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation", "calls"},
 	"proxy":                   {"sidecar"},
 	"requests":                {"requests", "request-reply", "rpc", "responders"},
 	"rooms":                   {"rooms", "retention"},
-	"single-sign-on":          {"sso", "oidc"},
-	"users":                   {"users", "invites", "audit-log"},
-	"web-ui":                  {"web-ui", "web"},
+	"single-sign-on":          {"sso", "oidc", "company-accounts"},
+	"stream-failures":         {"stream-failures", "account-streams"},
+	"streams-and-consumers":   {"streams", "consumers", "lag", "watching"},
+	"uninstall":               {"uninstall", "remove"},
+	"users":                   {"users", "invites", "audit-log", "people"},
+	"web-ui":                  {"web-ui", "web", "page"},
+	"webhooks":                {"webhooks", "webhook", "alertmanager", "hooks"},
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
 	"workload-logins":         {"workload-logins", "kubernetes", "k8s", "github-actions", "workload-identity"},
 }
 
 // showGuide returns the embedded guide with the given name or alias, wrapped to width. ok is false if there is no such guide.
 func showGuide(name string, width int) (text string, ok bool) {
-	pages, err := guide.Pages(docs.Guides, docs.Moved())
+	pages, err := guide.Pages(docs.Guides)
 	if err != nil {
 		return "", false
 	}
@@ -79,14 +82,14 @@ func showGuide(name string, width int) (text string, ok bool) {
 		}
 	}
 	page, ok := guide.Find(pages, name)
-	if !ok || (!page.IsNamed(name) && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
+	if !ok || (page.Name != name && commandSyntax().Aliases[name] != "") { // "help ack" does not mean backups
 		return "", false
 	}
 	return page.Text(width), true
 }
 
 func listGuides() string {
-	pages, _ := guide.Pages(docs.Guides, docs.Moved()) // a test checks that the embedded guides load
+	pages, _ := guide.Pages(docs.Guides) // a test checks that the embedded guides load
 	names := make([]string, len(pages))
 	for i, p := range pages {
 		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)

@@ -283,7 +283,7 @@ func TestSyntaxMatchesTheCommands(t *testing.T) {
 }
 
 func TestGuidesAreFoundByTopic(t *testing.T) {
-	pages, _ := guide.Pages(docs.Guides, docs.Moved())
+	pages, _ := guide.Pages(docs.Guides)
 	for file, topics := range guideTopics {
 		page, found := guide.Find(pages, file)
 		for _, topic := range topics {

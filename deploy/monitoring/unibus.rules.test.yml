@@ -455,7 +455,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
               summary: "A consumer of shop/ORDERS has messages and makes no progress"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 9m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 11m
         alertname: UnibusAppConsumerLosing
@@ -463,7 +463,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
               summary: "A consumer of shop/ORDERS loses messages: they are given up, or removed unfinished"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 3m, alertname: UnibusAppStreamNearLimit, exp_alerts: []}
       - eval_time: 11m
         alertname: UnibusAppStreamNearLimit
@@ -471,7 +471,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
               summary: "Stream shop/ORDERS is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 10m, alertname: UnibusAppStreamFull, exp_alerts: []}
       - eval_time: 13m
         alertname: UnibusAppStreamFull
@@ -479,7 +479,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
               summary: "Stream shop/ORDERS is full, and refuses new messages"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 6m, alertname: UnibusAppAccountReserved, exp_alerts: []}
       - eval_time: 9m
         alertname: UnibusAppAccountReserved
@@ -533,7 +533,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS has messages and makes no progress"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 0m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 2m
         alertname: UnibusAppConsumerLosing
@@ -541,7 +541,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: critical}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS loses messages: they are given up, or removed unfinished"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 15m, alertname: UnibusAppConsumerBehind, exp_alerts: []}
       - eval_time: 17m
         alertname: UnibusAppConsumerBehind
@@ -549,7 +549,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS gets messages faster than it finishes them"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 1m, alertname: UnibusAppConsumerVanished, exp_alerts: []}
       - eval_time: 3m
         alertname: UnibusAppConsumerVanished
@@ -557,7 +557,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS was removed while it had messages"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 2m, alertname: UnibusAppConsumerUnavailable, exp_alerts: []}
       - eval_time: 4m
         alertname: UnibusAppConsumerUnavailable
@@ -565,7 +565,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS has no leader, or its only node is down"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 2m, alertname: UnibusAppStreamUnavailable, exp_alerts: []}
       - eval_time: 4m
         alertname: UnibusAppStreamUnavailable
@@ -573,7 +573,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
             exp_annotations:
               summary: "Stream shop/JOBS has no leader, or its only node is down"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 0m, alertname: UnibusAppStreamLosing, exp_alerts: []}
       - eval_time: 2m
         alertname: UnibusAppStreamLosing
@@ -581,7 +581,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
             exp_annotations:
               summary: "Stream shop/JOBS removes jobs that no consumer matches"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 5m, alertname: UnibusAppStreamUnmatched, exp_alerts: []}
       - eval_time: 7m
         alertname: UnibusAppStreamUnmatched
@@ -589,7 +589,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS has jobs that no consumer matches"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 5m, alertname: UnibusAppStreamNotCopying, exp_alerts: []}
       - eval_time: 7m
         alertname: UnibusAppStreamNotCopying
@@ -597,7 +597,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, condition: silent, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS does not keep up with a stream that it mirrors or sources: silent"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 30m, alertname: UnibusAppStreamRestoring, exp_alerts: []}
       - eval_time: 32m
         alertname: UnibusAppStreamRestoring
@@ -605,7 +605,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS takes no messages, because a restore has not finished it"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 0m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
       - eval_time: 18m
         alertname: UnibusMachineLoginsRefused
@@ -944,7 +944,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: greedy, severity: warning}
             exp_annotations:
               summary: "Consumer greedy of shop/JOBS delivers its messages many times over"
-              runbook_url: docs/use/watching.md#conditions
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 35m, alertname: UnibusAppConsumerRepeating, exp_alerts: []}
   # The queue of a stream fills once.
   - interval: 1m
@@ -959,7 +959,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: EVENTS, severity: warning}
             exp_annotations:
               summary: "Stream shop/EVENTS gets messages faster than it stores them, and drops them when its queue is full"
-              runbook_url: docs/use/watching.md#an-overloaded-stream
+              runbook_url: docs/programs/streams-and-consumers.md#an-overloaded-stream
       - {eval_time: 20m, alertname: UnibusAppStreamOverloaded, exp_alerts: []}
   # An issuer is away for five minutes, and later for twenty.
   - interval: 1m
@@ -1245,7 +1245,7 @@ tests:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
               summary: "no worker is active for 2 forwarders of c1: unibusctl room forwarders"
-              runbook_url: docs/use/programs.md#when-a-forward-stands-still
+              runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
       - {eval_time: 3m, alertname: UnibusForwardStuck, exp_alerts: []}
       - eval_time: 5m
         alertname: UnibusForwardStuck
@@ -1253,7 +1253,7 @@ tests:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
               summary: "the target of 1 forwarders of c1 refuses messages: unibusctl room forwarders"
-              runbook_url: docs/use/programs.md#when-a-forward-stands-still
+              runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
   # A job waits for 20 minutes, while n2 is down. Then retention removes it.
   - interval: 1m
     input_series:
@@ -1271,7 +1271,7 @@ tests:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "a job in c1 has waited for a worker for more than 15 minutes: unibusctl queue list"
-              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+              runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
       - {eval_time: 20m, alertname: UnibusQueueJobsLost, exp_alerts: []}
       - {eval_time: 22m, alertname: UnibusQueueBacklog, exp_alerts: []}
       - eval_time: 22m
@@ -1280,7 +1280,7 @@ tests:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
               summary: "the retention of a room in c1 has removed unfinished jobs: unibusctl queue list"
-              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+              runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
       - {eval_time: 90m, alertname: UnibusQueueJobsLost, exp_alerts: []}
   # A deploy leaves a queue without workers for 3 minutes, and later they stay away. Two jobs fail, and are retried.
   - interval: 1m
@@ -1299,14 +1299,14 @@ tests:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "jobs wait in 1 queues of c1, and no worker takes them: unibusctl queue list"
-              runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+              runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
       - eval_time: 2m
         alertname: UnibusQueueDeadLetters
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "2 jobs in c1 have failed permanently, and wait for a retry or a discard: unibusctl queue list"
-              runbook_url: docs/use/queues.md#dead-letters
+              runbook_url: docs/rooms/queues.md#dead-letters
       - {eval_time: 8m, alertname: UnibusQueueDeadLetters, exp_alerts: []}
   # c1 copies one change in time, and the next one late, while n2 is down. c2 has no state backups.
   - interval: 1m

@@ -231,7 +231,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has messages and makes no progress"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerLosing
         expr: >-
@@ -242,7 +242,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} loses messages: they are given up, or removed unfinished"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerBehind
         expr: >-
@@ -254,7 +254,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it finishes them"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       # The condition lasts for 15 minutes, so a single burst of repeats raises no alert.
       - alert: UnibusAppConsumerRepeating
@@ -264,7 +264,7 @@ groups:
           severity: warning
         annotations:
           summary: "Consumer {{ $labels.consumer }} of {{ $labels.app_account }}/{{ $labels.stream }} delivers its messages many times over"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerVanished
         expr: >-
@@ -276,7 +276,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} was removed while it had messages"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerUnavailable
         expr: >-
@@ -288,7 +288,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamUnavailable
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unavailable"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -297,7 +297,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamLosing
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="losing"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -305,7 +305,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes jobs that no consumer matches"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamOverloaded
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="overloaded"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -313,7 +313,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it stores them, and drops them when its queue is full"
-          runbook_url: docs/use/watching.md#an-overloaded-stream
+          runbook_url: docs/programs/streams-and-consumers.md#an-overloaded-stream
 
       - alert: UnibusAppStreamUnmatched
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unmatched"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -322,7 +322,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has jobs that no consumer matches"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamNotCopying
         expr: max by (cluster, app_account, stream, condition) (unibus_app_stream_condition{condition=~"silent|diverged|behind"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -331,7 +331,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} does not keep up with a stream that it mirrors or sources: {{ $labels.condition }}"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamRestoring
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="restoring"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -340,7 +340,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} takes no messages, because a restore has not finished it"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamNearLimit
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition=~"full|nearly_full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -349,7 +349,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamFull
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -358,7 +358,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is full, and refuses new messages"
-          runbook_url: docs/use/watching.md#conditions
+          runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppAccountReserved
         expr: >-
@@ -662,7 +662,7 @@ groups:
           severity: critical
         annotations:
           summary: "no worker is active for {{ $value }} forwarders of {{ $labels.cluster }}: unibusctl room forwarders"
-          runbook_url: docs/use/programs.md#when-a-forward-stands-still
+          runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
 
       - alert: UnibusForwardStuck
         expr: max by (cluster) (unibus_forwards{is="stuck"} and present_over_time(unibus_forwards[65s])) > 0
@@ -671,7 +671,7 @@ groups:
           severity: critical
         annotations:
           summary: "the target of {{ $value }} forwarders of {{ $labels.cluster }} refuses messages: unibusctl room forwarders"
-          runbook_url: docs/use/programs.md#when-a-forward-stands-still
+          runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
 
   - name: unibus-queues
     rules:
@@ -681,7 +681,7 @@ groups:
           severity: warning
         annotations:
           summary: "a job in {{ $labels.cluster }} has waited for a worker for more than 15 minutes: unibusctl queue list"
-          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+          runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
 
       - alert: UnibusQueueWithoutWorkers
         expr: max by (cluster) (unibus_queue_unserved_queues and present_over_time(unibus_queue_unserved_queues[65s])) > 0
@@ -690,7 +690,7 @@ groups:
           severity: warning
         annotations:
           summary: "jobs wait in {{ $value }} queues of {{ $labels.cluster }}, and no worker takes them: unibusctl queue list"
-          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+          runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
 
       - alert: UnibusQueueDeadLetters
         expr: max by (cluster) (unibus_queue_open_dead_letters and present_over_time(unibus_queue_open_dead_letters[65s])) > 0
@@ -698,7 +698,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} jobs in {{ $labels.cluster }} have failed permanently, and wait for a retry or a discard: unibusctl queue list"
-          runbook_url: docs/use/queues.md#dead-letters
+          runbook_url: docs/rooms/queues.md#dead-letters
 
       - alert: UnibusQueueJobsLost
         expr: >-
@@ -708,7 +708,7 @@ groups:
           severity: critical
         annotations:
           summary: "the retention of a room in {{ $labels.cluster }} has removed unfinished jobs: unibusctl queue list"
-          runbook_url: docs/use/queues.md#when-a-queue-falls-behind
+          runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
 
   # The metrics exist only where backups are set up.
   - name: unibus-backups

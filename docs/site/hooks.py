@@ -1,7 +1,7 @@
 """MkDocs hooks that build the site from the Markdown files of the repository, as they are.
 
-docs/X.md becomes X.html, README.md the index, docs/README.md contents.html, and other files keep their path. The former address of
-each page in docs/moved.txt forwards to the present one. The build fails for a link or anchor that leads nowhere, a page outside the
+docs/X.md becomes X.html, README.md the index, docs/README.md contents.html, and other files keep their path. A symbolic link is the former
+path of a page, and forwards to the present one. The build fails for a link or anchor that leads nowhere, a page outside the
 navigation, and anything that a browser would load from another host.
 """
 
@@ -17,7 +17,8 @@ from mkdocs.exceptions import PluginError
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "NEWS.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "deploy/*/README.md", "docs/**/*.md"]
-MOVED = dict(map(Path, line.split()) for line in (ROOT / "docs/moved.txt").read_text(encoding="utf-8").splitlines())
+DOCS = ROOT / "docs"
+MOVED = {link.relative_to(DOCS): link.resolve().relative_to(DOCS) for link in DOCS.glob("*/*.md") if link.is_symlink()}
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(#[^)]*)?\)")
@@ -40,7 +41,7 @@ def convert_page(page, source_dir):
     """Returns the text of a page with links that work in the site, and copies the other files that it links to."""
 
     def relocate(target):
-        file = (page.parent / target).resolve()
+        file = Path(os.path.normpath(page.parent / target))
         if file.is_dir() and (file / "README.md").exists():
             file /= "README.md"
         if file.is_dir():

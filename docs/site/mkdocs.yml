@@ -11,12 +11,12 @@ extra:
   homepage: index.html
   # The search puts these first: the guide before the reference of the same name, and words that a title lacks.
   keywords:
-    use/users.html#audit-log: [audit, SIEM]
+    access/users.html#audit-log: [audit, SIEM]
     operate/backups.html: [backup, disaster]
     operate/single-sign-on.html: [SSO, OIDC]
     start/concepts.html#high-availability-and-failover: [failover]
     operate/upgrade.html#go-back: [rollback, downgrade]
-    use/users.html#take-access-away: [offboarding]
+    access/users.html#take-access-away: [offboarding]
 
 theme:
   name: material
@@ -46,98 +46,95 @@ markdown_extensions:
 
 nav:
   - Overview: index.md
-  - Run a cluster:
+  - Get started:
+      - start/tutorial.md
+      - start/concepts.md
+      - start/faq.md
+      - start/glossary.md
+      - contents.md
+  - Run the cluster:
       - operate/install.md
       - operate/connect.md
       - operate/change.md
       - operate/watch.md
       - operate/recover.md
-  - Get started:
-      - start/tutorial.md
-      - Concepts: start/concepts.md
-      - FAQ: start/faq.md
-      - start/glossary.md
-      - contents.md
-  - Run existing NATS programs:
-      - use/accounts.md
-      - use/watching.md
-      - use/account-logins.md
-      - use/workload-logins.md
-      - use/sharing.md
-      - use/account-rights.md
-      - use/differences.md
-      - use/moving-an-application.md
-      - use/proxy.md
+      - More on installing:
+          - operate/requirements.md
+          - operate/install-options.md
+          - operate/install-by-hand.md
+          - operate/one-machine.md
+          - operate/containers.md
+          - operate/load-balancer.md
+          - operate/single-sign-on.md
+          - operate/uninstall.md
+      - More on changing:
+          - operate/rollouts.md
+          - operate/maintenance.md
+          - operate/settings.md
+          - operate/certificates-and-keys.md
+          - operate/team.md
+          - operate/upgrade.md
+          - NEWS.md
+      - More on watching:
+          - operate/web-ui.md
+          - operate/metrics-and-logs.md
+      - More on recovering:
+          - operate/when-something-is-wrong.md
+          - operate/backups.md
+          - operate/restoring.md
+  - Run NATS programs:
+      - programs/accounts.md
+      - programs/account-limits.md
+      - programs/account-logins.md
+      - programs/workload-logins.md
+      - programs/account-rights.md
+      - programs/sharing.md
+      - programs/streams-and-consumers.md
+      - programs/stream-failures.md
+      - programs/differences.md
+      - programs/moving-an-application.md
+      - programs/proxy.md
   - Manage access:
-      - use/users.md
-      - use/rooms.md
-      - use/topic-permissions.md
-      - use/encrypted-rooms.md
-      - use/sign-in.md
-      - use/fleets.md
-      - use/access-as-a-file.md
-      - use/ci.md
-      - use/web-ui.md
-  - Write programs:
-      - use/programs.md
-      - use/clients.md
-      - use/clients-javascript.md
-      - use/clients-go.md
-      - use/go-sdk.md
-      - use/queues.md
-      - use/requests.md
-      - use/networks.md
-  - Handle alerts:
-      - use/hooks.md
-      - use/alerts.md
-      - use/paging.md
-  - Set up:
-      - operate/requirements.md
-      - operate/one-machine.md
-      - operate/containers.md
-      - operate/single-sign-on.md
-      - operate/accounts.md
-      - operate/account-streams.md
-      - operate/load-balancer.md
-      - operate/database-import.md
-  - Operate:
-      - Troubleshooting: operate/when-something-is-wrong.md
-      - operate/monitoring.md
-      - operate/backups.md
-      - operate/team.md
-      - operate/certificates-and-keys.md
-      - operate/maintenance.md
-      - operate/settings.md
-      - operate/upgrade.md
-      - NEWS.md
-      - operate/uninstall.md
-  - Reference:
+      - access/users.md
+      - access/sign-in.md
+      - access/fleets.md
+      - access/access-as-a-file.md
+      - access/ci.md
+      - access/networks.md
+      - access/database-import.md
+  - Rooms, queues and paging:
+      - rooms/rooms.md
+      - rooms/topic-permissions.md
+      - rooms/encrypted-rooms.md
+      - rooms/queues.md
+      - rooms/requests.md
+      - rooms/forwarders.md
+      - rooms/webhooks.md
+      - rooms/alerts.md
+      - rooms/paging.md
+      - Clients for rooms:
+          - rooms/go-sdk.md
+          - rooms/clients.md
+          - rooms/clients-javascript.md
+          - rooms/clients-go.md
+          - rooms/core-clients.md
+          - rooms/jetstream.md
+          - rooms/jetstream-calls.md
+  - Look up:
       - reference/known-limits.md
-      - reference/commands.md
-      - reference/installation.md
-      - reference/install-by-hand.md
-      - reference/rollouts.md
-      - reference/recovery.md
-      - reference/api.md
-      - reference/protocol.md
-      - reference/jetstream.md
-      - reference/jetstream-calls.md
-      - reference/core-clients.md
       - reference/message-loss.md
       - reference/account-limits.md
-      - reference/metrics.md
       - reference/performance.md
-      - reference/storage.md
-      - reference/backup.md
-      - reference/audit.md
-      - reference/encryption.md
+      - reference/commands.md
+      - reference/metrics.md
+      - reference/api.md
       - Deployment files:
           - deploy/systemd/README.md
           - deploy/nats/README.md
           - deploy/haproxy/README.md
           - deploy/monitoring/README.md
           - deploy/package/README.md
-  - Security and design:
+  - Design and formats:
       - security/threat-model.md
       - security/leases.md
       - Decisions:
@@ -150,5 +147,11 @@ nav:
           - security/decisions/api.md
           - security/decisions/limits.md
           - security/decisions/nodes.md
+      - Formats:
+          - reference/protocol.md
+          - reference/storage.md
+          - reference/backup-format.md
+          - reference/audit.md
+          - reference/encryption.md
       - CONTRIBUTING.md
       - ARCHITECTURE.md

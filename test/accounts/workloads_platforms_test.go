@@ -17,7 +17,7 @@ const platformID = "0191e2f4-7c1a-4b6e-9d35-5a8c0f3b2e71"
 // guideRule returns the flags for the claims in the guide's row about a platform.
 func (w ciWorld) guideRule(platform string) (flags string) {
 	w.t.Helper()
-	_, rest, _ := strings.Cut(cluster.ReadRepositoryFile(w.t, "docs/use/workload-logins.md"), "\n| "+platform+" |")
+	_, rest, _ := strings.Cut(cluster.ReadRepositoryFile(w.t, "docs/programs/workload-logins.md"), "\n| "+platform+" |")
 	row, _, _ := strings.Cut(rest, "\n")
 	for _, m := range regexp.MustCompile("`([^` ]+=[^` ]+)`").FindAllStringSubmatch(row, -1) {
 		flags += " --claim " + strings.Replace(m[1], "UUID", platformID, 1)

@@ -28,7 +28,7 @@ func TestRecipesInARestrictedNamespace(t *testing.T) {
 	w.loginWorld = startLoginWorld(t, cluster.Options{Long: true})
 	w.setUp()
 	w.kube.Do(http.MethodPost, shopObjects+"serviceaccounts", "metadata: {name: default}") // no controller runs
-	for _, page := range []string{"use/workload-logins.md", "use/proxy.md", "operate/containers.md"} {
+	for _, page := range []string{"programs/workload-logins.md", "programs/proxy.md", "operate/containers.md"} {
 		noError(t, w.kube.DryRun(shopObjects+"pods", w.podOf(page)))
 		err := w.kube.DryRun(shopObjects+"pods", strings.ReplaceAll(w.podOf(page), "RuntimeDefault", "Unconfined"))
 		if err == nil || !strings.Contains(err.Error(), "violates PodSecurity") {
@@ -111,7 +111,7 @@ var serviceLinks = map[string]string{
 func (w *podWorld) startSidecar(serviceAccount string) (_ *team.Proxy, probe func() cluster.Result) {
 	names := strings.NewReplacer("billing-0", "of-"+serviceAccount, "serviceAccountName: billing", "serviceAccountName: "+serviceAccount)
 	var pod sidecarPod
-	decode(w.t, string(w.kube.Do(http.MethodPost, shopObjects+"pods", names.Replace(w.podOf("use/proxy.md")))), &pod)
+	decode(w.t, string(w.kube.Do(http.MethodPost, shopObjects+"pods", names.Replace(w.podOf("programs/proxy.md")))), &pod)
 	volume := w.t.TempDir()
 	for _, source := range pod.Spec.Volumes[0].Projected.Sources {
 		for name, content := range w.filesOf(pod, source) {

@@ -52,7 +52,7 @@ var guideBlockPattern = regexp.MustCompile("(?s)```(\\w+)\n(.*?)```")
 // also appear in this file.
 func (w loginWorld) recipe(beginning string) string {
 	w.t.Helper()
-	for _, block := range guideBlockPattern.FindAllStringSubmatch(cluster.ReadRepositoryFile(w.t, "docs/use/workload-logins.md"), -1) {
+	for _, block := range guideBlockPattern.FindAllStringSubmatch(cluster.ReadRepositoryFile(w.t, "docs/programs/workload-logins.md"), -1) {
 		if !strings.HasPrefix(block[2], beginning) {
 			continue
 		}

@@ -496,7 +496,7 @@ func (h *hookWorld) read(ctx context.Context, t *testing.T, node int, secret, qu
 }
 
 // A program with a read token gets the messages of the room, and can do nothing else. It stops when whoever
-// has seen the secret leaves. The job in docs/use/hooks.md gets every message once, while another hook writes
+// has seen the secret leaves. The job in docs/rooms/webhooks.md gets every message once, while another hook writes
 // and the nodes die in turn.
 func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 	dave := h.Add(t, "dave")
@@ -600,7 +600,7 @@ func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 	}
 }
 
-// readAll runs the job of docs/use/hooks.md while a hook writes and the nodes are killed in turn. It
+// readAll runs the job of docs/rooms/webhooks.md while a hook writes and the nodes are killed in turn. It
 // must hand over exactly what the room stores, in that order.
 func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 	if _, err := exec.LookPath("curl"); err != nil {
@@ -611,7 +611,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 	if cluster.Full {
 		messages, deaths, dies = 20_000, 9, nil // all of a node
 	}
-	_, job, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```sh\n")
+	_, job, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/rooms/webhooks.md"), "```sh\n")
 	job, _, found := strings.Cut(job, "```")
 	for from, to := range map[string]string{
 		"/var/lib/tickets": dir, "https://n1:8470": h.APIURL(1), "https://n2:8470": h.APIURL(2), "https://n3:8470": h.APIURL(3), "client-ca.crt": h.CA(),
@@ -620,7 +620,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 		job = strings.ReplaceAll(job, from, to)
 	}
 	if !found {
-		t.Fatalf("docs/use/hooks.md has no such job:\n%s", job)
+		t.Fatalf("docs/rooms/webhooks.md has no such job:\n%s", job)
 	}
 	for file, text := range map[string]string{"job": job, "handle": "#!/bin/sh\ncat >> heard\n", "next": "new\n"} {
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o700); err != nil {
@@ -916,7 +916,7 @@ func (h *hookWorld) checkLogsHaveNoSecret(t *testing.T) {
 	}
 }
 
-// startAlertmanager starts a real Alertmanager, configured as in docs/use/hooks.md with other times
+// startAlertmanager starts a real Alertmanager, configured as in docs/rooms/webhooks.md with other times
 // of its route, which sends through a load balancer. It returns a function that reports a problem
 // until a time, and the log of the load balancer.
 func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert func(name string, ends time.Time), log string) {
@@ -925,10 +925,10 @@ func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert
 	return h.runAlertmanager(t, secret, strings.Replace(config, "route:\n", "route:\n"+route, 1))
 }
 
-// guideYAML returns YAML block number n of docs/use/hooks.md.
+// guideYAML returns YAML block number n of docs/rooms/webhooks.md.
 func guideYAML(t *testing.T, n int) string {
 	t.Helper()
-	block, _, _ := strings.Cut(strings.Split(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```yaml\n")[n], "```")
+	block, _, _ := strings.Cut(strings.Split(cluster.ReadRepositoryFile(t, "docs/rooms/webhooks.md"), "```yaml\n")[n], "```")
 	return block
 }
 
@@ -949,7 +949,7 @@ func (h *hookWorld) runAlertmanager(t *testing.T, secret, config string) (alert 
 		config = strings.ReplaceAll(config, from, to)
 	}
 	if !found {
-		t.Fatalf("docs/use/hooks.md has no such configuration:\n%s", config)
+		t.Fatalf("docs/rooms/webhooks.md has no such configuration:\n%s", config)
 	}
 	file := filepath.Join(dir, "alertmanager.yml")
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
@@ -985,7 +985,7 @@ func (h *hookWorld) runAlertmanager(t *testing.T, secret, config string) (alert 
 	}, log
 }
 
-// A real Alertmanager, configured as in docs/use/hooks.md, delivers a firing and a
+// A real Alertmanager, configured as in docs/rooms/webhooks.md, delivers a firing and a
 // resolved alert once each through a load balancer, although the node that it uses is
 // killed.
 func (h *hookWorld) testAlertmanagerDeliversOnce(t *testing.T) {

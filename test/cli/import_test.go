@@ -72,12 +72,12 @@ type migration struct {
 	doc  recipes
 }
 
-// recipes are the code blocks of docs/operate/database-import.md.
+// recipes are the code blocks of docs/access/database-import.md.
 type recipes struct{ database, buckets, look, seen, words, translate, dryRun string }
 
 func readRecipes(t *testing.T) recipes {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/operate/database-import.md")
+	text, err := os.ReadFile("../../docs/access/database-import.md")
 	if err != nil {
 		t.Fatal(err)
 	}

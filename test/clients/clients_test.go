@@ -25,7 +25,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// library is a stock NATS library, with the program in docs/reference/core-clients.md that uses it.
+// library is a stock NATS library, with the program in docs/rooms/core-clients.md that uses it.
 type library struct {
 	name     string
 	language string // language of its code block in the page
@@ -93,10 +93,10 @@ func libraries(t *testing.T, tools string) []library {
 
 var codeBlocks = regexp.MustCompile("(?ms)^```([a-z]+)\n(.*?)^```$")
 
-// documentedPrograms returns the programs in docs/reference/core-clients.md by language. It removes the lines
+// documentedPrograms returns the programs in docs/rooms/core-clients.md by language. It removes the lines
 // marked with a star, so that each program uses the default options of its library.
 func documentedPrograms(t *testing.T) map[string]string {
-	page, err := os.ReadFile("../../docs/reference/core-clients.md")
+	page, err := os.ReadFile("../../docs/rooms/core-clients.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +203,7 @@ const copiesPerProgram = 2
 // has ended.
 const recoveryTimeout = 45 * time.Second
 
-// TestClients runs the programs of docs/reference/core-clients.md through every situation that a
+// TestClients runs the programs of docs/rooms/core-clients.md through every situation that a
 // cluster causes for its clients. Each program must keep running, and receive messages
 // again afterwards.
 func TestClients(t *testing.T) {

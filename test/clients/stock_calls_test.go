@@ -21,7 +21,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-const callsPage = "docs/reference/jetstream-calls.md"
+const callsPage = "docs/rooms/jetstream-calls.md"
 
 // TestStockCalls makes every JetStream call of the stock clients as the owner of a room, and compares the outcomes with
 // the tables of the manual. UNIBUS_UPDATE=1 writes the tables. An outcome that callOutcomes does not know fails.

@@ -47,7 +47,7 @@ var (
 
 // snippet returns the client's code block under a heading, or "".
 func (c exampleClient) snippet(t *testing.T, heading string) (code string) {
-	for _, section := range headingPattern.Split(cluster.ReadRepositoryFile(t, "docs/use/"+c.page), -1) {
+	for _, section := range headingPattern.Split(cluster.ReadRepositoryFile(t, "docs/rooms/"+c.page), -1) {
 		if !strings.HasPrefix(section, heading+"\n") {
 			continue
 		}

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # elsewhere.sh has the variables
-# unibusctl and the SDK as docs/reference/installation.md says: from the release on a web server, and the
+# unibusctl and the SDK as docs/operate/install-options.md says: from the release on a web server, and the
 # SDK also from a bare git repository. They must work on a local cluster.
 
 # there COMMAND: runs it in the empty directory. Modules of others come from this machine if it
@@ -10,7 +10,7 @@ there() {
 		GOFLAGS='-trimpath -modcacherw' GOPROXY="$proxy" UNIBUS_PROFILE="${profile:-}" bash -euc "$sources; $1") || fail "$1"
 }
 
-# heard DIRECTORY: the program of docs/use/go-sdk.md, built there, hears itself.
+# heard DIRECTORY: the program of docs/rooms/go-sdk.md, built there, hears itself.
 heard() {
 	there "cd $1 && go mod tidy && go build -o hello ."
 	: >"$work/said" # or the loop could find the output of the program before
@@ -30,7 +30,7 @@ try_modules() {
 	mkdir "$work"/{home,empty,git}
 	at_exit "chmod -R u+w ${work@Q}/home"
 	serve "$release"
-	sources=$(documented reference/installation.md 'export GOPROXY=')
+	sources=$(documented operate/install-options.md 'export GOPROXY=')
 	sources=${sources/https:\/\/files.example.org/$url}
 	there 'go install unibus.internal/cli/unibusctl@latest'
 	[[ $(there 'unibusctl --version') == *"$plain"* ]] || fail "installed is $(there 'unibusctl --version'), not $version"
@@ -45,7 +45,7 @@ try_modules() {
 
 	for from in web git; do
 		mkdir "$work/empty/$from"
-		awk '/^```/ { if (open) exit; open = $0 == "```go"; next } open' docs/use/go-sdk.md >"$work/empty/$from/main.go"
+		awk '/^```/ { if (open) exit; open = $0 == "```go"; next } open' docs/rooms/go-sdk.md >"$work/empty/$from/main.go"
 	done
 	there 'cd web && go mod init hello && go get unibus.internal/bus@latest'
 	heard web

@@ -47,10 +47,10 @@ func StartNtfy(t testing.TB) NtfyServer {
 	s := NtfyServer{"http://" + address, Find(t, "ntfy", ""), []string{"NTFY_CONFIG_FILE=" + config, "NTFY_PASSWORD=" + NtfyPassword}}
 	Start(t, s.program, "serve", "--config="+config)
 	cluster.WaitReady(t, 30*time.Second, "ntfy", func() error { _, _, err := cluster.Get(t.Context(), s.URL+"/v1/health"); return err })
-	guide := cluster.ReadRepositoryFile(t, "docs/use/paging.md")
+	guide := cluster.ReadRepositoryFile(t, "docs/rooms/paging.md")
 	lines := regexp.MustCompile(`(?m)^ntfy ((?:user|access) [^#\n]*)`).FindAllStringSubmatch(guide, -1)
 	if len(lines) == 0 {
-		t.Fatal("docs/use/paging.md sets up no login for ntfy")
+		t.Fatal("docs/rooms/paging.md sets up no login for ntfy")
 	}
 	for _, line := range lines {
 		s.Run(t, strings.Fields(strings.ReplaceAll(line[1], "'", ""))...)
@@ -210,7 +210,7 @@ func (p *Phone) Await(t testing.TB, since time.Time, what string, match func(Not
 // file. more has further lines, which win.
 func (s NtfyServer) WritePagerSettings(t testing.TB, more ...string) string {
 	t.Helper()
-	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/paging.md"), "```ini\n")
+	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/rooms/paging.md"), "```ini\n")
 	text, _, _ = strings.Cut(text, "```")
 	text = strings.NewReplacer("https://ntfy.example.org", s.URL, "its password", NtfyPassword).Replace(text) + strings.Join(more, "\n")
 	file := filepath.Join(t.TempDir(), "pager.env")

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2016 # what stands in single quotes expands on the node
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# The life of a cluster by the single steps of docs/reference, from the installation by hand to the
+# The life of a cluster by the single steps of docs/operate, from the installation by hand to the
 # loss of all disks, with faults and under load. fleet.sh sources this file.
 
 # The beginning of an nkey seed, or all its 58 characters anywhere. The middle

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# Moves a server without accounts, TLS or logins by docs/use/moving-an-application.md, and puts the
-# unit of docs/use/proxy.md in its place. The programs have no setting at all. fleet.sh sources this file.
+# Moves a server without accounts, TLS or logins by docs/programs/moving-an-application.md, and puts the
+# unit of docs/programs/proxy.md in its place. The programs have no setting at all. fleet.sh sources this file.
 
 as_ann() { on 1 "runuser -l ann -c $(printf %q "$1")"; }
 proxy_has_logged() { on 1 'journalctl -u unibus-proxy@orders' | grep -F -- "$1" >/dev/null; }
@@ -35,7 +35,7 @@ scenario() {
 	on 1 'systemctl stop old'
 
 	step "the unit, by the guide"
-	sed -n '/^install -d/,/^systemctl enable/{s/shop/app/;p}' "$repo/docs/use/proxy.md" | on 1 'cd ~ann && sh -e'
+	sed -n '/^install -d/,/^systemctl enable/{s/shop/app/;p}' "$repo/docs/programs/proxy.md" | on 1 'cd ~ann && sh -e'
 	on 1 'unibusctl proxy --check'
 	[[ $(on 1 'nats kv add carts >/dev/null && nats kv get carts ann --raw') == apples ]] || fail "the bucket has not moved"
 	within 30 responds

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # An upgrade from the packages of an earlier commit, back, to its end, and the removal, under
-# load. Every command comes from docs/operate/upgrade.md, uninstall.md or docs/reference/rollouts.md,
+# load. Every command comes from docs/operate/upgrade.md, uninstall.md or docs/operate/rollouts.md,
 # and runs on the machine that the page names. fleet.sh sources this file, and runs it instead of a scenario if
 # FLEET_FROM names the commit.
 
@@ -66,10 +66,10 @@ forward() {
 	desk "$line"
 	for n in 1 2 3; do node "$n" "$line"; done
 	verb=$(grep -o 'cluster rollout [a-z]*' "$work/said") || fail "the package does not say how to go on: $(<"$work/said")"
-	says 'Upgrade in single steps' 'unibusctl deploy stage' docs/reference/rollouts.md
+	says 'Upgrade in single steps' 'unibusctl deploy stage' docs/operate/rollouts.md
 	desk "$line"
 	cp "$work/said" "$work/staged"
-	says 'Upgrade in single steps' 'unibusctl cluster rollout' docs/reference/rollouts.md
+	says 'Upgrade in single steps' 'unibusctl cluster rollout' docs/operate/rollouts.md
 	desk "${line/cluster rollout upgrade/$verb}"
 	if ctl cluster status 2>&1 | grep 'cluster rollout finish' >/dev/null; then
 		raises_level || fail "the status asks to finish an upgrade within one level"

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-const ciPage = "docs/use/ci.md"
+const ciPage = "docs/access/ci.md"
 
 // ciJobPattern matches a job of the page's workflow: its name, its command and its secret.
 var ciJobPattern = regexp.MustCompile(`(?s)\n  (\w+):\n    if: .*?- run: ([^\n]*)\n.*?UNIBUS_CREDENTIAL: \$\{\{ secrets\.(\w+) \}\}`)

@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -54,6 +55,9 @@ func pageNames() (names []string) {
 	for _, pattern := range []string{"README.md", "deploy/*/*.md", "docs/*.md", "docs/*/*.md", "docs/*/*/*.md"} {
 		found, _ := filepath.Glob(cluster.RepositoryFile(pattern))
 		for _, file := range found {
+			if _, err := os.Readlink(file); err == nil { // the former path of a page
+				continue
+			}
 			name, _ := filepath.Rel(cluster.RepositoryFile("."), file)
 			names = append(names, name)
 		}

@@ -28,15 +28,15 @@ func TestSite(t *testing.T) {
 	phone := browser.Viewport{Width: 380, Height: 800}
 
 	for query, want := range map[string]string{
-		"acknowledge":           "use/alerts.html",
-		"retention":             "use/rooms.html",
+		"acknowledge":           "rooms/alerts.html",
+		"retention":             "rooms/rooms.html",
 		"OIDC":                  "operate/single-sign-on.html",
-		"work queue":            "use/queues.html",
+		"work queue":            "rooms/queues.html",
 		"failover":              "start/concepts.html",
-		"audit log":             "use/users.html",
-		"end-to-end encryption": "use/encrypted-rooms.html",
+		"audit log":             "access/users.html",
+		"end-to-end encryption": "rooms/encrypted-rooms.html",
 	} {
-		page := b.Open(root+"use/web-ui.html", desktop)
+		page := b.Open(root+"operate/web-ui.html", desktop)
 		page.Wait(3*time.Minute, `document.querySelector(".md-search-result__meta").textContent.includes("Type to start")`)
 		page.Click(".md-search__input")
 		page.Type(query)
@@ -52,8 +52,7 @@ func TestSite(t *testing.T) {
 
 	files, _ := filepath.Glob(site + "/*/*.html")
 	page := b.Open(root+"index.html", phone)
-	for line := range strings.Lines(strings.ReplaceAll(cluster.ReadRepositoryFile(t, "docs/moved.txt"), ".md", ".html")) {
-		former, present, _ := strings.Cut(strings.TrimSpace(line), " ")
+	for former, present := range movedPages(t) {
 		page.Do("Page.navigate", map[string]any{"url": root + former + "#an-anchor"})
 		page.Wait(time.Minute, fmt.Sprintf(`location.href == %q && !!document.querySelector("h1")`, root+present+"#an-anchor"))
 		files = slices.DeleteFunc(files, func(file string) bool { return file == filepath.Join(site, former) })
@@ -89,4 +88,23 @@ func takePicture(page *browser.Page, name string) {
 	if dir := os.Getenv("UNIBUS_PICTURES"); dir != "" {
 		page.Screenshot(filepath.Join(dir, "site-"+name+".png"))
 	}
+}
+
+// movedPages maps the former address of each page that has left a symbolic link to its present one.
+func movedPages(t *testing.T) map[string]string {
+	t.Helper()
+	moved := map[string]string{}
+	files, _ := filepath.Glob(cluster.RepositoryFile("docs/*/*.md"))
+	for _, file := range files {
+		address := func(name string) string {
+			return filepath.Join(filepath.Base(filepath.Dir(file)), strings.TrimSuffix(name, ".md")+".html")
+		}
+		if target, err := os.Readlink(file); err == nil {
+			moved[address(filepath.Base(file))] = address(target)
+		}
+	}
+	if len(moved) == 0 {
+		t.Error("no page has a former path")
+	}
+	return moved
 }

@@ -103,7 +103,7 @@ func (n *night) setUp(t *testing.T) {
 	for _, name := range []string{"bob", "cat"} {
 		n.AddUser(name)
 	}
-	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/paging.md"), "```console\n")
+	_, commands, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/rooms/paging.md"), "```console\n")
 	commands, _, _ = strings.Cut(commands, "```")
 	printed := ""
 	for line := range strings.Lines(commands) {
@@ -211,7 +211,7 @@ func (n *night) awaitStatus(t *testing.T, status, why string) {
 func (n *night) startAlertmanager(t *testing.T) {
 	program, dir := external.Find(t, "alertmanager", "prometheus-alertmanager"), t.TempDir()
 	balancer, _, _ := external.HAProxy(t, n.Cluster)
-	_, config, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```yaml\n")
+	_, config, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/rooms/webhooks.md"), "```yaml\n")
 	config, _, _ = strings.Cut(config, "```")
 	config = strings.NewReplacer("https://bus.example.org", "https://"+cluster.Loopback(balancer),
 		"/etc/alertmanager/hook.token", filepath.Join(dir, "hook.token"), "/etc/alertmanager/client-ca.crt", n.CA()).Replace(config) +

@@ -82,7 +82,7 @@ func TestInstallGuideWithIPv6(t *testing.T) {
 	m := machine{
 		t: t, program: "sh", home: home, command: exec.CommandContext, env: []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home},
 	}
-	guide := cluster.ReadRepositoryFile(t, "docs/reference/install-by-hand.md")
+	guide := cluster.ReadRepositoryFile(t, "docs/operate/install-by-hand.md")
 	line := regexp.MustCompile(`(?m)^api=.*`).FindString(guide)
 	ipv6 := regexp.MustCompile(`https://\[[\w:]+\]:8470`).FindString(guide)
 	if line == "" || ipv6 == "" {

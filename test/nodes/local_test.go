@@ -193,10 +193,10 @@ func checkIsAdmin(t *testing.T, r *cluster.LocalRunner, flags ...string) {
 	}
 }
 
-// The program in docs/use/go-sdk.md can be built as that page says, in its own module, and
+// The program in docs/rooms/go-sdk.md can be built as that page says, in its own module, and
 // prints what the page shows.
 func checkSDKProgram(t *testing.T, r *cluster.LocalRunner) {
-	page, err := os.ReadFile("../../docs/use/go-sdk.md")
+	page, err := os.ReadFile("../../docs/rooms/go-sdk.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +206,7 @@ func checkSDKProgram(t *testing.T, r *cluster.LocalRunner) {
 	shell, rest, end := strings.Cut(rest, "$ go run .\n")
 	want, _, done := strings.Cut(rest, "\n")
 	if !there || !closed || !lines || !end || !done {
-		t.Fatal("docs/use/go-sdk.md holds no program, or not how to run it")
+		t.Fatal("docs/rooms/go-sdk.md holds no program, or not how to run it")
 	}
 	dir := t.TempDir()
 	bus, err := filepath.Abs("../../bus")

@@ -83,7 +83,7 @@ func TestClusterReload(t *testing.T) {
 			alive = append(alive, func() error { return c.Flush(t.Context()) })
 			continue
 		}
-		// The options are those of docs/use/clients.md.
+		// The options are those of docs/rooms/clients.md.
 		opts := append(p.Options(w.CA()), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ReconnectWait(100*time.Millisecond),
 			nats.DisconnectErrHandler(func(*nats.Conn, error) { down(g) }), nats.ReconnectHandler(func(*nats.Conn) { up(g) }))
 		nc, err := nats.Connect(w.URLs(w.NATSURL), opts...)

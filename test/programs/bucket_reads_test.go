@@ -53,7 +53,7 @@ func TestRemediesForStaleBucketReads(t *testing.T) {
 	}
 }
 
-// readRevisionFromLeader sends the request of docs/use/differences.md.
+// readRevisionFromLeader sends the request of docs/programs/differences.md.
 func (a *account) readRevisionFromLeader(nc *nats.Conn) uint64 {
 	a.t.Helper()
 	response, err := nc.Request("$JS.API.STREAM.MSG.GET.KV_settings", []byte(`{"last_by_subj":"$KV.settings.colour"}`), cluster.Patience)

@@ -112,7 +112,7 @@ func isViolation(text string) bool {
 // listedCalls returns the calls of a client that fail according to the manual.
 func listedCalls(t *testing.T, client string) (calls []string) {
 	t.Helper()
-	page, err := os.ReadFile(cluster.RepositoryFile("docs/use/account-rights.md"))
+	page, err := os.ReadFile(cluster.RepositoryFile("docs/programs/account-rights.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

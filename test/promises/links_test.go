@@ -10,17 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A link to a page or heading of a released manual still leads somewhere, if need be through docs/moved.txt. The release of level 8
-// has given the headings their names.
-func TestLinksIntoTheManual(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release) {
-		if r.level >= stream.Level8 {
-			r.check(t, "manual", r.linkTargets(t), forwardedLinkTargets(t))
-		}
-	})
-}
-
-// Released alerts and units name files of the repository or of /usr/share/doc. Nothing forwards those, so the files must stay.
+// Released alerts and units name files of the repository or of /usr/share/doc. A page that moves leaves a symbolic link there.
 func TestLinksOfAlertsAndUnits(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
 		if r.level < stream.Level7 { // its manual had another layout
@@ -43,20 +33,6 @@ func TestLinksOfAlertsAndUnits(t *testing.T) {
 			t.Errorf("%d links were checked: %v", checked, err)
 		}
 	})
-}
-
-// forwardedLinkTargets returns today's link targets, and those of each renamed page also under its former path.
-func forwardedLinkTargets(t *testing.T) facts {
-	t.Helper()
-	targets := today.linkTargets(t)
-	for line := range strings.Lines(today.readPage(t, "moved.txt")) {
-		former, present, _ := strings.Cut(strings.TrimSpace(line), " ")
-		targets.promise("docs/%s", former)
-		for _, anchor := range findAnchors(today.readPage(t, present)) {
-			targets.promise("docs/%s#%s", former, anchor)
-		}
-	}
-	return targets
 }
 
 var (

@@ -21,7 +21,7 @@ import (
 // fleetGuide returns the first group of a pattern in the guide to fleets.
 func fleetGuide(t *testing.T, pattern string) string {
 	t.Helper()
-	match := regexp.MustCompile(pattern).FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/use/fleets.md"))
+	match := regexp.MustCompile(pattern).FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/access/fleets.md"))
 	if match == nil {
 		t.Fatalf("the guide has no %s", pattern)
 	}

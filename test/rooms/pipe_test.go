@@ -16,10 +16,10 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// The Python program in docs/use/programs.md must send and receive in each kind of room.
+// The Python program in docs/rooms/forwarders.md must send and receive in each kind of room.
 // The output of room pipe must match the transcript on that page.
 func (r *roomsWorld) testPipeMatchesDocumentation(t *testing.T) {
-	page, err := os.ReadFile("../../docs/use/programs.md")
+	page, err := os.ReadFile("../../docs/rooms/forwarders.md")
 	if err != nil {
 		t.Fatal(err)
 	}

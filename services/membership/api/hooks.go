@@ -91,7 +91,7 @@ func hookOperations() []operation {
 		}, meShow, (*api).listHooks),
 		writeOperation(operationSpec{
 			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a hook",
-			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this response contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/use/hooks.md. " + notFoundNote,
+			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this response contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/rooms/webhooks.md. " + notFoundNote,
 			body:   createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
 		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
 		writeOperation(operationSpec{

@@ -52,8 +52,8 @@ says, and the line is long.
 `
 
 func TestText(t *testing.T) {
-	files := fstest.MapFS{"use/people.md": {Data: []byte(page)}, "use/rooms.md": {}, "use/roomy.md": {}, "use/channels.md": {}}
-	pages, err := guide.Pages(files, map[string]string{"use/channels.md": "use/rooms.md"})
+	files := fstest.MapFS{"use/people.md": {Data: []byte(page)}, "use/rooms.md": {}, "use/roomy.md": {}}
+	pages, err := guide.Pages(files)
 	if err != nil || len(pages) != 3 {
 		t.Fatal(pages, err)
 	}
@@ -67,14 +67,11 @@ func TestText(t *testing.T) {
 	if p, ok := guide.Find(pages, "rooms"); !ok || p.Name != "rooms" {
 		t.Error("a page is not found by its name")
 	}
-	if p, ok := guide.Find(pages, "channels"); !ok || p.Name != "rooms" {
-		t.Error("a page is not found by its former name")
-	}
 }
 
 // Every guide fits into a narrow window, but for the code that people copy.
 func TestGuidesFitANarrowWindow(t *testing.T) {
-	pages, err := guide.Pages(docs.Guides, docs.Moved())
+	pages, err := guide.Pages(docs.Guides)
 	if err != nil || len(pages) < 10 {
 		t.Fatal(len(pages), err)
 	}

@@ -8,7 +8,7 @@ import (
 
 // nats-server counts no loss. A message leaves a consumer's backlog unacknowledged in three ways that two readings can show:
 // retention removes it before its delivery (losses_unread.go) or after it (losses_expired.go), or it reaches max_deliver
-// (losses_given_up.go). docs/use/watching.md lists every other way.
+// (losses_given_up.go). docs/programs/streams-and-consumers.md lists every other way.
 
 // lossMemory is how long a consumer or stream counts as losing after a loss.
 const lossMemory = 15 * time.Minute

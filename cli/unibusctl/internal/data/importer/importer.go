@@ -2,7 +2,7 @@
 //
 // It reads documents, one JSON object per line, with the field names and values
 // of unibus. The operator translates the data of the old system into them first,
-// with ordinary tools (docs/operate/database-import.md). If one line of a file is
+// with ordinary tools (docs/access/database-import.md). If one line of a file is
 // invalid, the whole file is refused.
 //
 // The plan depends only on the file and on the state of this cluster. An import

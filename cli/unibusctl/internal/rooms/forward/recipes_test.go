@@ -21,10 +21,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// recipeFromDocs extracts an example command from a page in docs/use.
+// recipeFromDocs extracts an example command from a page in docs/rooms.
 func recipeFromDocs(t *testing.T, from, to string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../../../../docs/use/" + from)
+	page, err := os.ReadFile("../../../../../docs/rooms/" + from)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestRecipeForNtfy(t *testing.T) {
 	address := freeAddress(t)
 	startServer(t, address, ntfy, "serve", "--log-level=ERROR", "--listen-http="+address, "--base-url=http://"+address,
 		"--cache-file="+t.TempDir()+"/cache")
-	command := strings.ReplaceAll(recipeFromDocs(t, "programs.md", "ntfy"), "https://ntfy.example.org", "http://"+address)
+	command := strings.ReplaceAll(recipeFromDocs(t, "forwarders.md", "ntfy"), "https://ntfy.example.org", "http://"+address)
 	mustDeliver(t, command, "disk", injectionText)
 	mustDeliver(t, command, "disk", "\xff"+strings.Repeat("ü", 9000))
 	resp, err := http.Get("http://" + address + "/ops/json?poll=1")
@@ -132,7 +132,7 @@ func TestRecipeForAChat(t *testing.T) {
 		bodies <- string(data)
 	}))
 	defer web.Close()
-	mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, "programs.md", "a chat"), "https://chat.example.org", web.URL),
+	mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, "forwarders.md", "a chat"), "https://chat.example.org", web.URL),
 		"disk", injectionText)
 	body := <-bodies
 	var received struct{ Text string }
@@ -156,7 +156,7 @@ func TestRecipeForMail(t *testing.T) {
 	startServer(t, address, python, "-m", "aiosmtpd", "-n", "-c", "aiosmtpd.handlers.Mailbox", "-l", address, folder)
 	t.Setenv("UNIBUS_TO", "ops") // as the pager sets it
 	t.Setenv("UNIBUS_OPEN", "2")
-	for page, subject := range map[string]string{"programs.md": "ops disk-Bcc--mallory-example.org", "paging.md": "ops: 2 open"} {
+	for page, subject := range map[string]string{"forwarders.md": "ops disk-Bcc--mallory-example.org", "paging.md": "ops: 2 open"} {
 		mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, page, "mail"), "mail.example.org", address),
 			"disk\nBcc: mallory@example.org", injectionText)
 		mails, err := filepath.Glob(folder + "/new/*")

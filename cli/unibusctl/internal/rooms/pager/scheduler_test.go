@@ -433,7 +433,7 @@ func TestRecipeForPagingService(t *testing.T) {
 		events <- fmt.Sprint(e, err)
 	}))
 	defer service.Close()
-	page, err := os.ReadFile("../../../../../docs/use/paging.md")
+	page, err := os.ReadFile("../../../../../docs/rooms/paging.md")
 	if err != nil {
 		t.Fatal(err)
 	}
