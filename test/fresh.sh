@@ -39,29 +39,13 @@ example() (
 	for command in "${commands[@]}"; do
 		echo "$ $command"
 		case $command in
-		'unibusctl user add '*) eval "${command/U.../$(grep -oE 'U[A-Z2-7]{55}' "$log")}" ;; # the key that identity new has printed
 		'export NATS_URL='*) eval "${command/:4250/:$((4250 + ${UNIBUS_PORT_OFFSET:-0}))}" ;;
-		'nats kv get '*)
+		*' kv get '*)
 			! eval "timeout 30 $command" >"$log" 2>&1 || fail "a revoked program can connect"
 			await "$log" 'Authorization Violation'
 			;;
-		'unibusctl join '*) eval "$(grep '^unibusctl join ' "$log") --profile ${command##*--profile }" ;; # the line that the invite has printed
-		*' &')
-			eval "${command% &} >$log.sub 2>&1 &"
-			# Into a file it does not say that it has subscribed, so the next command is repeated until it has.
-			;;
-		'unibusctl pub '*)
-			local end=$((SECONDS + 300))
-			until grep -qsF 'hi all' "$log.sub"; do
-				((SECONDS < end)) || fail "no message in: $(<"$log.sub")"
-				eval "$command"
-			done
-			;;
-		'unibusctl user revoke alice'*)
-			eval "$command"
-			await "$log.sub" revoked
-			;;
 		'go run .')
+			unibusctl room create ops # as the text above the program says
 			go run . >"$log" 2>&1 &
 			await "$log" 'hello: hi all'
 			;;

@@ -259,10 +259,10 @@ func TestOperatorsPath(t *testing.T) {
 		checkGuide(t, name, file)
 		page, _ := docs.Guides.ReadFile(file) // checkGuide has reported an error
 		if words := len(strings.Fields(string(page))); words > 800 {
-			t.Errorf("%s has %d words; move the rare cases to the reference", file, words)
+			t.Errorf("%s has %d words; move the rare cases to another page", file, words)
 		}
 		if command := buildingBlock.Find(page); command != nil {
-			t.Errorf("%s shows %s, which belongs in the reference", file, command)
+			t.Errorf("%s shows %s, which belongs on a page for rare cases", file, command)
 		}
 		if i+1 < len(names) && !strings.HasSuffix(string(page), fmt.Sprintf("(%s.md): `unibusctl help %[1]s`.\n", names[i+1])) {
 			t.Errorf("%s does not lead to %s", file, names[i+1])

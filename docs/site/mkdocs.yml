@@ -12,7 +12,8 @@ extra:
   # The search puts these first: the guide before the reference of the same name, and words that a title lacks.
   keywords:
     access/users.html#audit-log: [audit, SIEM]
-    operate/backups.html: [backup, disaster]
+    operate/backups.html: [backup]
+    operate/restoring.html: [restore, disaster]
     operate/single-sign-on.html: [SSO, OIDC]
     start/concepts.html#high-availability-and-failover: [failover]
     operate/upgrade.html#go-back: [rollback, downgrade]
@@ -80,7 +81,9 @@ nav:
           - operate/metrics-and-logs.md
       - More on recovering:
           - operate/when-something-is-wrong.md
+          - operate/replace-a-node.md
           - operate/backups.md
+          - operate/backups-by-hand.md
           - operate/restoring.md
   - Run NATS programs:
       - programs/accounts.md
@@ -123,7 +126,6 @@ nav:
   - Look up:
       - reference/known-limits.md
       - reference/message-loss.md
-      - reference/account-limits.md
       - reference/performance.md
       - reference/commands.md
       - reference/metrics.md

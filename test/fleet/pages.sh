@@ -108,7 +108,7 @@ connect_page() {
 
 change_page() {
 	local here=bus
-	only_in_full limits_and_shares 'account set' 'share add'
+	only_in_full limits_and_shares 'account set' 'account add' 'share add'
 	settings
 	only_in_full new_programs 'cluster apply --programs'
 	only_in_full new_certificates 'pki renew'
@@ -119,10 +119,10 @@ change_page() {
 is_shared() { program billing 1 pub orders.seen "$1" && grep -F "$1" "$work/heard"; }
 
 limits_and_shares() {
-	enter 'unibusctl account add stats' "${confirmed[@]}"
-	enter 'unibusctl token create charts --account stats' --out "$work/programs/cluster/charts.token" "${confirmed[@]}"
 	run_next 'account set shop' "${confirmed[@]}"
 	all_have_loaded shop:3072:128:50
+	run_next 'account add stats' "${confirmed[@]}"
+	enter 'unibusctl token create charts --account stats' --out "$work/programs/cluster/charts.token" "${confirmed[@]}"
 	run_next 'share add shop stats' "${confirmed[@]}"
 	within 30 program charts 2 rtt 1
 	program charts 2 sub 'orders.>' >"$work/heard" 2>&1 & # it ends with the machines
@@ -238,11 +238,11 @@ deleted_stream() {
 # Other tests check what these commands do. Here they must leave no secret for Git.
 backup_guide() {
 	local here=bus lines guide_line
-	mapfile -t lines < <(sed -n '/\/mnt\//d; s/ *#.*//; s/prices/carts/g; /^unibusctl /p' "$repo/docs/operate/backups.md" | awk '!seen[$0]++')
-	((${#lines[@]} > 5)) || fail "backups.md has only ${#lines[@]} commands"
+	mapfile -t lines < <(sed -n '/^## Restore a cluster$/q; /\/mnt\//d; s/ *#.*//; s/prices/carts/g; /^unibusctl /p' \
+		"$repo"/docs/operate/{backups,restoring}.md | awk '!seen[$0]++')
+	((${#lines[@]} > 5)) || fail "backups.md and restoring.md have only ${#lines[@]} commands"
 	cp "$work/rclone.conf" "$directory"
 	for guide_line in "${lines[@]}"; do
-		[[ $guide_line != *'--stream KV_carts' ]] || program billing 1 kv del carts --force
 		enter "$guide_line" "${confirmed[@]}"
 	done
 	step "backups: no command of the guide leaves a secret for Git"

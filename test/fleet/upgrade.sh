@@ -158,7 +158,7 @@ upgrade() {
 	says Finish 'unibusctl cluster rollout finish --yes'
 	desk "$line"
 	cp "$work/said" "$work/seen"
-	says Finish 'unibusctl --direct backup create'
+	says Before 'unibusctl --direct backup create'
 	desk "$line"
 	ctl cluster wait >/dev/null
 	for n in 1 2 3; do within 30 alice_talks "$n"; done

@@ -61,6 +61,7 @@ var notRun = []rule{
 	{`stream show ACCOUNT/STREAM`, "needs an account with a stream; TestAccountIncidents does the same"},
 	{`^(systemctl|journalctl|apt-get|install|chown|runuser|rm -rf|find /|for user|! mountpoint) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; test/fleet/upgrade.sh runs those of upgrade.md and uninstall.md as they stand"},
 	{`HTTPS_PROXY=|https://bus\.corp\.net .*--ca system`, "needs a proxy and a load balancer; TestBehindProxy does the same"},
+	{`^ip rule add `, "needs root on a node; TestFullLinks does the same"},
 	{`systemctl reboot`, "reboots the machine"},
 	{`^ntfy (user|access) |--env-file pager\.env`, "needs an ntfy server; TestRooms and TestPagerNight run it with a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
@@ -177,7 +178,7 @@ type example struct {
 }
 
 var (
-	codeBlock   = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
+	codeBlock   = regexp.MustCompile("(?ms)^( *)```(\\w*)\n(.*?)^ *```$")
 	savedScript = regexp.MustCompile("(?ms)^<!-- file: [^\n]*\n+```sh\n.*?^```$") // TestPages runs it
 	inSentence  = regexp.MustCompile("`((?:[^`]*\\|\\s)?unibusctl\\s[a-z-][^`]*)`|`[^`]*`")
 	commandLine = regexp.MustCompile(`(?m)^(?:[a-z][\w-]*(?: +[^{ ]|=)|\d.* unibusctl |.*bin/unibusctl ).*`)
@@ -194,7 +195,8 @@ func examples(t *testing.T) (all []example) {
 			if len(lines) == 0 {
 				return
 			}
-			e := example{where: fmt.Sprintf("%s:%d", page, 1+strings.Count(text[:strings.Index(text, lines[0])], "\n"))}
+			first, _, _ := strings.Cut(lines[0], "\n") // a script in a list is indented in the page
+			e := example{where: fmt.Sprintf("%s:%d", page, 1+strings.Count(text[:strings.Index(text, first)], "\n"))}
 			for _, line := range lines {
 				if line = noCommand.ReplaceAllString(line, ""); strings.Count(line, "\n") < 2 { // no script; a sentence may break it
 					line = strings.Join(strings.Fields(line), " ")
@@ -205,16 +207,8 @@ func examples(t *testing.T) (all []example) {
 				all, seen[same] = append(all, e), true
 			}
 		}
-		for _, block := range codeBlock.FindAllStringSubmatch(savedScript.ReplaceAllString(text, ""), -1) {
-			switch lines := prompted.FindAllString(block[2], -1); {
-			case block[1] == "console" || block[1] == "text":
-			case lines != nil: // the rest is output
-				add(lines...)
-			case block[1] == "sh": // a script counts as one line
-				add(block[2])
-			case block[1] == "":
-				add(commandLine.FindAllString(block[2], -1)...)
-			}
+		for _, lines := range blockCommands(text) {
+			add(lines...)
 		}
 		for _, m := range inSentence.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
 			if m[1] != "" {
@@ -223,6 +217,23 @@ func examples(t *testing.T) (all []example) {
 		}
 	}
 	return all
+}
+
+// blockCommands returns the command lines of each code block that TestPages does not run.
+func blockCommands(text string) (blocks [][]string) {
+	for _, block := range codeBlock.FindAllStringSubmatch(savedScript.ReplaceAllString(text, ""), -1) {
+		language, code := block[2], dedent(block[3], block[1])
+		switch lines := prompted.FindAllString(code, -1); {
+		case language == "console" || language == "text":
+		case lines != nil: // the rest is output
+			blocks = append(blocks, lines)
+		case language == "sh": // a script counts as one line
+			blocks = append(blocks, []string{code})
+		case language == "":
+			blocks = append(blocks, commandLine.FindAllString(code, -1))
+		}
+	}
+	return blocks
 }
 
 func isSkipped(line string) bool {

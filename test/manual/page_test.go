@@ -36,6 +36,7 @@ type step struct {
 	user    string // who types the command
 	text    string // the command, or the name of the file
 	content string // of the file
+	indent  string // of its block, inside a list
 
 	fails, inBackground, inOwnTerminal bool
 
@@ -46,7 +47,7 @@ type step struct {
 
 var (
 	promptPattern    = regexp.MustCompile(`^(?:\[([a-z][\w-]*)\])?\$ (.*)`)
-	directivePattern = regexp.MustCompile(`^<!-- (setup|file|cluster|accounts): (.*) -->$`)
+	directivePattern = regexp.MustCompile(`^<!-- (setup|given|file|cluster|accounts): (.*) -->$`)
 	commentPattern   = regexp.MustCompile(`\s+# ([^'"]*)$`)
 )
 
@@ -71,7 +72,7 @@ func parsePage(name, text string) *page {
 	for i := 0; i < len(p.lines); i++ {
 		if m := directivePattern.FindStringSubmatch(p.lines[i]); m != nil {
 			switch m[1] {
-			case "setup":
+			case "setup", "given":
 				p.steps = append(p.steps, &step{kind: runSetup, line: i + 1, user: "admin", text: m[2]})
 			case "file":
 				file = &step{kind: saveFile, line: i + 1, text: m[2]}
@@ -81,36 +82,42 @@ func parsePage(name, text string) *page {
 				p.accounts = strings.Split(m[2], ", ")
 			}
 		}
-		language, isFence := strings.CutPrefix(p.lines[i], "```")
-		length := slices.Index(p.lines[i+1:], "```")
+		indent, language, hasFence := strings.Cut(p.lines[i], "```")
+		isFence := hasFence && strings.TrimSpace(indent) == ""
+		length := slices.Index(p.lines[i+1:], indent+"```")
 		if !isFence || length < 0 {
 			continue
 		}
 		switch from, to := i+1, i+1+length; {
 		case file != nil:
-			file.content = strings.Join(p.lines[from:to], "\n") + "\n"
+			file.content = dedent(strings.Join(p.lines[from:to], "\n"), indent) + "\n"
 			p.steps, file = append(p.steps, file), nil
 		case language == "console":
-			p.parseConsole(from, to)
+			p.parseConsole(from, to, indent)
 		}
 		i += length + 1
 	}
 	return p
 }
 
-func (p *page) parseConsole(from, to int) {
+// dedent removes the indentation of a list item from each line of a code block.
+func dedent(text, indent string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(text, indent), "\n"+indent, "\n")
+}
+
+func (p *page) parseConsole(from, to int, indent string) {
 	var last *step
-	if from == to || !promptPattern.MatchString(p.lines[from]) {
-		last = &step{kind: readTerminals, line: from, from: from, to: from}
+	if from == to || !promptPattern.MatchString(dedent(p.lines[from], indent)) {
+		last = &step{kind: readTerminals, line: from, from: from, to: from, indent: indent}
 		p.steps = append(p.steps, last)
 	}
 	for i := from; i < to; i++ {
-		m := promptPattern.FindStringSubmatch(p.lines[i])
+		m := promptPattern.FindStringSubmatch(dedent(p.lines[i], indent))
 		if m == nil {
 			last.to = i + 1
 			continue
 		}
-		last = &step{kind: runCommand, line: i + 1, user: "admin", text: m[2]}
+		last = &step{kind: runCommand, line: i + 1, user: "admin", text: m[2], indent: indent}
 		if m[1] != "" {
 			last.user = m[1]
 		}
@@ -129,7 +136,12 @@ func (p *page) parseConsole(from, to int) {
 	}
 }
 
-func (p *page) shownOutput(s *step) []string { return p.lines[s.from:s.to] }
+func (p *page) shownOutput(s *step) (lines []string) {
+	for _, line := range p.lines[s.from:s.to] {
+		lines = append(lines, dedent(line, s.indent))
+	}
+	return lines
+}
 
 // updatedText returns the page with the real output wherever the shown one differs.
 func (p *page) updatedText() string {
@@ -137,6 +149,9 @@ func (p *page) updatedText() string {
 	for _, s := range slices.Backward(p.steps) {
 		if s.differs {
 			lines = slices.Replace(lines, s.from, s.to, s.rewrite...)
+			for i, line := range s.rewrite {
+				lines[s.from+i] = s.indent + line
+			}
 		}
 	}
 	return strings.Join(lines, "\n")
@@ -222,5 +237,56 @@ func TestUpdateReplacesOnlyOutput(t *testing.T) {
 	const want = "Text\n\n```console\n$ one     # fails\na\n...\n[bob]$ two \\\n  more &\na\nb\n```\n\n```console\na\nb\n```\n"
 	if got := p.updatedText(); got != want {
 		t.Errorf("got:\n%s", got)
+	}
+}
+
+func TestBlocksInsideListsAreRun(t *testing.T) {
+	const console = "1. Text\n\n   ```console\n   $ one\n   old\n   ...\n   ```\n"
+	p := parsePage("page.md", console)
+	if len(p.steps) != 1 || p.steps[0].text != "one" {
+		t.Fatalf("%+v", p.steps)
+	}
+	s := p.steps[0]
+	s.rewrite, s.differs = abridge(p.shownOutput(s), []string{"new", "more"}), true
+	if got := p.updatedText(); got != strings.Replace(console, "old", "new", 1) {
+		t.Errorf("got:\n%s", got)
+	}
+	if got := blockCommands("1. Text\n\n   ```\n   unibusctl status\n   ```\n"); len(got) != 1 || !slices.Equal(got[0], []string{"unibusctl status"}) {
+		t.Errorf("a plain block has the commands %q", got)
+	}
+}
+
+// knownSetups are the commands that a page may hide, each with the page that tells the reader to run it, and its words there.
+var knownSetups = []struct{ pattern, page, words string }{
+	{`^export UNIBUS_RUN_DIR=\$PWD/\.run$|^unibusctl local up$`, "README.md", "make up"},
+	{`^unibusctl account add shop\b`, "docs/operate/connect.md", "account add shop"},
+	{`^unibusctl token create billing `, "docs/operate/connect.md", "token create billing"},
+	{`^nats .* kv add carts `, "docs/operate/connect.md", "kv add carts"},
+	{`^nats .* kv put carts `, "docs/operate/connect.md", "kv put carts"},
+	{`^unibusctl account add stats$`, "docs/operate/change.md", "$ unibusctl account add stats"},
+	{`^unibusctl account grant shop admin$`, "docs/programs/accounts.md", "$ unibusctl account grant shop admin"},
+	{`^unibusctl account context shop$`, "docs/programs/accounts.md", "$ unibusctl account context shop"},
+	{`^person `, "docs/access/users.md", "$ unibusctl invite create"},
+}
+
+// A hidden set-up only waits, or does what an earlier page has told the reader to do.
+func TestSetupsAreKnownToReaders(t *testing.T) {
+	allowed := `^sh -c 'until unibusctl .*; do sleep \d; done'$`
+	for _, known := range knownSetups {
+		allowed += "|" + known.pattern
+		if !strings.Contains(cluster.ReadRepositoryFile(t, known.page), known.words) {
+			t.Errorf("%s no longer shows %q", known.page, known.words)
+		}
+	}
+	allowedPattern := regexp.MustCompile(allowed)
+	setupPattern := regexp.MustCompile(`(?m)^<!-- setup: (.*) -->$`)
+	for _, name := range pageNames() {
+		for _, setup := range setupPattern.FindAllStringSubmatch(cluster.ReadRepositoryFile(t, name), -1) {
+			for command := range strings.SplitSeq(setup[1], " && ") {
+				if !allowedPattern.MatchString(command) {
+					t.Errorf("%s hides a command that its reader has not run; show it: %s", name, command)
+				}
+			}
+		}
 	}
 }

@@ -82,8 +82,8 @@ person() {
 }
 `
 
-const adminSetup = `cp -a "$CLUSTER"/{nodes.env,secrets,pki,pki/client-ca.crt,admin.nk} . &&
-unibusctl profile save admin --api-url %s --nats-url %s --ca client-ca.crt --identity admin.nk --ops-seed secrets/ops.nk &&
+const adminSetup = `cp -a "$CLUSTER"/{nodes.env,secrets,pki,admin.nk} . &&
+unibusctl profile save admin --api-url %s --nats-url %s --ca pki/client-ca.crt --identity admin.nk --ops-seed secrets/ops.nk &&
 unibusctl profile use admin`
 
 // ownClusterLock lets one page at a time use the fixed ports of unibusctl local.

@@ -126,7 +126,7 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 	case site != nil:
 		sources = append(sources, site)
 	case inv.Backup.Command != "":
-		a.Infof("Only the nodes are searched. For the copies of your command, add --backups: unibusctl help backups")
+		a.Infof("Only the nodes are searched. For the copies of your command, add --backups: unibusctl help restoring")
 	}
 	return sources, nil
 }
