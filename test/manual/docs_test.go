@@ -33,7 +33,7 @@ func (r rule) matches(line string) bool { return regexp.MustCompile(r.pattern).M
 // test takes the line from the page.
 var notRun = []rule{
 	{`^unibusctl (pki|apply|room|room (call|pager|put|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
-	{`^unibusctl (local|request --all|user add --machine)$`, "only names a command"},
+	{`^unibusctl (local|migrate|request --all|user add --machine)$`, "only names a command"},
 	{`^unibusctl local (up|down|status)`, "starts a cluster of its own; TestPages and TestLocalClusterForeground do the same"},
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
 	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},

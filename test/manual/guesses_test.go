@@ -24,7 +24,7 @@ unibusctl account grant shop admin
 unibusctl token create --account shop
 echo '{"status":"firing","alerts":[{"status":"firing","labels":{"alertname":"DiskFull"}}]}' >alert.json
 url=$(unibusctl hook create alerts --name am --json | jq -r .url)
-curl -fsS --cacert client-ca.crt -H 'Content-Type: application/json' -d @alert.json "$url"
+curl -fsS --cacert pki/client-ca.crt -H 'Content-Type: application/json' -d @alert.json "$url"
 until unibusctl alert list | grep DiskFull; do :; done
 `
 
@@ -45,7 +45,7 @@ func TestFirstGuesses(t *testing.T) {
 		{"HOME=/none XDG_CONFIG_HOME= unibusctl status", 2, "unibusctl join, with the line of your invite; unibusctl local up"},
 		{`UNIBUS_IDENTITY="$(cat admin.nk)" unibusctl pub builds hi`, 1, "For a key in a variable, see: unibusctl help ci"},
 		{"UNIBUS_IDENTITY=<(cat admin.nk) unibusctl pub builds hi", 1, "--profile a credential from any pipe"},
-		{`UNIBUS_CA="$(cat client-ca.crt)" unibusctl whoami`, 0, "admin"},
+		{`UNIBUS_CA="$(cat pki/client-ca.crt)" unibusctl whoami`, 0, "admin"},
 		{"unibusctl serviceaccount create ci --room builds", 0, "ubc_"},
 		{"unibusctl invite create ci --machine", 2, "Try: unibusctl credential create --help"},
 		{"unibusctl fleet list", 2, "user list --machines"},
