@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -207,4 +209,108 @@ func TestHandoverWithoutANode(t *testing.T) {
 		s.WaitHealthy(2 * time.Minute)
 		s.wantWhole(t, "shop", "LOG", 3, pairMessages)
 	}
+}
+
+// A follower that lacks a message does not become the only replica, also if its stream removes messages by itself.
+func TestShortFollowerIsCaught(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startBackupSite(t, "shop")
+	shop := s.enter(t, 1, "shop")
+	for _, config := range []jetstream.StreamConfig{
+		{Name: "AGING", Replicas: 3, MaxAge: time.Hour},
+		{Name: "JOBS", Replicas: 3, Retention: jetstream.WorkQueuePolicy},
+		{Name: "INTEREST", Replicas: 3, Retention: jetstream.InterestPolicy},
+	} {
+		made := fillQuickly(t, shop, config)
+		file := config.Name + ".backup"
+		s.mustCreate(t, file)
+		before, err := made.Info(t.Context())
+		noError(t, err)
+		noError(t, shop.DeleteStream(t.Context(), config.Name))
+		restore, output := s.startUntil(t, shop, "$JS.API.STREAM.UPDATE."+config.Name, 1, s.restore(file, "--account", "shop", "--stream", config.Name))
+		noError(t, restore.Process.Signal(syscall.SIGSTOP)) // it has counted the uploader's messages
+		eventually(t, "the loss of a message", func(ctx context.Context) error { return made.DeleteMsg(ctx, 100) })
+		noError(t, restore.Process.Signal(syscall.SIGCONT))
+		if err := restore.Wait(); err != nil || !strings.Contains(output.String(), "lacks 1 of its messages; trying again") {
+			t.Fatalf("%v: %s", err, output)
+		}
+		s.wantWhole(t, "shop", config.Name, 3, before.State.Msgs)
+	}
+}
+
+// Messages that expire during a handover are no loss.
+func TestExpiringStreamIsHandedOver(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startBackupSite(t, "shop")
+	shop := s.enter(t, 1, "shop")
+	fillQuickly(t, shop, jetstream.StreamConfig{Name: "LOG", Replicas: 3, AllowMsgTTL: true})
+	for n := range 1200 {
+		_, err := shop.PublishAsync("LOG.brief", nil, jetstream.WithMsgTTL(time.Duration(1+n/10)*time.Second))
+		noError(t, err)
+	}
+	<-shop.PublishAsyncComplete()
+	s.mustCreate(t, "log.backup")
+	noError(t, shop.DeleteStream(t.Context(), "LOG"))
+	restore, output := s.startUntil(t, shop, "$JS.API.STREAM.UPDATE.LOG", 1, s.restore("log.backup", "--account", "shop"))
+	noError(t, restore.Process.Signal(syscall.SIGSTOP))
+	var first uint64
+	eventually(t, "messages to expire", func(ctx context.Context) error {
+		stream, err := shop.Stream(ctx, "LOG")
+		if err != nil {
+			return err
+		}
+		left := stream.CachedInfo().State.Msgs
+		if first = cmp.Or(first, left); left+20 > first {
+			return fmt.Errorf("%d are left", left)
+		}
+		return nil
+	})
+	noError(t, restore.Process.Signal(syscall.SIGCONT))
+	if err := restore.Wait(); err != nil || strings.Contains(output.String(), "trying again") {
+		t.Fatalf("%v: %s", err, output)
+	}
+}
+
+// A server that has just started deletes the consumers of an upload, as after the loss of a cluster. The restore ends with them all the same.
+func TestUploadOutlastsTheSearchForOrphans(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	const fillers = 100_000
+	s := startBackupSite(t, "shop")
+	shop := s.enter(t, 1, "shop")
+	fillQuickly(t, shop, jetstream.StreamConfig{Name: "LOG", Replicas: 3})
+	for n := 1; n <= fillers; n++ {
+		_, err := shop.PublishAsync("LOG.a", make([]byte, 1000))
+		noError(t, err)
+		if n%500 == 0 {
+			<-shop.PublishAsyncComplete()
+		}
+	}
+	s.mustCreate(t, "log.backup")
+	noError(t, shop.DeleteStream(t.Context(), "LOG"))
+	for node := 1; node <= 3; node++ {
+		s.Kill(node)
+	}
+	for node := 1; node <= 3; node++ {
+		s.StartNode(node)
+	}
+	s.WaitHealthy(2 * time.Minute)
+	shop = s.enter(t, 1, "shop")
+	const chunkSubject = "$JS.SNAPSHOT.RESTORE.LOG.*"
+	restore, output := s.startUntil(t, shop, chunkSubject, 5, s.restore("log.backup", "--account", "shop"))
+	// A slow link: a few chunks each second, until the servers have searched.
+	for end, tick := time.Now().Add(35*time.Second), time.Tick(time.Second); time.Now().Before(end); {
+		noError(t, restore.Process.Signal(syscall.SIGSTOP))
+		<-tick
+		chunks, err := shop.Conn().SubscribeSync(chunkSubject)
+		noError(t, cmp.Or(err, shop.Conn().Flush(), restore.Process.Signal(syscall.SIGCONT)))
+		_, _ = chunks.NextMsg(time.Second) // the output shows if the upload has ended too early
+		noError(t, chunks.Unsubscribe())
+	}
+	if err := restore.Wait(); err != nil || !strings.Contains(output.String(), "the servers have dropped it") {
+		t.Fatalf("%v: %s", err, output)
+	}
+	s.wantWhole(t, "shop", "LOG", 3, pairMessages+fillers)
 }

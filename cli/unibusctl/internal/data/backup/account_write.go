@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -132,7 +133,10 @@ func (j *streamJob) load(ctx context.Context) error {
 		if err == nil || !j.isWorthRepeating(ctx, err) || attempt == maxWriteAttempts {
 			return err
 		}
-		j.log("a node has not answered; trying again")
+		j.log(fmt.Sprintf("%v; trying again", err))
+		if errors.Is(err, streamio.ErrShortFollower) && attempt == maxWriteAttempts-1 {
+			j.whyAlone = "its second replica has lacked messages"
+		}
 		j.resetWriter()
 	}
 }
@@ -194,7 +198,7 @@ func (j *streamJob) resume(ctx context.Context) error {
 	if err := j.writer.PlaceConsumers(nil, j.restorer.reader(j.StreamReport)); err != nil {
 		return err
 	}
-	if err := j.writer.Adopt(ctx); err != nil {
+	if err := j.writer.Adopt(ctx, j.restorer.reader(j.StreamReport)); err != nil {
 		return err
 	}
 	return j.writer.Replicate(ctx)
@@ -274,6 +278,8 @@ func (j *streamJob) record() {
 		j.Notes = append(j.Notes, j.writer.Notes...)
 	case jsapi.HasErrCode(j.err, jsapi.CodeStreamExists):
 		j.skip("it was made or written meanwhile, and stays as it is")
+	case errors.Is(j.err, streamio.ErrShortFollower):
+		j.fail(fmt.Errorf("%w; delete the stream before you repeat the restore", j.err))
 	default:
 		j.fail(j.err)
 	}

@@ -32,12 +32,13 @@ var (
 	ErrNoLeader   = errors.New("it has no leader; its node may be down")
 )
 
-// IsUnreachable reports whether err may come from a node that is lost.
+// IsUnreachable reports whether err may come from a node that is lost, or has just come back.
 func IsUnreachable(err error) bool {
 	refusal, isRefusal := errors.AsType[*jsapi.Error](err)
 	lacksQuorum := isRefusal && refusal.Code == http.StatusServiceUnavailable
 	hasLostLeader := errors.Is(err, ErrNoLeader) || errors.Is(err, errNotHandedOver)
-	return lacksQuorum || hasLostLeader || errors.Is(err, ErrNoResponse) || errors.Is(err, nats.ErrConnectionClosed)
+	isSilent := errors.Is(err, ErrNoResponse) || errors.Is(err, nats.ErrConnectionClosed)
+	return lacksQuorum || hasLostLeader || isSilent || errors.Is(err, errConsumerDropped)
 }
 
 // IsRefusal reports whether JetStream would answer the same request in the same way again.

@@ -34,7 +34,8 @@ var errCopyStalled = errors.New("its other replicas have stopped copying it")
 // waitForLeaderUntil asks the stream's leader until check returns nil. It gives up once the followers have not gained for CopyPatience.
 func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {
 	began := time.Now()
-	gainedAt := began
+	waiting, cancel := longwork.WithLimit(ctx, CopyPatience)
+	defer cancel()
 	var lastLag uint64
 	for {
 		info, err := w.Client.WaitForLeader(ctx, w.name())
@@ -43,8 +44,7 @@ func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.Stream
 		}
 		lag := sumLags(info)
 		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq { // later messages do not count
-			gainedAt = time.Now()
-			longwork.Report(ctx, func() string {
+			longwork.Report(waiting, func() string {
 				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), term.Pluralize(lag, "message"))
 			})
 		}
@@ -52,12 +52,10 @@ func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.Stream
 		w.hasSeenCopy = w.hasSeenCopy || lag > maxLogLag
 		if err = check(info); err == nil {
 			longwork.Advance(ctx)
+			return info, nil
 		}
-		if err == nil || time.Since(gainedAt) > CopyPatience {
-			return info, err
-		}
-		if stream.Pause(ctx, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
-			return info, ctx.Err()
+		if stream.Pause(waiting, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
+			return info, cmp.Or(ctx.Err(), err)
 		}
 	}
 }
@@ -70,7 +68,8 @@ func sumLags(info jsapi.StreamInfo) (sum uint64) {
 }
 
 // waitForCopies waits until the leader sends the stream to no follower any more, except to those that are down. Unless a copy has
-// been seen, it waits startDelay for one to begin.
+// been seen, it waits startDelay for one to begin. So it only chooses the time for the next step, and proves nothing: that is left to
+// checkFollower, [Writer.CompareReplicas] and [Client.WaitForFollowers].
 func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (jsapi.StreamInfo, error) {
 	began := time.Now()
 	return w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {

@@ -24,6 +24,9 @@ const (
 // errNotHandedOver is worth another upload.
 var errNotHandedOver = errors.New("the node that has received it could not hand it over")
 
+// ErrShortFollower says that the second replica of an upload lacks messages. Another upload may succeed.
+var ErrShortFollower = fmt.Errorf("%w whole", errNotHandedOver)
+
 // AloneForRoom is a reason for Writer.WhyAlone.
 const AloneForRoom = "its account has no room for a second replica during the upload"
 
@@ -95,18 +98,21 @@ func (w *Writer) handOver(ctx context.Context) error {
 	if err != nil || !isPair {
 		return err
 	}
-	w.isPair = true
 	if uploader == "" {
 		uploader = info.Cluster.Leader
 		if err := w.Client.UpdateStream(ctx, info.Config.With(Mark{uploaderKey, uploader}.AddTo(info.Config))); err != nil {
 			return err
 		}
 	}
+	uploaded := w.state()
+	if info.Cluster.Leader == uploader { // it has applied the stream's limits
+		uploaded = info.State
+	}
 	follower, err := w.moveLeaderFrom(ctx, uploader)
 	if err != nil {
 		return err
 	}
-	if err := checkHandedOver(info, follower); err != nil {
+	if err := w.checkFollower(ctx, uploaded, follower); err != nil {
 		return err
 	}
 	delete(info.Config.Metadata, uploaderKey)
@@ -148,12 +154,26 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 	return jsapi.StreamInfo{}, errNotHandedOver
 }
 
-// checkHandedOver returns an error if the follower has fewer messages than the uploader had, and nothing explains that.
-func checkHandedOver(uploader, follower jsapi.StreamInfo) error {
-	mayShrink := follower.Config.Expires() || follower.Config.IsSelfDriven() || follower.Config.RemovesConsumed()
-	if follower.State.Messages < uploader.State.Messages && !mayShrink {
-		return fmt.Errorf("%w: %s has only %d of its %d messages",
-			errNotHandedOver, follower.Cluster.Leader, follower.State.Messages, uploader.State.Messages)
+// checkFollower returns ErrShortFollower if the follower, which leads now, lacks messages that no setting can have removed. It reads
+// the stream only if the counts show that any are gone.
+func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, follower jsapi.StreamInfo) error {
+	countGone := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages } // new messages do not change it
+	if countGone(follower.State) <= countGone(uploaded) {
+		return nil
+	}
+	read := w.newLasting(w.lasting.began)
+	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, read.take); err != nil {
+		return fmt.Errorf("%w: %w", errNotHandedOver, err)
+	}
+	after, err := w.Client.WaitForLeader(ctx, w.name())
+	if err != nil {
+		return err
+	}
+	if after.Cluster.Leader != follower.Cluster.Leader {
+		return errNotHandedOver
+	}
+	if lost := w.countLost(read, uploaded.FirstSeq, after); lost > 0 {
+		return fmt.Errorf("%w: %s lacks %d of its messages", ErrShortFollower, follower.Cluster.Leader, lost)
 	}
 	return nil
 }

@@ -1,7 +1,9 @@
 package streamio
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,13 +52,57 @@ func TestPairsShareTheSpareDisk(t *testing.T) {
 	}
 }
 
+// A follower may lack only what a setting can have removed. Message n of 10 was stored 10-n hours ago, on the subject s.0 or s.1.
 func TestShortFollowerIsNotKept(t *testing.T) {
-	for config, isKept := range map[string]bool{``: false, `,"max_msgs_per_subject":1`: false, `,"max_age":5`: true} {
-		uploader := jsapi.StreamInfo{Config: testWriter(t, config).Config, State: jsapi.StreamState{Messages: 10}}
-		follower := uploader
-		follower.State.Messages--
-		if err := checkHandedOver(uploader, follower); (err == nil) != isKept || checkHandedOver(uploader, uploader) != nil {
-			t.Errorf("%s: %v", config, err)
+	const (
+		aging     = `,"max_age":27000000000000` // 7.5 hours
+		sourcing  = `,"sources":[{"name":"A"}]`
+		workQueue = `,"retention":"workqueue"`
+	)
+	headers := map[uint64]string{5: ttlHeader + " 60", 6: ttlHeader + " 24h", 7: scheduleHeader + " @hourly"}
+	for name, c := range map[string]struct {
+		config      string
+		lacks       []uint64
+		added, lost uint64
+		took        time.Duration
+	}{
+		"whole":                  {},
+		"plain":                  {lacks: []uint64{1, 5, 7}, lost: 3},
+		"expired":                {config: aging, lacks: []uint64{1, 2}},
+		"not yet expired":        {config: aging, lacks: []uint64{1, 2, 3}, lost: 1},
+		"expired meanwhile":      {config: aging, lacks: []uint64{1, 2, 3}, took: time.Hour},
+		"hidden by expired ones": {config: aging, lacks: []uint64{9}, lost: 1},
+		"TTLs":                   {config: `,"allow_msg_ttl":true`, lacks: []uint64{5, 6}, lost: 1},
+		"schedules":              {config: `,"allow_msg_schedules":true`, lacks: []uint64{7, 8}, lost: 1},
+		"interest":               {config: `,"retention":"interest"`, lacks: []uint64{2}, lost: 1},
+		"finished jobs":          {config: workQueue, lacks: []uint64{2, 4}},
+		"waiting jobs":           {config: workQueue, lacks: []uint64{3, 6}, lost: 2},
+		"hidden by new ones":     {config: sourcing, lacks: []uint64{1}, added: 5, lost: 1},
+		"pushed out":             {config: sourcing + `,"max_msgs":10`, lacks: []uint64{1, 2, 8}, added: 3, lost: 1},
+		"nothing pushes":         {config: sourcing + `,"max_msgs":10,"allow_rollup_hdrs":true`, lacks: []uint64{1}, lost: 1},
+		"replaced":               {config: sourcing + `,"max_msgs_per_subject":5`, lacks: []uint64{2, 4}, added: 1, lost: 1},
+		"rolled up":              {config: sourcing + `,"allow_rollup_hdrs":true`, lacks: []uint64{2, 4}, added: 1},
+	} {
+		w := testWriter(t, c.config, `{"filter_subject":"s.0"}`)
+		w.isPair = true
+		w.states = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
+		began := time.Now()
+		w.lasting = w.newLasting(began)
+		read := w.newLasting(began)
+		after := jsapi.StreamInfo{Now: began.Add(c.took), State: jsapi.StreamState{LastSeq: 10 + c.added}}
+		for seq := uint64(1); seq <= after.State.LastSeq; seq++ {
+			stored := began.Add((time.Duration(seq) - 10) * time.Hour)
+			m := Message{Seq: seq, Subject: fmt.Sprint("s.", seq%2), Nanos: stored.UnixNano(), Header: []byte(headers[seq])}
+			if seq <= w.LastSeq {
+				w.lasting.add(m)
+			}
+			if !slices.Contains(c.lacks, seq) {
+				read.add(m)
+				after.State.FirstSeq = cmp.Or(after.State.FirstSeq, seq)
+			}
+		}
+		if lost := w.countLost(read, 1, after); lost != c.lost {
+			t.Errorf("%s: %d are lost, want %d", name, lost, c.lost)
 		}
 	}
 }

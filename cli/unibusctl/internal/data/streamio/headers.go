@@ -2,6 +2,7 @@ package streamio
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -88,18 +89,32 @@ func withPastTTL(m Message) Message {
 
 // expiresBefore reports whether a message has a TTL that ends before the given time.
 func (m Message) expiresBefore(at time.Time) bool {
+	ttl, hasTTL := m.ttl()
+	return hasTTL && ttl < at.Sub(time.Unix(0, m.Nanos))
+}
+
+func (m Message) ttl() (time.Duration, bool) {
 	_, rest, hasTTL := bytes.Cut(m.Header, []byte(ttlHeader))
 	if !hasTTL {
-		return false
+		return 0, false
 	}
 	value, _, _ := strings.Cut(string(rest), "\r\n")
 	value = strings.TrimSpace(value)
-	age := at.Sub(time.Unix(0, m.Nanos))
-	if seconds, err := strconv.ParseInt(value, 10, 64); err == nil {
-		return seconds > 0 && float64(seconds) < age.Seconds()
+	if seconds, err := strconv.ParseInt(value, 10, 64); err == nil && seconds <= 0 {
+		return 0, false
+	} else if err == nil {
+		value += "s"
 	}
 	ttl, err := time.ParseDuration(value)
-	return err == nil && ttl < age
+	return ttl, err == nil
+}
+
+// lifetime returns the age at which a stream with these settings may remove the message.
+func (m Message) lifetime(in jsapi.StreamConfig) (age time.Duration, expires bool) {
+	if ttl, hasTTL := m.ttl(); hasTTL && in.AllowTTL {
+		return min(ttl, cmp.Or(in.MaxAge, ttl)), true
+	}
+	return in.MaxAge, in.MaxAge > 0
 }
 
 // messageFitter changes the headers for which the servers would drop or refuse a message, whatever the stream's settings.
@@ -146,6 +161,6 @@ func IsRestoredAs(want, got Message) bool {
 
 // IsExpired reports whether a stream with these settings has removed the message by that time, because of its age.
 func (m Message) IsExpired(in jsapi.StreamConfig, at time.Time) bool {
-	isTooOld := in.MaxAge > 0 && at.Sub(time.Unix(0, m.Nanos)) > in.MaxAge
-	return isTooOld || (in.AllowTTL && m.expiresBefore(at))
+	lifetime, expires := m.lifetime(in)
+	return expires && lifetime < at.Sub(time.Unix(0, m.Nanos))
 }

@@ -95,11 +95,11 @@ func (s *startSearch) markStarted(state jsapi.ConsumerState) jsapi.ConsumerState
 	return state
 }
 
-func (s *startSearch) selects(subject string) bool {
-	if len(s.settings.Filters) == 0 {
-		return wildcard.Matches(cmp.Or(s.settings.Filter, ">"), subject)
+func selects(c jsapi.ConsumerConfig, subject string) bool {
+	if len(c.Filters) == 0 {
+		return wildcard.Matches(cmp.Or(c.Filter, ">"), subject)
 	}
-	return slices.ContainsFunc(s.settings.Filters, func(filter string) bool { return wildcard.Matches(filter, subject) })
+	return slices.ContainsFunc(c.Filters, func(filter string) bool { return wildcard.Matches(filter, subject) })
 }
 
 func (s *startSearch) add(e Message) {
@@ -116,7 +116,7 @@ func (s *startSearch) add(e Message) {
 	}
 	isDelivered := e.Seq <= s.Reached.Stream
 	isOfInterest := isEarlier || isDelivered
-	if !isOfInterest || !s.selects(e.Subject) {
+	if !isOfInterest || !selects(s.settings, e.Subject) {
 		return
 	}
 	if isDelivered {

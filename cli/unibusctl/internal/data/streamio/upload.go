@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"io"
+	"strings"
 	"time"
 
 	"github.com/klauspost/compress/s2"
@@ -58,12 +60,24 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	defer u.close()
 	if err := w.send(ctx, u, int(nc.MaxPayload()), read); err != nil {
 		w.abort(ctx, u)
-		return err
+		return explainStall(err)
 	}
 	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
 		return err
 	}
 	return w.handOver(ctx)
+}
+
+// explainStall makes it worth another upload if the server has needed over 5 s for a chunk, as on a busy disk. It has no code for that.
+func explainStall(err error) error {
+	refusal, isRefusal := errors.AsType[*jsapi.Error](err)
+	if !isRefusal {
+		return err
+	}
+	if strings.HasSuffix(refusal.Description, " is stalled") || strings.HasSuffix(refusal.Description, io.ErrClosedPipe.Error()) {
+		return fmt.Errorf("%w in time: %w", ErrNoResponse, err)
+	}
+	return err
 }
 
 // begin returns the subject for the chunks.
@@ -104,6 +118,7 @@ func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadF
 	}
 	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL}
 	w.sent = checksum{seed: maphash.MakeSeed()}
+	w.lasting = w.newLasting(time.Now())
 	sent := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
 		if len(m.Header) > 0 {
@@ -114,6 +129,7 @@ func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadF
 		}
 		w.noteLostPosition(m)
 		w.sent.add(m)
+		w.lasting.add(m)
 		sent.Add(ctx, m.StoredBytes())
 		return u.add(ctx, m)
 	})

@@ -58,6 +58,7 @@ type Writer struct {
 	rights       rights
 	states       map[string]jsapi.ConsumerState // by the consumer's name
 	sent         checksum
+	lasting      *lastingMessages // of those that were sent
 	mayHaveBegun bool
 	hasSeenCopy  bool // a follower was copying, since the last step down
 	isPair       bool // it is, or was, uploaded to two replicas
@@ -91,7 +92,7 @@ func (w *Writer) ReadBack(ctx context.Context) (messages uint64, isSame bool, er
 }
 
 // Adopt takes the place of Upload for a stream that an earlier run has uploaded. It keeps the changes that this run had to make.
-func (w *Writer) Adopt(ctx context.Context) error {
+func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
@@ -107,7 +108,12 @@ func (w *Writer) Adopt(ctx context.Context) error {
 		}
 	}
 	w.Changes["sources"] = sources
-	if err := w.waitUntilSettled(ctx); err != nil {
+	_, w.isPair = info.Config.Metadata[uploaderKey]
+	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
+		return err
+	}
+	w.lasting = w.newLasting(time.Now())
+	if err := read(w.lasting.take); err != nil {
 		return err
 	}
 	return w.handOver(ctx)

@@ -122,3 +122,15 @@ func TestWavesKeepTheOrder(t *testing.T) {
 		}
 	}
 }
+
+func TestStalledUploadIsWorthRepeating(t *testing.T) {
+	for description, want := range map[string]bool{
+		"restore failed: io: read/write on closed pipe":         true,
+		"restore failed: restore for stream 'A > S' is stalled": true,
+		"restore failed: message sequence 3 out of order":       false,
+	} {
+		if got := IsUnreachable(explainStall(&jsapi.Error{Code: 500, Description: description})); got != want {
+			t.Errorf("%s: %t", description, got)
+		}
+	}
+}

@@ -485,6 +485,11 @@ func (j *job) finish(ctx context.Context, action Action) error {
 		j.result.Action = action
 		return nil
 	}
+	if j.old.Config.Retention == "interest" && j.replicas() > 1 { // once it is open, each replica decides alone what to keep
+		if _, err := j.run.New.WaitForFollowers(ctx, []string{j.name()}); err != nil {
+			return err
+		}
+	}
 	j.record.IsActive = true
 	if err := j.run.Ledger.put(j.name(), *j.record); err != nil {
 		return err
