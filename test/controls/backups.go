@@ -49,13 +49,18 @@ var backupControls = []Control{
 	},
 	{
 		"copy-pipe", "a copy that has failed within a pipe counts",
-		[]Edit{{"cli/unibusctl/internal/data/backup/upload_checks.go", "-e -o pipefail -c", "-e -c"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/upload_checks.go", "-E -o pipefail -c", "-E -c"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadToNowhereFails"}},
 	},
 	{
 		"copy-vanishes", "a copy in a directory that systemd deletes counts",
-		[]Edit{{"cli/unibusctl/internal/data/backup/upload.go", "checkNotLeftIn(c.ScratchDirs, name)", "nil"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/upload.go", "checkNotLeftIn(c.ScratchDirs, name, size)", "nil"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestUploadToNowhereFails"}},
+	},
+	{
+		"handover-short", "a follower that lacks messages becomes the only replica of a restored stream",
+		[]Edit{{streamIODir + "/handover.go", "lost > 0 {", "lost > w.Messages {"}},
+		[]Test{{Dir: accountsDir, Name: "TestShortFollowerIsCaught", WantMessage: "have removed 1 of them"}},
 	},
 	{
 		"backup-renamed", "an old backup under a new name brings back revoked users",

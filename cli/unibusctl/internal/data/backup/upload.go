@@ -48,9 +48,11 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 		return fmt.Errorf("run the command: %w", err)
 	}
 	defer stdin.Close() //nolint:errcheck // only read
+	steps := newStepLog()
+	defer steps.remove()
 	hasEnded := make(chan struct{})
 	go func() {
-		if _, err := io.CopyN(feed, file, size); err != nil {
+		if err := (feeder{feed, steps, hasEnded}).feed(file, size); err != nil {
 			stop(fmt.Errorf("cannot read the backup: %w", err))
 			<-hasEnded
 		}
@@ -59,7 +61,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	output := &supervisor.Output{MaxTail: maxCommandOutput}
 	// A process that is left running, or that has time to clean up, could store a partial file.
 	hasLeftovers, err := cmp.Or(c.Supervisor, new(supervisor.Supervisor)).Run(ctx, supervisor.Command{
-		Line: failAtFirstError(c.Line), Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
+		Line: steps.watch(c.Line), Environ: append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name, fmt.Sprint("UNIBUS_BACKUP_BYTES=", size)),
 		Stdin: stdin, Stdout: output, Stderr: output, Timeout: c.Timeout, EndsLeftovers: true,
 	})
 	close(hasEnded)
@@ -71,9 +73,9 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 			err = fmt.Errorf("it left %d of %d bytes in its stdin unread", unread, size)
 		}
 	}
-	err = cmp.Or(context.Cause(ctx), err)
+	err = cmp.Or(context.Cause(ctx), err, steps.check())
 	if err == nil {
-		return checkNotLeftIn(c.ScratchDirs, name)
+		return checkNotLeftIn(c.ScratchDirs, name, size)
 	}
 	if last := output.LastLine(); last != "" {
 		err = fmt.Errorf("%w: %s", err, last)
