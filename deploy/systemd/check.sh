@@ -49,12 +49,7 @@ if grep -HE '^[[:space:]]*MemoryDenyWriteExecute' "$units"/unibus-{forward,call}
 fi
 
 # It runs a command of the operator's next to a key of the node, so it gets no weaker sandbox.
-# The one difference: declared backups may write where a share can be mounted, as far as its files permit their user.
-sandbox() {
-	local except='^#'
-	[[ $1 != unibus-backup@.service ]] || except+='|^ReadWritePaths=-/mnt -/media -/srv$'
-	sed -n '/^NoNewPrivileges=/,$p' "$1" | grep -vE "$except"
-}
+sandbox() { sed -n '/^NoNewPrivileges=/,$p' "$1"; }
 for unit in unibus-backup-state.service unibus-backup@.service; do
 	diff <(sandbox unibus-backup.service) <(sandbox "$unit") >&2 ||
 		{ echo "$unit and unibus-backup.service differ in their sandbox" >&2; bad=1; }

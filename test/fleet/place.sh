@@ -68,6 +68,8 @@ commands() {
 	prints '; copied off the site' alice backup now --node n2
 	within 30 prints 'nothing was read back' alice status
 	prints n2.backup alice backup list --backups offsite:writable --backup-secret "$work/rclone.conf"
+	alice backup declare --yes --backup-command 'mkdir /tmp; cat >$UNIBUS_BACKUP_NAME; '"$copy"' offsite:writable/$UNIBUS_BACKUP_NAME <$UNIBUS_BACKUP_NAME'
+	prints '; copied off the site' alice backup now --node n2
 	never_fired 'alertname=~".*Backup.*"'
 	step "a command copies with credentials that only write, and status says that nothing was read back"
 	alice backup declare --yes --backup-command "$copy"' offsite/writable/$UNIBUS_BACKUP_NAME'
@@ -102,15 +104,18 @@ declare_bucket() {
 	copies_again
 }
 
+copies_of_n1() { alice backup list | grep n1.backup | grep -cF "$1"; }
+
+# older_release PLACE
 older_release() {
 	local before
 	[[ -n ${FLEET_OLDER:-} ]] || return 0
-	before=$(s3 lsf offsite:unibus | grep -c n1.backup)
+	before=$(copies_of_n1 "$1")
 	install "$FLEET_OLDER" "$work/n1/root/usr/bin/unibusctl"
 	on 1 'sudo systemctl start unibus-backup@full-now unibus-backup@state-now'
-	(($(s3 lsf offsite:unibus | grep -c n1.backup) > before)) || fail "the older release copies nothing"
+	(($(copies_of_n1 "$1") > before)) || fail "the older release copies nothing"
 	install "$bin/unibusctl" "$work/n1/root/usr/bin/unibusctl"
-	step "a node that has gone back to the older release goes on copying"
+	step "a node that has gone back to the older release goes on copying to $1"
 }
 
 deleted_consumer() {
@@ -191,7 +196,17 @@ share_mistakes() {
 	mount_share 2 backups
 }
 
+# may_write PATHS: what the sandbox of backups opens on n2.
+may_write() {
+	[[ $(on 2 'systemctl show -P ReadWritePaths unibus-backup@full.service') == "$1" ]] || fail "backups may not write to exactly '$1'"
+}
+
 declare_share() {
+	may_write ''
+	alice backup declare --yes --backup-place /mnt/backups
+	may_write -/mnt
+	alice backup declare --yes --backup-place offsite:unibus --backup-secret "$work/rclone.conf"
+	may_write ''
 	alice backup declare --yes --backup-place /mnt/backups
 	copies_again
 	new_recovery_file share.age
@@ -245,12 +260,13 @@ scenario() {
 	bucket_mistakes
 	commands
 	declare_bucket
-	older_release
+	older_release offsite:unibus
 	deleted_stream offsite:unibus 20
 	lost_with_bucket
 	file_server
 	share_mistakes
 	declare_share
+	older_release /mnt/backups
 	take_orders
 	deleted_stream /mnt/backups 40
 	lost_with_share

@@ -30,7 +30,7 @@ var script []byte
 
 var (
 	remotePattern = regexp.MustCompile(`^\w[\w.+-]*:[\pL\w ./+=-]*$`)
-	// unibus-backup@.service may write only below these directories.
+	// unibus-backup@.service can be opened only for these directories: see backup_sandbox.
 	directoryPattern = regexp.MustCompile(`^/(mnt|media|srv)(/[\pL\w .+=-]+)*$`)
 )
 

@@ -11,11 +11,26 @@ backup_timers() {
 		fault "the timers of backups did not start: systemctl status 'unibus-backup@*'"
 }
 
-# backup_units: says whether this node has a release without declared backups, or one that
-# cannot write to a mounted directory.
+# backup_sandbox: lets backups write where their share is mounted, if the declared place is a
+# directory. It names /mnt for /mnt/backups: systemd looks at the path before each start, so a
+# share that hangs would stop the backups on the node too.
+backup_sandbox() {
+	dropin=/etc/systemd/system/unibus-backup@.service.d/place.conf
+	mounts=$(sed -En 's,^  "place": "(/(mnt|media|srv))[/"].*,\1,p' /etc/unibus/backup.json 2>/dev/null) || true
+	if [ -z "$mounts" ]; then
+		rm -f "$dropin"
+		return
+	fi
+	(
+		umask 022
+		mkdir -p "${dropin%/*}"
+		printf '%s\n' '# unibusctl writes this file for BACKUP_PLACE.' '[Service]' "ReadWritePaths=-$mounts" >"$dropin"
+	)
+}
+
+# backup_units: says whether this node has a release without declared backups.
 backup_units() {
 	[ -f "$backup_template" ] || [ ! -f /usr/lib/systemd/system/unibus.target ] || echo "release old"
-	systemctl cat unibus-backup@full.service 2>/dev/null | grep -q '^ReadWritePaths=' || echo "mounts read-only"
 }
 
 # backup_start JOB: starts a backup, which goes on if the connection breaks.

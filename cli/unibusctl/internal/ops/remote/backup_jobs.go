@@ -33,10 +33,6 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) e
 		return bus.E(bus.Conflict, "%s declares backups, and the release on %s is too old to make them", inv.Path, h.Name).
 			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
 	}
-	if err == nil && inv.Backup.Place.IsDirectory() && output.Get("mounts") == "read-only" {
-		return bus.E(bus.Conflict, "the release on %s is too old to copy backups to the directory %s", h.Name, inv.Backup.Place).
-			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
-	}
 	return err
 }
 

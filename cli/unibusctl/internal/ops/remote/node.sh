@@ -213,6 +213,7 @@ place() {
 		echo "placed $path"
 	done <"$incoming/manifest"
 	systemd-tmpfiles --create unibus.conf
+	backup_sandbox
 	systemctl daemon-reload
 	backup_timers
 	finish
@@ -323,6 +324,7 @@ back() {
 			;;
 		esac
 	done
+	backup_sandbox
 	systemctl daemon-reload
 	backup_timers
 	finish
