@@ -1,7 +1,10 @@
 package gitguard
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -34,8 +37,8 @@ type Exposure struct {
 }
 
 // FindExposed asks Git about the secrets among the paths. It runs no program for a path outside a repository, and finds nothing
-// where Git is missing or fails.
-func FindExposed(ctx context.Context, paths []Path) (e Exposure) {
+// where Git is not installed. After an error, the result may lack secrets.
+func FindExposed(ctx context.Context, paths []Path) (e Exposure, failure error) {
 	ctx, cancel := context.WithTimeout(ctx, gitTimeout)
 	defer cancel()
 	isFound := map[string]bool{}
@@ -45,8 +48,11 @@ func FindExposed(ctx context.Context, paths []Path) (e Exposure) {
 			continue
 		}
 		// The configuration of a repository can name a program for fsmonitor.
-		listed, _ := exec.CommandContext(ctx, "git", "-C", root, "-c", "core.fsmonitor=", "--literal-pathspecs",
+		listed, err := exec.CommandContext(ctx, "git", "-C", root, "-c", "core.fsmonitor=", "--literal-pathspecs",
 			"ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard", "--", inside).Output()
+		if err != nil && !errors.Is(err, exec.ErrNotFound) && mayHoldSecret(p) {
+			failure = cmp.Or(failure, fmt.Errorf("%s: %s", p.Name, describeFailure(ctx, err)))
+		}
 		for entry := range strings.SplitSeq(string(listed), "\x00") {
 			state, name, _ := strings.Cut(entry, " ")
 			file := filepath.Join(root, name)
@@ -63,7 +69,23 @@ func FindExposed(ctx context.Context, paths []Path) (e Exposure) {
 			}
 		}
 	}
-	return e
+	return e, failure
+}
+
+func mayHoldSecret(p Path) bool {
+	info, err := os.Stat(p.Name)
+	return p.IsSecret || (err == nil && info.IsDir()) || secretNamePattern.MatchString("/"+p.Name) || hasSecret(p.Name)
+}
+
+func describeFailure(ctx context.Context, err error) string {
+	if ctx.Err() != nil {
+		return "it has not answered within " + gitTimeout.String()
+	}
+	if exit, hasRun := errors.AsType[*exec.ExitError](err); hasRun && len(exit.Stderr) > 0 {
+		first, _, _ := strings.Cut(string(exit.Stderr), "\n")
+		return first
+	}
+	return err.Error()
 }
 
 // findRepository returns the work tree that has an existing path, and the path within it. Both are empty if there is none.

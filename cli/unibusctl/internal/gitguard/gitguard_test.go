@@ -76,11 +76,27 @@ func TestFindExposed(t *testing.T) {
 	write(t, "plain", "keys/ca.crt", "keys/route.pass", "rclone.conf")
 	git(t, "add", "keys/added", "keys/ca.crt")
 	write(t, "ignored\nadded\n", ignoreFile)
-	exposed := FindExposed(t.Context(), []Path{
+	exposed, err := FindExposed(t.Context(), []Path{
 		{Name: "keys"}, {Name: "keys/new"}, {Name: "rclone.conf", IsSecret: true}, {Name: outside}, {Name: "absent"}, {IsSecret: true},
 	})
 	root, _ := findRepository(".")
-	if got := strings.ReplaceAll(fmt.Sprint(exposed), root+"/", ""); got != "{[keys/added] [keys/new keys/route.pass rclone.conf]}" {
-		t.Error(got)
+	if got := strings.ReplaceAll(fmt.Sprint(exposed), root+"/", ""); got != "{[keys/added] [keys/new keys/route.pass rclone.conf]}" || err != nil {
+		t.Error(got, err)
+	}
+}
+
+func TestFailureOfGitIsTold(t *testing.T) {
+	enterRepository(t)
+	write(t, key, "key")
+	write(t, "plain", "notes", ".git/index")
+	if _, err := FindExposed(t.Context(), []Path{{Name: "key"}}); !strings.Contains(fmt.Sprint(err), "index") {
+		t.Errorf("with a damaged index: %v", err)
+	}
+	if _, err := FindExposed(t.Context(), []Path{{Name: "notes"}}); err != nil {
+		t.Errorf("without a secret: %v", err)
+	}
+	t.Setenv("PATH", "")
+	if _, err := FindExposed(t.Context(), []Path{{Name: "key"}}); err != nil {
+		t.Errorf("without Git: %v", err)
 	}
 }

@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -34,7 +35,10 @@ func InstallGitWarnings(a *App, commands []*cli.Command) {
 }
 
 func warnOfSecretsInGit(a *App, c *cli.Context) {
-	exposed := gitguard.FindExposed(context.WithoutCancel(c.Context), a.pathsOf(c))
+	exposed, err := gitguard.FindExposed(context.WithoutCancel(c.Context), a.pathsOf(c))
+	if err != nil {
+		a.Warn(fmt.Errorf("cannot ask Git whether it would take a secret in %w", err))
+	}
 	if files := exposed.Tracked; len(files) > 0 {
 		a.WarnAlways("Git has the secret in %s. Untrack it, and add it to .gitignore. If it was pushed, replace it", nameFiles(files))
 	}
