@@ -61,7 +61,7 @@ func TestRestoreChoosesItsBackup(t *testing.T) {
 
 	noError(t, shop.DeleteStream(t.Context(), "ORDERS"))
 	s.want(t, 0, backUp("second.backup"))
-	s.want(t, 1, restore("ODRERS"), "check the spelling")
+	s.want(t, 1, restore("ODRERS"), "all of that; did you mean ORDERS?", "check the spelling")
 	s.want(t, 0, restore("ORDERS"), "second.backup of", "it has no stream ORDERS", "ORDERS with 10 messages and 1 consumer", "written, read back")
 
 	_, err = shop.Publish(t.Context(), "ORDERS.new", nil)
@@ -79,6 +79,14 @@ func TestRestoreChoosesItsBackup(t *testing.T) {
 	s.want(t, 0, restore("ORDERS", "--dry-run"), "ORDERS with 11 messages")
 	s.want(t, 0, restore("SCRATCH", "--dry-run"), "third.backup of", "it is incomplete, and lacks stream SCRATCH", "second.backup.")
 	s.want(t, 0, []string{"backup", "drill", "--secrets", secrets, "--backups", kept}, "it is incomplete", "second.backup.", "the restore worked")
+
+	s.want(t, 0, backUp("fourth.backup"))
+	s.want(t, 0, backUp("fifth.backup"))
+	for name, want := range map[string]int{"orders": 3, "INVOICES": 5} {
+		if r := s.want(t, 1, restore(name)); strings.Count(r.Stderr, "passed over") != want {
+			t.Errorf("the search for %s should end after %d backups: %s", name, want, r.Stderr)
+		}
+	}
 }
 
 func (s *backupSite) restoreOwn(file string) []string {

@@ -297,6 +297,14 @@ func (l *commandLine) flagNames() []string {
 // DidYouMean suggests the most similar name, if word could be a typing error for it.
 // Otherwise it returns "".
 func DidYouMean(word string, names []string) string {
+	if best := FindSimilar(word, names); best != "" {
+		return ", did you mean " + best + "?"
+	}
+	return ""
+}
+
+// FindSimilar returns the name that DidYouMean suggests, or "".
+func FindSimilar(word string, names []string) string {
 	best := ""
 	least := 1 + len(word)/3
 	for _, n := range names {
@@ -305,10 +313,7 @@ func DidYouMean(word string, names []string) string {
 			least = d - 1
 		}
 	}
-	if best == "" {
-		return ""
-	}
-	return ", did you mean " + best + "?"
+	return best
 }
 
 // editDistance returns the Levenshtein distance. It counts a swap of neighbours as one

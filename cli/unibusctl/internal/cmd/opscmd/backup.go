@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
 )
@@ -227,13 +228,14 @@ func backupVerifyCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl backup verify unibus.backup",
 		Flags:  backupReadFlags(&o),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.path)),
-		Action: func(*cli.Context) error {
-			f, err := openVerifiedBackup(a, o)
+		Action: func(c *cli.Context) error {
+			ctx := longwork.WithLog(c.Context, a.Infof)
+			f, err := openVerifiedBackup(ctx, a, o)
 			if err != nil {
 				return err
 			}
 			defer f.Close()
-			v, err := backup.Verify(o.path, f, o.keys)
+			v, err := backup.Verify(ctx, o.path, f, o.keys)
 			if err != nil {
 				return err
 			}

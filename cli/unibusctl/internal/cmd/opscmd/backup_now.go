@@ -143,7 +143,7 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 		}
 		stored, err := h.NewestBackup(ctx)
 		if err == nil && keys != nil {
-			err = verifyStoredBackup(stored, secrets, keys)
+			err = verifyStoredBackup(ctx, stored, secrets, keys)
 		}
 		if err != nil {
 			return fmt.Errorf("verify the backup on %s: %w", h.Name, err)
@@ -170,7 +170,7 @@ func readKeysOfBackups(secretsDir string) (all []age.Identity, err error) {
 }
 
 // verifyStoredBackup checks all of a small backup. Of a large one it checks that the key fits; the node has checked its signature.
-func verifyStoredBackup(stored remote.StoredBackup, secretsDir string, keys []age.Identity) error {
+func verifyStoredBackup(ctx context.Context, stored remote.StoredBackup, secretsDir string, keys []age.Identity) error {
 	if stored.Size > int64(len(stored.Head)) {
 		return backup.CheckDecryptable(stored.Path, stored.Head, keys)
 	}
@@ -187,11 +187,11 @@ func verifyStoredBackup(stored remote.StoredBackup, secretsDir string, keys []ag
 	if err := errors.Join(err, fetched.Close()); err != nil {
 		return err
 	}
-	f, err := backup.Open(fetched.Name(), signer)
+	f, err := backup.Open(ctx, fetched.Name(), signer)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_, err = backup.Verify(stored.Path, f, keys)
+	_, err = backup.Verify(ctx, stored.Path, f, keys)
 	return err
 }

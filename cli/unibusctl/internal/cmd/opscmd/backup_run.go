@@ -23,9 +23,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/backups"
@@ -113,7 +113,7 @@ func readAppliedFiles(file string) (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return map[string][]byte{target.InventoryName: []byte(record.Inventory), nodeconf.CommonFile: []byte(record.NATSConf)}, nil
+	return map[string][]byte{inventory.FileName: []byte(record.Inventory), nodeconf.CommonFile: []byte(record.NATSConf)}, nil
 }
 
 func (j *backupJob) seed() string { return filepath.Join(j.credentials, "membership-ctrl.nk") }

@@ -15,6 +15,8 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/longwork"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -95,7 +97,7 @@ func (s *backupSource) keyDirs(a *cmdutil.App) (dirs []string) {
 	if a.Settings.OpsSeed != "" {
 		dirs = append(dirs, filepath.Dir(a.Settings.OpsSeed))
 	}
-	if term.Exists(target.InventoryName) {
+	if term.Exists(inventory.FileName) {
 		dirs = append(dirs, "secrets")
 	}
 	return dirs
@@ -141,7 +143,7 @@ func (s *backupSource) findKeys(a *cmdutil.App) error {
 }
 
 // openVerifiedBackup opens a file, and checks its signature.
-func openVerifiedBackup(a *cmdutil.App, source backupSource) (*backup.File, error) {
+func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource) (*backup.File, error) {
 	file, err := a.InputPath(source.path)
 	if err != nil {
 		return nil, err
@@ -153,9 +155,9 @@ func openVerifiedBackup(a *cmdutil.App, source backupSource) (*backup.File, erro
 	head, err := backup.ReadHead(file)
 	switch {
 	case err != nil: // Open says what is wrong
-		return backup.Open(file, signers[0])
+		return backup.Open(ctx, file, signers[0])
 	case slices.Contains(signers, head.Signer):
-		return backup.Open(file, head.Signer)
+		return backup.Open(ctx, file, head.Signer)
 	}
 	return nil, bus.E(bus.Invalid, "%s is refused: it is signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
 		WithHint("use the directory and the profile of its cluster; only for a former key that you know as the cluster's: --signer KEY")
@@ -218,11 +220,12 @@ func (s *backupSource) open(ctx context.Context, a *cmdutil.App, catalog *recove
 	if s.path == "" || isListedName(s.path) {
 		return s.choose(ctx, a, catalog)
 	}
-	f, err := openVerifiedBackup(a, *s)
+	ctx = longwork.WithLog(ctx, a.Infof)
+	f, err := openVerifiedBackup(ctx, a, *s)
 	if err != nil {
 		return nil, err
 	}
-	r, err := backup.Read(s.path, f, s.keys)
+	r, err := backup.Read(ctx, s.path, f, s.keys)
 	if err != nil {
 		f.Close()
 	}

@@ -74,7 +74,7 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
 			}
-			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, target.InventoryName))
+			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, inventory.FileName))
 			if err := c.files.resolve(a, target.NewDirectory); err != nil {
 				return err
 			}

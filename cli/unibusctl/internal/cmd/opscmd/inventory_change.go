@@ -47,7 +47,7 @@ func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
 	isNamed := a.Cluster.IsNamed
 	switch {
 	case !isNamed && !term.Exists(files.Inventory):
-		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", target.InventoryName).
+		return nil, bus.E(bus.NotFound, "this changes the cluster's inventory, which its operator has, and there is no %s here", inventory.FileName).
 			WithHint("run it in the cluster directory, or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
 		return openLocalCluster(a, filepath.Dir(files.Inventory), !isNamed)

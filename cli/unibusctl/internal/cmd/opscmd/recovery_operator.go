@@ -45,7 +45,7 @@ func (o *newOperator) open() (err error) {
 	if o.dir != "" && o.files.Inventory != "" {
 		return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
 	}
-	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, target.InventoryName))
+	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, inventory.FileName))
 	if err := o.files.resolve(o.app, target.NewDirectory); err != nil {
 		return err
 	}

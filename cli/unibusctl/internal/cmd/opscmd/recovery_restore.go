@@ -143,9 +143,9 @@ func (r *clusterRestore) chooseInventory() (err error) {
 	saved := r.backup.Applied()
 	if saved == nil {
 		r.app.WarnAlways("the backups hold no inventory: check that the one in use has the last accounts and shares")
-		saved = map[string][]byte{recovery.InventoryName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
+		saved = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
 	}
-	r.inventoryText = saved[recovery.InventoryName]
+	r.inventoryText = saved[inventory.FileName]
 	r.settingsText = saved[recovery.SettingsName]
 	if term.Exists(r.files.Inventory) {
 		if r.inventoryText, err = bus.ReadText(r.files.Inventory); err != nil {
@@ -158,7 +158,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 			return err
 		}
 	}
-	savedInventory := saved[recovery.InventoryName]
+	savedInventory := saved[inventory.FileName]
 	if err := r.adoptGivenSecrets(); err != nil {
 		return err
 	}

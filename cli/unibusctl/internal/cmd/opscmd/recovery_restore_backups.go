@@ -75,7 +75,7 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 // namedMachines returns the machines of the command line, or else of the directory's inventory. The lost ones, which the recovery
 // file names, may be somebody else's by now, and get no secret.
 func (r *clusterRestore) namedMachines() ([]*remote.Host, error) {
-	inv, err := inventory.Parse(recovery.InventoryName, r.file.Inventory)
+	inv, err := inventory.Parse(inventory.FileName, r.file.Inventory)
 	switch {
 	case term.Exists(r.files.Inventory):
 		inv, err = inventory.Read(r.files.Inventory)

@@ -409,6 +409,10 @@ func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*
 	if onlyStream != "" {
 		what += " " + onlyStream
 	}
-	return nil, bus.E(bus.NotFound, "%s has no %s of account %s", r.path, what, account).
+	suggestion := ""
+	if similar := r.FindSimilar(Wanted{Account: account, Stream: onlyStream}); similar != "" {
+		suggestion = "; did you mean " + similar + "?"
+	}
+	return nil, bus.E(bus.NotFound, "%s has no %s of account %s%s", r.path, what, account, suggestion).
 		WithHint("unibusctl backup verify with --age-identity lists its streams; or use an older backup")
 }

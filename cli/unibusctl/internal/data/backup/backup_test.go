@@ -177,7 +177,7 @@ func TestBackupVector(t *testing.T) {
 	if err := json.Unmarshal(data, &v); err != nil {
 		t.Fatal(err)
 	}
-	b, err := Open(filepath.Join(dir, "v1.backup"), v.Signer)
+	b, err := Open(t.Context(), filepath.Join(dir, "v1.backup"), v.Signer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +206,7 @@ func TestBackupVector(t *testing.T) {
 		!bytes.Equal(out.Bytes(), inside) {
 		t.Errorf("%v; what is written is\n%s", err, out.Bytes())
 	}
-	got, err := b.decode(keys)
+	got, err := b.decode(t.Context(), keys)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,7 +251,7 @@ func newBackupVector(t *testing.T, dir string) (v backupVector) {
 	if err := os.WriteFile(filepath.Join(dir, "v1.backup"), file.Bytes(), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	b, err := Open(filepath.Join(dir, "v1.backup"), v.Signer)
+	b, err := Open(t.Context(), filepath.Join(dir, "v1.backup"), v.Signer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -307,12 +307,12 @@ func TestBackupSignature(t *testing.T) {
 	if len(whole) < 2*blockSize {
 		t.Fatalf("the fixture has %d bytes", len(whole))
 	}
-	b, err := Open(path, signer)
+	b, err := Open(t.Context(), path, signer)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	if in, err := b.decode([]age.Identity{key}); err != nil || len(in.counts) != 7 || in.counts[6] != (PartCount{"of tomorrow", 10}) {
+	if in, err := b.decode(t.Context(), []age.Identity{key}); err != nil || len(in.counts) != 7 || in.counts[6] != (PartCount{"of tomorrow", 10}) {
 		t.Fatalf("%v %v", in, err)
 	}
 	try := func(name string, data []byte, by string) {
@@ -321,7 +321,7 @@ func TestBackupSignature(t *testing.T) {
 		if err := os.WriteFile(file, data, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := Open(file, by); bus.CodeOf(err) != bus.Invalid {
+		if got, err := Open(t.Context(), file, by); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s: %v", name, err)
 			if got != nil {
 				got.Close()
@@ -359,7 +359,7 @@ func TestBackupSignature(t *testing.T) {
 // If the file changes after the signature was checked, reading it fails.
 func TestBackupModifiedAfterVerifyFails(t *testing.T) {
 	path, signer, key := backupFixture(t)
-	b, err := Open(path, signer)
+	b, err := Open(t.Context(), path, signer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -374,7 +374,7 @@ func TestBackupModifiedAfterVerifyFails(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.decode([]age.Identity{key}); err == nil || !strings.Contains(err.Error(), "changed while it was read") {
+	if _, err := b.decode(t.Context(), []age.Identity{key}); err == nil || !strings.Contains(err.Error(), "changed while it was read") {
 		t.Errorf("%v", err)
 	}
 }

@@ -154,12 +154,12 @@ func Create(
 
 // Verify decrypts and checks a backup and returns its summary. If keys is nil, it skips the encrypted parts; Open has already
 // verified the signature over the whole file.
-func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
+func Verify(ctx context.Context, path string, f *File, keys []age.Identity) (Summary, error) {
 	s := summaryOf(path, f)
 	if keys == nil {
 		return s, nil
 	}
-	in, err := f.decode(keys)
+	in, err := f.decode(ctx, keys)
 	if err != nil {
 		return s, err
 	}

@@ -3,6 +3,8 @@ package backup
 import (
 	"bufio"
 	"bytes"
+	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
@@ -235,7 +237,7 @@ func (to Target) saveToFile(
 	if err != nil {
 		return nil, nil, fmt.Errorf("write %s: %w", path, err)
 	}
-	written, err := Open(f.Name(), head.Signer)
+	written, err := openSigned(f.Name(), head.Signer, func(int64) io.Writer { return io.Discard })
 	if err != nil {
 		return nil, nil, fmt.Errorf("the new backup in %s cannot be read back: %w", dir, err)
 	}
@@ -340,20 +342,29 @@ func (f *File) Close() { _ = f.f.Close() }
 
 // Open opens the backup at path and verifies its signature over the whole file. It returns a bus.Invalid error unless the file
 // was signed by signer, a public nkey.
-func Open(path, signer string) (*File, error) {
+func Open(ctx context.Context, path, signer string) (*File, error) {
+	f, err := openSigned(path, signer, func(size int64) io.Writer { return countChecked(ctx, "signature", size) })
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), err)
+	}
+	return f, nil
+}
+
+// openSigned also writes what it reads to the writer that progress returns.
+func openSigned(path, signer string, progress func(size int64) io.Writer) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("open the backup: %w", err)
 	}
 	opened := &File{f: f}
-	if err := opened.verify(signer); err != nil {
+	if err := opened.verify(signer, progress); err != nil {
 		opened.Close()
 		return nil, err
 	}
 	return opened, nil
 }
 
-func (f *File) verify(signer string) error {
+func (f *File) verify(signer string, progress func(size int64) io.Writer) error {
 	refuse := func(why string) error {
 		return bus.E(bus.Invalid, "%s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
@@ -388,7 +399,7 @@ func (f *File) verify(signer string) error {
 		return refuse("it is signed by " + term.Quote(f.Signer) + ", not by " + signer)
 	}
 	hash := sha256.New()
-	if f.blocks, err = readBlocks(f.f, f.payloadEnd, hash); err != nil {
+	if f.blocks, err = readBlocks(f.f, f.payloadEnd, io.MultiWriter(hash, progress(f.Size))); err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}
 	signed := hash.Sum([]byte(signatureDomain))
@@ -436,12 +447,15 @@ type decodedBackup struct {
 
 // decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
 // For unknown parts, written by another version of unibus, it only counts the records.
-func (f *File) decode(identities []age.Identity) (*decodedBackup, error) {
+func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedBackup, error) {
 	r, err := f.decrypt(identities)
 	if err != nil {
 		return nil, err
 	}
-	in, err := readLines(r)
+	in, err := readLines(io.TeeReader(r, countChecked(ctx, "contents", r.Size())))
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s is refused: %w", f.f.Name(), err)
 	}

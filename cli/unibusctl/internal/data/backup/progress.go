@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"io"
 	"time"
 
 	"unibus.internal/bus/stream"
@@ -50,4 +51,13 @@ func (r *Restorable) allowForRecords(ctx context.Context) (done func()) {
 		}
 	}
 	return longwork.Allow(ctx, time.Duration(records)*recordTimeout)
+}
+
+// countChecked returns a writer for the bytes that a check of the backup has read. It fails once ctx has ended.
+func countChecked(ctx context.Context, what string, total int64) io.Writer {
+	checked := longwork.Counter{What: "checking the backup's " + what + ":", Total: total}
+	return writerFunc(func(p []byte) (int, error) {
+		checked.Add(ctx, int64(len(p)))
+		return len(p), ctx.Err()
+	})
 }

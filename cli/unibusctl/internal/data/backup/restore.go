@@ -29,8 +29,8 @@ type Restorable struct {
 }
 
 // Read decrypts a backup and checks every record of it.
-func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
-	in, err := f.decode(keys)
+func Read(ctx context.Context, path string, f *File, keys []age.Identity) (*Restorable, error) {
+	in, err := f.decode(ctx, keys)
 	if err != nil {
 		return nil, err
 	}

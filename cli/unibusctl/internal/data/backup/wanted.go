@@ -3,6 +3,8 @@ package backup
 import (
 	"cmp"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -40,6 +42,48 @@ func (r *Restorable) Lacks(w Wanted) string {
 		}
 	}
 	return ""
+}
+
+// FindSimilar returns the room, account or stream of the backup that may be meant by a name that it lacks, or "".
+func (r *Restorable) FindSimilar(w Wanted) string {
+	var names []string
+	i := slices.IndexFunc(r.accounts, func(a *AccountContents) bool { return a.Account == w.Account })
+	switch {
+	case w.Room != "":
+		for _, room := range r.snap.UnpurgedRooms() {
+			names = append(names, string(room.ID))
+		}
+		return findMistyped(string(w.Room), names)
+	case i < 0:
+		for _, a := range r.accounts {
+			names = append(names, string(a.Account))
+		}
+		return findMistyped(string(w.Account), names)
+	case len(r.failedParts(w)) > 0: // the name may be right
+		return ""
+	}
+	for _, s := range r.accounts[i].saved {
+		names = append(names, s.Stream)
+	}
+	return findMistyped(w.Stream, names)
+}
+
+var notDigitPattern = regexp.MustCompile(`\D`)
+
+// findMistyped also knows the streams of buckets. A name with another number is a sibling, and no typing error.
+func findMistyped(word string, names []string) string {
+	if word == "" || slices.Contains(names, word) {
+		return ""
+	}
+	for _, prefix := range []string{"", "KV_", "OBJ_"} {
+		if i := slices.IndexFunc(names, func(name string) bool { return strings.EqualFold(name, prefix+word) }); i >= 0 {
+			return names[i]
+		}
+	}
+	hasOtherNumber := func(name string) bool {
+		return notDigitPattern.ReplaceAllString(name, "") != notDigitPattern.ReplaceAllString(word, "")
+	}
+	return term.FindSimilar(word, slices.DeleteFunc(names, hasOtherNumber))
 }
 
 func (r *Restorable) failedParts(w Wanted) (parts []string) {

@@ -17,6 +17,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// FileName is the name of the inventory in a cluster directory.
+const FileName = "nodes.env"
+
 // Inventory is nodes.env: which nodes form the cluster and how they are
 // reached. The file can also be sourced by a shell, so values are plain:
 //

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -26,7 +27,7 @@ func Find(console *term.Console, dir string) *Cluster {
 }
 
 // InventoryFile returns the path of the cluster's inventory.
-func (c *Cluster) InventoryFile() string { return c.path(inventoryFile) }
+func (c *Cluster) InventoryFile() string { return c.path(inventory.FileName) }
 
 // StartCommand returns the command to suggest when a node is down.
 func (c *Cluster) StartCommand() string {

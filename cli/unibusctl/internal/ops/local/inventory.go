@@ -18,8 +18,7 @@ import (
 )
 
 const (
-	loopback      = "127.0.0.1"
-	inventoryFile = "nodes.env"
+	loopback = "127.0.0.1"
 	// inventoryMark tells the inventory of a local cluster from that of a deployed one, which must never be rewritten.
 	inventoryMark  = "# Local cluster"
 	emptyInventory = inventoryMark + ": all nodes on this machine, each with ports of its own.\n" +
@@ -83,7 +82,7 @@ func (c *Cluster) localNode(name string) (inventory.Node, error) {
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
 func IsInventory(path string) bool {
 	hasRun := term.Exists(filepath.Join(filepath.Dir(path), stateFile))
-	if !hasRun || filepath.Base(path) != inventoryFile {
+	if !hasRun || filepath.Base(path) != inventory.FileName {
 		return false
 	}
 	text, _ := bus.ReadText(path) // whoever reads it next reports the error
@@ -92,7 +91,7 @@ func IsInventory(path string) bool {
 
 // loadInventory reads the inventory, if there is one. It refuses a directory that holds something else than a local cluster.
 func (c *Cluster) loadInventory() error {
-	text, err := bus.ReadText(c.path(inventoryFile))
+	text, err := bus.ReadText(c.path(inventory.FileName))
 	if errors.Is(err, fs.ErrNotExist) {
 		c.inventory = nil
 		return nil
@@ -101,9 +100,9 @@ func (c *Cluster) loadInventory() error {
 		return err
 	}
 	if !bytes.HasPrefix(text, []byte(inventoryMark)) {
-		return c.foreignFileError(inventoryFile)
+		return c.foreignFileError(inventory.FileName)
 	}
-	inv, err := inventory.Read(c.path(inventoryFile))
+	inv, err := inventory.Read(c.path(inventory.FileName))
 	if err != nil {
 		return err
 	}
@@ -199,7 +198,7 @@ func (c *Cluster) writeRows(rows []string) error {
 
 // replaceInventory writes and loads the inventory. An invalid text changes nothing.
 func (c *Cluster) replaceInventory(text []byte) error {
-	draft := c.path(inventoryFile + ".new")
+	draft := c.path(inventory.FileName + ".new")
 	defer os.Remove(draft) //nolint:errcheck // it is gone after the rename
 	if err := term.WriteFile(draft, text, 0o600, true); err != nil {
 		return err
@@ -207,7 +206,7 @@ func (c *Cluster) replaceInventory(text []byte) error {
 	if _, err := inventory.Read(draft); err != nil {
 		return err
 	}
-	if err := os.Rename(draft, c.path(inventoryFile)); err != nil {
+	if err := os.Rename(draft, c.path(inventory.FileName)); err != nil {
 		return err
 	}
 	return c.loadInventory()

@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -54,7 +55,7 @@ func signersOf(read func(name string) []byte) (signers []string) {
 	return signers
 }
 
-func (t Trust) open(c *Candidate) (*backup.Restorable, error) {
+func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, error) {
 	if c.fetchErr != nil {
 		return nil, c.fetchErr
 	}
@@ -64,14 +65,23 @@ func (t Trust) open(c *Candidate) (*backup.Restorable, error) {
 	if !slices.Contains(t.Signers, c.Signer) {
 		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s, but claims %s", c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
 	}
-	f, err := backup.Open(c.path, c.Signer)
+	f, err := backup.Open(ctx, c.path, c.Signer)
 	if err != nil {
 		return nil, c.refusal(err)
 	}
-	r, err := backup.Read(c.Name, f, t.Keys)
+	r, err := backup.Read(ctx, c.Name, f, t.Keys)
 	if err != nil {
 		f.Close()
 		return nil, c.refusal(err)
+	}
+	return r, nil
+}
+
+// check opens a backup, and shows the progress of that.
+func (c *Catalog) check(ctx context.Context, b *Candidate) (*backup.Restorable, error) {
+	r, err := c.Trust.open(longwork.WithLog(ctx, c.Console.Infof), b)
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), err)
 	}
 	return r, nil
 }
@@ -94,20 +104,32 @@ type Choice struct {
 // Rejection is a backup that was not chosen.
 type Rejection struct {
 	*Candidate
-	Err   error  // why it cannot be used at all
-	Lacks string // or else
-	Holds string
+	Err     error  // why it cannot be used at all
+	Lacks   string // or else
+	Holds   string
+	Similar string // a name in it for which the wanted one may be a typing error
 }
 
 func (r Rejection) String() string {
 	if r.Err != nil {
 		return r.Err.Error()
 	}
-	return fmt.Sprintf("%s of %s: %s", r.Name, term.FormatTime(&r.CreatedAt), r.Lacks)
+	return fmt.Sprintf("%s of %s: %s%s", r.Name, term.FormatTime(&r.CreatedAt), r.Lacks, r.suggest())
+}
+
+func (r Rejection) suggest() string {
+	if r.Similar == "" {
+		return ""
+	}
+	return "; did you mean " + r.Similar + "?"
 }
 
 // maxSearched keeps a mistyped name from fetching the backups of months.
 const maxSearched = 12
+
+// maxWithSimilar ends the search sooner if a typing error is likely. It is the backups of one day, because a deleted stream may have
+// had a sibling with a similar name.
+const maxWithSimilar = 3
 
 // Choose opens the newest correctly signed backup that has all that is wanted. It warns of each newer one.
 func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
@@ -119,14 +141,18 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 			return r.Candidate == b || (r.Err == nil && isAlike)
 		})
 	}
+	withSimilar := 0
 	for range maxSearched {
 		b := c.fetchNewest(ctx, isLeft)
 		if b == nil || ctx.Err() != nil {
 			break
 		}
-		r, rejection := c.examine(b, wanted)
+		r, rejection := c.examine(ctx, b, wanted)
 		if r != nil {
 			return Choice{Restorable: r, Full: b, Access: b, PassedOver: choice.PassedOver}, nil
+		}
+		if ctx.Err() != nil {
+			break
 		}
 		choice.PassedOver = append(choice.PassedOver, rejection)
 		// A broken link says nothing about a backup, and must not cost its messages.
@@ -136,12 +162,18 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		}
 		c.Console.WarnAlways("passed over: %s", rejection)
 		b.release()
+		if rejection.Similar != "" {
+			withSimilar++
+		}
+		if withSimilar == maxWithSimilar {
+			break
+		}
 	}
 	return choice, cmp.Or(ctx.Err(), c.noChoiceError(choice.PassedOver))
 }
 
-func (c *Catalog) examine(b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
-	r, err := c.Trust.open(b)
+func (c *Catalog) examine(ctx context.Context, b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
+	r, err := c.check(ctx, b)
 	if err != nil {
 		return nil, Rejection{Candidate: b, Err: err}
 	}
@@ -153,7 +185,7 @@ func (c *Catalog) examine(b *Candidate, wanted backup.Wanted) (*backup.Restorabl
 		return r, Rejection{}
 	}
 	defer r.Close()
-	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: r.Count(wanted)}
+	return nil, Rejection{Candidate: b, Lacks: lacks, Holds: r.Count(wanted), Similar: r.FindSimilar(wanted)}
 }
 
 func isUsable(r Rejection) bool { return r.Err == nil }
@@ -176,7 +208,11 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 		return passedOver[0].Err
 	}
 	oldest := passedOver[len(passedOver)-1]
-	return bus.E(bus.NotFound, "no backup since %s has all of that", term.FormatTime(&oldest.CreatedAt)).
+	suggestion := ""
+	for _, r := range passedOver {
+		suggestion = cmp.Or(suggestion, r.suggest())
+	}
+	return bus.E(bus.NotFound, "no backup since %s has all of that%s", term.FormatTime(&oldest.CreatedAt), suggestion).
 		WithHint("check the spelling; or add the name of an older or incomplete backup, from unibusctl backup list")
 }
 
@@ -187,7 +223,7 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 		if err != nil {
 			return Choice{}, err
 		}
-		r, err := c.Trust.open(b)
+		r, err := c.check(ctx, b)
 		return Choice{Restorable: r, Full: b, Access: b}, err
 	}
 	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("unibusctl backup list")
@@ -200,9 +236,9 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 		if len(tried) > 0 {
 			c.Console.WarnAlways("passed over: %v", failure)
 		}
-		r, err := c.Trust.open(b)
-		if err == nil {
-			return Choice{Restorable: r, Full: b, Access: b}, nil
+		r, err := c.check(ctx, b)
+		if err == nil || ctx.Err() != nil {
+			return Choice{Restorable: r, Full: b, Access: b}, err
 		}
 		failure = err
 		tried = append(tried, b)
@@ -238,10 +274,10 @@ func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
 	if newest == nil {
 		return nil
 	}
-	switch err := c.overlay(choice.Restorable, newest); {
+	switch err := c.overlay(ctx, choice.Restorable, newest); {
 	case err == nil:
 		choice.Access = newest
-	case newest.fetchErr != nil:
+	case newest.fetchErr != nil, ctx.Err() != nil:
 		return err
 	case newest.CreatedAt.After(full.CreatedAt):
 		return bus.E(bus.Invalid, "%w", err).WithHint("use the newest recovery file. To do without that backup, add --ignore-backup %s, "+
@@ -250,8 +286,8 @@ func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
 	return nil
 }
 
-func (c *Catalog) overlay(r *backup.Restorable, b *Candidate) error {
-	state, err := c.Trust.open(b)
+func (c *Catalog) overlay(ctx context.Context, r *backup.Restorable, b *Candidate) error {
+	state, err := c.check(ctx, b)
 	if err != nil {
 		return err
 	}

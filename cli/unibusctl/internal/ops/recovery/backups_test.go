@@ -10,13 +10,16 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"filippo.io/age"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -152,4 +155,28 @@ func TestChoiceAtAnotherSite(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The check of a large backup takes minutes. It tells how far it is, and an interrupt does not make the file look damaged.
+func TestCheckShowsProgressAndCanBeStopped(t *testing.T) {
+	d := newDirectory(t)
+	trust := d.collect().Trust()
+	file := d.emptyBackup(noon, "ops.nk")
+	path := filepath.Join(t.TempDir(), "a.backup")
+	check(os.WriteFile(path, slices.Insert(file, 600, make([]byte, 3<<20)...), 0o600))
+	synctest.Test(t, func(t *testing.T) {
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		var said string
+		ctx = longwork.WithLog(ctx, func(format string, args ...any) {
+			said = fmt.Sprintf(format, args...)
+			interrupt()
+		})
+		<-time.After(time.Minute)
+		_, _ = trust.open(ctx, must(readCandidate(path)))
+		catalog := Catalog{Console: newConsole(io.Discard), Trust: trust}
+		if _, err := catalog.Open(ctx, path); !errors.Is(err, context.Canceled) || !strings.HasPrefix(said, "checking the backup's signature: 1") {
+			t.Errorf("%v, after %q", err, said)
+		}
+	})
 }

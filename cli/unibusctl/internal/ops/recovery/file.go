@@ -19,15 +19,15 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // The names in the archive. They are those of a cluster directory.
 const (
-	InventoryName = "nodes.env"
-	SettingsName  = "nats.conf"
-	secretsDir    = "secrets/"
-	pkiDir        = "pki/"
+	SettingsName = "nats.conf"
+	secretsDir   = "secrets/"
+	pkiDir       = "pki/"
 )
 
 // maxFileBytes is a hundred times what a cluster needs.
@@ -64,7 +64,7 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 
 func (f *File) writeArchive(w io.Writer) error {
 	entries := f.keysByPath()
-	entries[InventoryName] = f.Inventory
+	entries[inventory.FileName] = f.Inventory
 	if f.Settings != nil {
 		entries[SettingsName] = f.Settings
 	}
@@ -192,7 +192,7 @@ func parseArchive(r io.Reader) (*File, error) {
 func (f *File) add(path string, data []byte) error {
 	dir, name, _ := strings.Cut(path, "/")
 	switch {
-	case path == InventoryName:
+	case path == inventory.FileName:
 		f.Inventory = data
 	case path == SettingsName:
 		f.Settings = data

@@ -59,8 +59,8 @@ var issuer = pki.Issuer{Now: noon, Rand: rand.Reader}
 func newDirectory(t *testing.T) directory {
 	root := t.TempDir()
 	d := directory{secrets: filepath.Join(root, "secrets"), cas: pki.Dir(filepath.Join(root, "pki")), backupKey: must(age.GenerateHybridIdentity())}
-	check(os.WriteFile(filepath.Join(root, InventoryName), []byte(inventoryText), 0o644))
-	d.inventory = must(inventory.Read(filepath.Join(root, InventoryName)))
+	check(os.WriteFile(filepath.Join(root, inventory.FileName), []byte(inventoryText), 0o644))
+	d.inventory = must(inventory.Read(filepath.Join(root, inventory.FileName)))
 	must(nodeconf.Init(d.secrets, rand.Reader, false))
 	check(Keys{"backup.key": []byte(d.backupKey.String()), "offsite/rclone.conf": []byte("pass")}.write(d.secrets))
 	check(d.cas.Init(issuer, nil, false))

@@ -57,7 +57,7 @@ func settingLines(text []byte) (lines []string) {
 
 // WithoutOtherSite returns an inventory whose backups stay on the nodes.
 func WithoutOtherSite(text []byte) []byte {
-	file := inventory.Edit(InventoryName, text)
+	file := inventory.Edit(inventory.FileName, text)
 	_ = file.SetOtherSite(inventory.BackupSettings{}) // only a value can be refused
 	return file.Bytes()
 }

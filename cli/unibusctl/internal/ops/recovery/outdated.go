@@ -23,7 +23,7 @@ const noteName = ".recovery-file"
 
 // Backups returns what the file's inventory says about backups.
 func (f *File) Backups() inventory.BackupSettings {
-	inv, err := inventory.Parse(InventoryName, f.Inventory)
+	inv, err := inventory.Parse(inventory.FileName, f.Inventory)
 	if err != nil { // it is of a later release
 		return inventory.BackupSettings{}
 	}

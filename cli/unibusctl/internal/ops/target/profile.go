@@ -64,7 +64,7 @@ func LocalInUse(console *term.Console, s Settings) *local.Cluster {
 // InventoryInUse returns an inventory that lists an address of the settings, or nil. It is for commands that follow the
 // profile wherever they run, and only know more with an inventory.
 func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
-	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), InventoryName, s.inventoryPath(console)} {
+	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), inventory.FileName, s.inventoryPath(console)} {
 		if inv, err := inventory.Read(path); err == nil && listsAny(inv, s.Reach.API) {
 			return inv
 		}
@@ -82,7 +82,7 @@ func (s Settings) inventoryPath(console *term.Console) string {
 
 // inventoryBeside returns the inventory of the cluster directory that holds an ops seed, or "".
 func inventoryBeside(opsSeed string) string {
-	path := filepath.Join(filepath.Dir(opsSeed), "..", InventoryName)
+	path := filepath.Join(filepath.Dir(opsSeed), "..", inventory.FileName)
 	if opsSeed == "" || !term.Exists(path) {
 		return ""
 	}

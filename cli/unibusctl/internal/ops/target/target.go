@@ -17,9 +17,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// InventoryName is the name of the inventory in a cluster directory.
-const InventoryName = "nodes.env"
-
 // ErrOneMachine refuses a local cluster in the scope Deployed.
 var ErrOneMachine = errors.New("a cluster on one machine")
 
@@ -73,10 +70,10 @@ func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 	case namedLocal != nil:
 		c.Inventory = namedLocal.InventoryFile()
 		c.IsNamed = true
-	case r.Scope == NewDirectory || term.Exists(InventoryName):
-		c.Inventory = InventoryName
+	case r.Scope == NewDirectory || term.Exists(inventory.FileName):
+		c.Inventory = inventory.FileName
 	default:
-		c.Inventory = cmp.Or(s.inventoryPath(console), InventoryName)
+		c.Inventory = cmp.Or(s.inventoryPath(console), inventory.FileName)
 	}
 	c.complete(console)
 	if r.Scope == NewDirectory {
@@ -121,7 +118,7 @@ func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
 		return &term.UsageError{Problem: problem, Next: next}
 	case isBesideLocal && !c.IsNamed && scope == AnyCluster:
 		return term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
-			inUse.ShortDir(), InventoryName)
+			inUse.ShortDir(), inventory.FileName)
 	case c.Local != nil && scope == Deployed:
 		return bus.E(bus.Conflict, "%s is %w, and this command is for three", c.Local.ShortDir(), ErrOneMachine).
 			WithHint("to apply its files: %s; to move it to three machines: unibusctl local grow --help", bus.ShellLiteral(c.Local.StartCommand()))
