@@ -30,7 +30,8 @@ const pairMessages = 5000
 func fillQuickly(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) jetstream.Stream {
 	t.Helper()
 	made := fillStream(t, js, config, 0)
-	acknowledge(t, made, 0, 0)
+	_, err := made.CreateConsumer(t.Context(), workerConfig)
+	noError(t, err)
 	for n := 1; n <= pairMessages; n++ {
 		_, err := js.PublishAsync(config.Name+".a", make([]byte, 1000))
 		noError(t, err)

@@ -278,8 +278,8 @@ func (j *streamJob) record() {
 		j.Notes = append(j.Notes, j.writer.Notes...)
 	case jsapi.HasErrCode(j.err, jsapi.CodeStreamExists):
 		j.skip("it was made or written meanwhile, and stays as it is")
-	case errors.Is(j.err, streamio.ErrShortFollower):
-		j.fail(fmt.Errorf("%w; delete the stream before you repeat the restore", j.err))
+	case errors.Is(j.err, streamio.ErrShortFollower), errors.Is(j.err, streamio.ErrConsumerDropped):
+		j.fail(fmt.Errorf("%w; if a repeated restore says so too, delete the stream first", j.err))
 	default:
 		j.fail(j.err)
 	}

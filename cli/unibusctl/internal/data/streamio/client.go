@@ -38,7 +38,7 @@ func IsUnreachable(err error) bool {
 	lacksQuorum := isRefusal && refusal.Code == http.StatusServiceUnavailable
 	hasLostLeader := errors.Is(err, ErrNoLeader) || errors.Is(err, errNotHandedOver)
 	isSilent := errors.Is(err, ErrNoResponse) || errors.Is(err, nats.ErrConnectionClosed)
-	return lacksQuorum || hasLostLeader || isSilent || errors.Is(err, errConsumerDropped)
+	return lacksQuorum || hasLostLeader || isSilent || errors.Is(err, ErrConsumerDropped)
 }
 
 // IsRefusal reports whether JetStream would answer the same request in the same way again.

@@ -17,9 +17,9 @@ const MaxConcurrentStreams = 32
 
 var errUnsettled = errors.New("the servers have not finished scaling it")
 
-// errConsumerDropped is worth another upload. Once, 30 s after its start, a server deletes the consumers that the cluster does not know,
+// ErrConsumerDropped is worth another upload. Once, 30 s after its start, a server deletes the consumers that the cluster does not know,
 // and the cluster learns those of an upload only at its end.
-var errConsumerDropped = errors.New("the servers have dropped it, as one does that has just started")
+var ErrConsumerDropped = errors.New("the servers have dropped it, as one does that has just started")
 
 // Replicate returns when the stream and its consumers have their own numbers of replicas. Only the leader has then said that these
 // have the messages of a large stream or an interest stream; those of others may still be copying.
@@ -69,7 +69,7 @@ func (w *Writer) waitUntilSettled(ctx context.Context) error {
 			i := slices.IndexFunc(list.Consumers, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 			switch isLacking := i < 0 && !w.mayHaveExpired(want); {
 			case isLacking && !slices.Contains(list.Missing, want.Name):
-				return fmt.Errorf("its consumer %s: %w", want.Name, errConsumerDropped)
+				return fmt.Errorf("its consumer %s: %w", want.Name, ErrConsumerDropped)
 			case isLacking:
 				return fmt.Errorf("its consumer %s: %w", want.Name, ErrNoResponse)
 			case i >= 0 && list.Consumers[i].Cluster.Desired != nil:
