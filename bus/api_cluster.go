@@ -28,6 +28,7 @@ type ConnectionInfo struct {
 
 	Account AppAccount `json:"app_account,omitempty"` // absent for a connection to the rooms
 	Token   string     `json:"token_id,omitempty"`    // the login token that the client has used in place of a key
+	Leaf    bool       `json:"leaf_node,omitempty" doc:"the connection is the link of a leaf node, whose own clients are not listed"`
 
 	Workload string `json:"workload_login,omitempty"` // the name of the workload login that has admitted the client
 	Instance string `json:"instance,omitempty"`       // with Workload: the pod or run, such as "pod shop/billing-7d9f"

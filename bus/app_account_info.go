@@ -29,6 +29,8 @@ type AppAccountInfo struct {
 	Reservations *AppReservations `json:"reservations,omitempty"`
 	// Shares are those from and to this account that any server has.
 	Shares []AppShareInfo `json:"shares,omitempty"`
+	// Leaves is set if any server allows leaf nodes in this account.
+	Leaves *LeafSettings `json:"leaves,omitempty" doc:"only if the account allows leaf nodes"`
 	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].
 	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"every running server refuses a subscription to a.> under the pattern a.*"`
 }

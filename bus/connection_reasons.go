@@ -62,6 +62,13 @@ func accessReasons() map[string]Explanation {
 		"default_account": {
 			"the credential is for rooms, but the user has a default account", "Use a token for that account, or another user for rooms.", "",
 		},
+		"leaf_rights": {
+			"a leaf node needs a machine with full rights in the account", "Give the rights back, or give the site an account of its own.",
+			"unibusctl user show {user}",
+		},
+		"no_leaves": {
+			"the account does not allow leaf nodes", "Allow them, or stop the site's link.", "unibusctl account set {account} --leaves",
+		},
 		"too_many_rooms": {"the user is in too many rooms", "Remove the user from some rooms.", ""},
 	}
 }
@@ -80,12 +87,17 @@ func refusalReasons() map[string]Explanation {
 		"key":             {"the client sent no valid public key", "With a creds file, the key must also be in the URL.", "unibusctl help account-logins"},
 		"signature":       {"the signature does not match the key", "Give the client the seed that belongs to its public key.", ""},
 		"jwt":             {"the client sent the JWT of a NATS operator", "Give it a key or a login token instead.", "unibusctl help account-logins"},
-		"kind":            {"the client is no ordinary NATS client", "unibus admits neither leaf nodes nor MQTT.", ""},
+		"kind":            {"the client is no ordinary NATS client", "Connect MQTT devices to a leaf node.", "unibusctl help leaf-nodes"},
 		"hook":            {"the user is a hook, which cannot connect", "Give the program a user of its own.", "unibusctl credential create --help"},
 		"rooms_and_default_account": {
 			"the user has both rooms and a default account", "Remove the user from its rooms, or let the program name the account.", "",
 		},
-		"too_large": {"the user's rights are too large for a login", "Give the user fewer rooms or patterns.", "unibusctl acl explain {user}"},
+		"not_a_leaf": {
+			"a leaf node sent a credential that is for clients", "Give the site a token for a leaf node.",
+			"unibusctl token create {user} --account {account} --leaf --out DIR",
+		},
+		"leaf_token": {"a client sent the token of a leaf node", "Connect the program to the site's server, or give it a token of its own.", ""},
+		"too_large":  {"the user's rights are too large for a login", "Give the user fewer rooms or patterns.", "unibusctl acl explain {user}"},
 
 		"grant_full": {
 			"the user has as many connections as its grant allows", "Close connections that the program has leaked, or raise the limit.",
@@ -114,6 +126,7 @@ func disconnectReasons() map[string]Explanation {
 		"session":         {Summary: "the session was renewed, which makes the client reconnect"},
 		"widened":         {Summary: "the user got more rights, which makes the client reconnect"},
 		"resumed":         {Summary: "the user was resumed, which makes the client reconnect"},
+		"shares_changed":  {Summary: "the account's shares have changed, which makes a leaf node reconnect"},
 		"server_shutdown": {Summary: "the node was stopped or restarted"},
 
 		"slow_consumer": {

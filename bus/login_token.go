@@ -51,6 +51,7 @@ type LoginToken struct {
 	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty"`
+	Leaf      bool       `json:"leaf_node,omitempty"` // it admits a leaf node, and no client
 }
 
 func (t LoginToken) validate() error {
@@ -154,6 +155,7 @@ type NewLoginToken struct {
 	Name      string        // optional: what the token is for
 	TTL       time.Duration // in whole seconds; 0 means DefaultLoginTokenTTL
 	Permanent bool          // the token never expires
+	Leaf      bool          // for a leaf node: see [User.MayBeLeaf]
 }
 
 // Validate checks every field.
@@ -165,6 +167,8 @@ func (n NewLoginToken) Validate() error {
 		return E(Invalid, "a login token must expire after 1s to 3660d, in whole seconds, not after %s", n.TTL)
 	case n.Permanent && n.TTL != 0:
 		return E(Invalid, "a login token cannot have both a lifetime and no expiry")
+	case n.Leaf && n.Account == "":
+		return E(Invalid, "a leaf node needs an application account, and cannot use rooms")
 	case n.Account == "":
 		return nil
 	}
@@ -183,6 +187,7 @@ type LoginTokenInfo struct {
 	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty"` // absent while the token works
+	Leaf      bool       `json:"leaf_node,omitempty" doc:"the token admits a leaf node, and no client"`
 
 	// EndsAt is set if the token works, but will end before its own expiry, because its grant or its user expires.
 	// EndsWith says which of the two. See End.

@@ -47,6 +47,9 @@ func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason stri
 		if !ok || token.Account != login.Account || a.User.TokenEnd(token, now) != "" {
 			return nil, "token_ended"
 		}
+		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) {
+			return nil, "leaf_rights"
+		}
 		part.endBy(token.ExpiresAt)
 	}
 	if login.Workload != (WorkloadSession{}) {
@@ -180,7 +183,7 @@ func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
 // TokenInfo returns the public data of t, a login token of u.
 func TokenInfo(u bus.User, t bus.LoginToken, now time.Time) bus.LoginTokenInfo {
 	info := bus.LoginTokenInfo{
-		ID: t.ID, Name: t.Name, NKey: u.Key.NKey(), Handle: u.Handle, Account: t.Account,
+		ID: t.ID, Name: t.Name, NKey: u.Key.NKey(), Handle: u.Handle, Account: t.Account, Leaf: t.Leaf,
 		CreatedAt: t.CreatedAt, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: u.TokenEnd(t, now),
 	}
 	if info.Ended == "" {

@@ -146,6 +146,9 @@ func (l *Live) CreateLoginToken(ctx context.Context, user string, n bus.NewLogin
 	if n.Account != "" {
 		detail = fmt.Sprintf("for account %.32s", n.Account)
 	}
+	if n.Leaf {
+		detail += ", for a leaf node"
+	}
 	if n.Permanent {
 		detail += ", no expiry"
 	}

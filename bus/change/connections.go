@@ -92,8 +92,10 @@ func sweepTimeoutAfter(proven lease.Proven, nodes []string) time.Duration {
 }
 
 // listConnections asks the servers for the connections of a user, or of all users if user is
-// zero. If node is not empty, it asks only that node.
-func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string, timeout time.Duration) (sys.ConnectionLists, error) {
+// zero. If node is not empty, it asks only that node. In leafAccounts it also finds the links that are just being set up.
+func (s *serverClient) listConnections(
+	ctx context.Context, user bus.UserKey, node string, timeout time.Duration, leafAccounts ...bus.AppAccount,
+) (sys.ConnectionLists, error) {
 	nodes, err := s.nodeNames(ctx, false)
 	if err != nil {
 		return sys.ConnectionLists{}, err
@@ -108,7 +110,7 @@ func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, no
 	}
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lists := sys.List(listCtx, s.conn, nodes, name, s.now)
+	lists := sys.ListWithLinks(listCtx, s.conn, nodes, name, leafAccounts, s.now)
 	if len(lists.Missing) > 0 { // somebody may have removed a node meanwhile
 		if current, err := s.nodeNames(ctx, true); err == nil {
 			lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return !slices.Contains(current, n) })
@@ -182,7 +184,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
 				Version: truncateClientText(t.Version), Subscriptions: t.Subs,
 				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
-				Account: login.Account, Token: login.Token, Workload: workload.Name, Instance: login.Workload.Instance,
+				Account: login.Account, Token: login.Token, Leaf: c.IsLeaf, Workload: workload.Name, Instance: login.Workload.Instance,
 			})
 		}
 	}
@@ -274,7 +276,7 @@ func (s *serverClient) closeConnections(
 			semaphore <- struct{}{}
 			wg.Go(func() {
 				defer func() { <-semaphore }()
-				out := sys.Kick(kickCtx, s.conn, l.Server, c.CID)
+				out := s.kick(kickCtx, l, c)
 				s.log.Info("connection closed", "key", string(c.User), "server", l.Node, "client", c.CID, "result", out)
 				mu.Lock()
 				defer mu.Unlock()
@@ -294,4 +296,11 @@ func (s *serverClient) closeConnections(
 	result.Answered = slices.DeleteFunc(result.Answered, func(n string) bool { return slices.Contains(result.Missing, n) })
 	slices.Sort(result.Answered)
 	slices.Sort(result.Missing)
+}
+
+func (s *serverClient) kick(ctx context.Context, l *sys.Listing, c sys.Connection) sys.Outcome {
+	if c.IsLeaf {
+		return sys.LeafLink{Server: l.Server, Node: l.Node, Account: string(c.Account), CID: c.CID}.Kick(ctx, s.conn)
+	}
+	return sys.Kick(ctx, s.conn, l.Server, c.CID)
 }

@@ -2,6 +2,7 @@ package change
 
 import (
 	"context"
+	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -40,7 +41,7 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	nodes, err := a.servers.nodeNames(ctx, false)
 	timeout := sweepTimeoutAfter(res.Proven, nodes)
 	if err == nil {
-		lists, err = a.servers.listConnections(ctx, only, "", timeout)
+		lists, err = a.servers.listConnections(ctx, only, "", timeout, leafAccountsOf(a.State(), users)...)
 	}
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
@@ -70,4 +71,17 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 		return res, &Unproven{res, unfenced}
 	}
 	return res, nil
+}
+
+// leafAccountsOf returns the accounts for which one of the users has, or had, the token of a leaf node.
+func leafAccountsOf(state access.State, users []bus.UserKey) (accounts []bus.AppAccount) {
+	for _, k := range users {
+		u, _, _ := state.User(k)
+		for _, t := range u.LoginTokens() {
+			if t.Leaf && !slices.Contains(accounts, t.Account) {
+				accounts = append(accounts, t.Account)
+			}
+		}
+	}
+	return accounts
 }

@@ -33,6 +33,12 @@ func addLoginToken(state access.State, by string, u bus.User, t bus.LoginToken, 
 	if err := checkNewLoginToken(state, by, u, n.Account); err != nil {
 		return u, err
 	}
+	if n.Leaf {
+		if err := checkNewLeafToken(state, by, u, n.Account); err != nil {
+			return u, err
+		}
+	}
+	t.Leaf = n.Leaf
 	t.Name = n.Name
 	t.Account = n.Account
 	t.CreatedBy = by
@@ -79,6 +85,20 @@ func checkNewLoginToken(state access.State, by string, u bus.User, account bus.A
 			WithHint("unibusctl token create --account %s", u.DefaultAccount)
 	}
 	return nil
+}
+
+func checkNewLeafToken(state access.State, by string, u bus.User, account bus.AppAccount) error {
+	switch {
+	case !u.Kind().IsMachine():
+		return bus.E(bus.Forbidden, "%s is a person, and only a machine can be a leaf node", u.Handle).
+			WithHint("unibusctl token create MACHINE --account %s --leaf --out DIR", account)
+	case by == u.Key.NKey() && u.Role != bus.Admin:
+		return bus.E(bus.Forbidden, "only an admin can make a machine a leaf node")
+	case !u.MayBeLeaf(account, state.Now):
+		return bus.E(bus.Conflict, "%s has limited rights in account %s, and nats-server cannot hold a leaf node to them", u.Handle, account).
+			WithHint("give the site an account of its own: unibusctl help leaf-nodes")
+	}
+	return requireLevel(state, stream.Level11, "leaf nodes need")
 }
 
 // RevokeLoginToken ends user k's login token permanently, and closes the connections that have used it.

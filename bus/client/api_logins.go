@@ -54,7 +54,7 @@ func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo,
 // machines. The request is not retried if its response is lost, because that would create a second token.
 func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error) {
 	in := nonZeroParams("app_account", n.Account, "rooms", n.Account == "", "name", n.Name, "expires_in_seconds", n.TTL,
-		"permanent", n.Permanent)
+		"permanent", n.Permanent, "leaf_node", n.Leaf)
 	out, err := postOnce[struct{ Token bus.LoginTokenCreated }](ctx, c, userPath(user).join("/tokens"), in)
 	return out.Token, err
 }

@@ -46,6 +46,7 @@ func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
 	}
 	accounts := s.declaredBy(accountsOf(servers))
 	addShares(accounts, sharesOf(servers))
+	addLeafSettings(accounts, servers, s.Conn.MaxPayload())
 	running := slices.Sorted(maps.Keys(servers))
 	answered := make([][]string, len(accounts))
 	errs := make([]error, len(accounts))

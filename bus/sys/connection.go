@@ -18,6 +18,7 @@ type Connection struct {
 	Host, Name []byte
 	Account    []byte // UserAccount, SuspendedAccount or an application account
 	Tags       []byte // raw JSON: what the auth service has written into the credential
+	IsLeaf     bool   // it is the link of a leaf node
 	rawJSON    []byte // the raw JSON of a listed connection
 }
 
@@ -62,6 +63,8 @@ func (c *Connection) setField(key, value []byte) {
 		c.Name = DecodeString(value)
 	case "acc", "account":
 		c.Account = DecodeString(value)
+	case "kind":
+		c.IsLeaf = string(value) == `"Leafnode"`
 	case "tags":
 		c.Tags = value
 	}

@@ -12,7 +12,7 @@ import (
 // Outcome is the result of asking a server to close a client connection.
 type Outcome string
 
-// The outcomes. Only Closed and Gone prove that the connection no longer exists.
+// The outcomes. Only Closed and Gone prove that the connection no longer exists. For a leaf node, see [LeafLink].
 const (
 	Closed      Outcome = "closed"      // we closed it, or the server reported its end
 	Gone        Outcome = "gone"        // the server has no such connection

@@ -28,6 +28,7 @@ const (
 type listRequest struct {
 	Auth       bool   `json:"auth"`
 	User       string `json:"user,omitempty"`
+	Account    string `json:"acc,omitempty"`
 	CID        uint64 `json:"cid,omitempty"`
 	Limit      int    `json:"limit"`
 	Offset     int    `json:"offset"`
@@ -59,7 +60,7 @@ type ConnectionLists struct {
 // for the servers named in nodes until ctx is done. A node that does not respond is listed in Missing, and must not be assumed
 // to have no connections. The result also includes any other servers that respond.
 func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
-	return list(ctx, nc, nodes, "", user, now, func() {})
+	return list(ctx, nc, nodes, listRequest{User: user}, now, func() {})
 }
 
 // ListNode is like List for all users, but asks only the server of one node. It also gives up if one page takes pageTimeout.
@@ -68,11 +69,11 @@ func ListNode(ctx context.Context, nc *nats.Conn, node string, pageTimeout time.
 	defer cancel()
 	timeout := time.AfterFunc(pageTimeout, cancel)
 	defer timeout.Stop()
-	return list(ctx, nc, []string{node}, node, "", time.Now, func() { timeout.Reset(pageTimeout) })
+	return list(ctx, nc, []string{node}, listRequest{ServerName: node}, time.Now, func() { timeout.Reset(pageTimeout) })
 }
 
-// list asks the server of the node asked, or every server if that is empty.
-func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string, now func() time.Time, onPage func()) ConnectionLists {
+// list asks for the connections that filter selects. Without a ServerName it asks every server.
+func list(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest, now func() time.Time, onPage func()) ConnectionLists {
 	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
 	open := map[string]*Listing{}
 	waiting := slices.Clone(nodes)
@@ -85,9 +86,11 @@ func list(ctx context.Context, nc *nats.Conn, nodes []string, asked, user string
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	next := func(node string, offset int) error {
-		return sendListRequest(nc, inbox, listRequest{User: user, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != ""})
+		return sendListRequest(nc, inbox, listRequest{
+			User: filter.User, Account: filter.Account, CID: filter.CID, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != "",
+		})
 	}
-	if next(asked, 0) != nil {
+	if next(filter.ServerName, 0) != nil {
 		out.Missing = waiting
 		return out
 	}

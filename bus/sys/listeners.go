@@ -8,11 +8,13 @@ type ForeignListener struct {
 }
 
 // ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled. An outgoing
-// leaf node connection is reported as open too, because the other end can then use the account.
+// leaf node connection is reported as open too, because the other end can then use the account. The leaf listener of a server
+// whose accounts allow leaf nodes is not: only a login there shows whether it has users of its own.
 func (v *Varz) ForeignListeners() []ForeignListener {
+	hasUndeclaredPort := v.Leaf.Port != 0 && len(LeafAccountsIn(v.Metadata)) == 0
 	return []ForeignListener{
 		{"gateway", v.Gateway.Port != 0},
-		{"leafnode", v.Leaf.Port != 0 || len(v.Leaf.Remotes) > 0},
+		{"leafnode", hasUndeclaredPort || len(v.Leaf.Remotes) > 0},
 		{"mqtt", v.MQTT.Port != 0},
 		{"websocket", v.Websocket.Port != 0},
 	}

@@ -25,12 +25,17 @@ var ended = map[string]map[string]string{
 	cluster.Release9: {
 		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
 	},
-	cluster.Release10b: dailyDisconnect,
+	cluster.Release10: {
+		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
+	},
+	cluster.Release10b: endedSince10b,
 }
 
 const goneFromPlan = "stdout of unibusctl migrate plan old.conf --out plan: gone: "
 
-var dailyDisconnect = map[string]string{
+var endedSince10b = map[string]string{
+	"unibus.internal/bus/stream: NewestLevel: another value": "it names the level of the build that it is part of",
+
 	goneFromPlan + `"- Each connection ends after at most N hours, also through a proxy. Libraries"`:  "a healthy cluster disconnected each program twice a day",
 	goneFromPlan + `"  reconnect by default, and a core subscriber misses what is published in that"`: "the same",
 	goneFromPlan + `"  moment."`: "the same",

@@ -25,6 +25,18 @@ var newServerNames = map[string]string{
 	"bus/replica.Recheck":                 "the same",
 	"bus/stream.Reader.EndsWithWindow":    "only the Reader answers flow control, and the logins to accounts may not pull",
 	"bus/stream.ErrWindowEnded":           "the same",
+	"bus/stream.Level11":                  "all levels are in one list",
+	"bus/sys.LeafAccountsKey":             "the released AppSurvey and Varz.ForeignListeners read this list",
+	"bus/sys.LeafAccountsIn":              "the same",
+	"bus/sys.Connection.IsLeaf":           "package change closes the links of leaf nodes, and cannot import the module internal",
+	"bus/sys.ListWithLinks":               "the same",
+	"bus/sys.LeafLink":                    "the same",
+	"bus/sys.LeafLink.Server":             "the same",
+	"bus/sys.LeafLink.Node":               "the same",
+	"bus/sys.LeafLink.Account":            "the same",
+	"bus/sys.LeafLink.CID":                "the same",
+	"bus/sys.LeafLink.IsGone":             "the same",
+	"bus/sys.LeafLink.Kick":               "the same",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

@@ -177,6 +177,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	}}
 	_, token := bus.GenerateLoginToken()
 	token.Account = "shop"
+	token.Leaf = true
 	token.CreatedAt = past
 	token.CreatedBy = "direct"
 	token.Ended = bus.TokenRevoked

@@ -21,6 +21,7 @@ var levelMarks = map[stream.Level]string{
 	stream.Level8:  `json:"topics_changed_at,omitempty"`,
 	stream.Level9:  `json:"default_app_account,omitempty"`,
 	stream.Level10: `json:"workload_logins,omitempty"`,
+	stream.Level11: `json:"leaf_node,omitempty"`,
 }
 
 // recordReaders are the programs on a node that read the cluster's records. unibusctl makes the backups there.

@@ -1,0 +1,38 @@
+package sys
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// The keys of a server's metadata that list the accounts which allow leaf nodes, and the leaf listeners of all nodes. A
+// configuration without such an account lacks both.
+const (
+	LeafAccountsKey  = "unibus_leaves"
+	leafAddressesKey = "unibus_leaf_addresses"
+)
+
+// LeafAccountsIn returns the accounts that allow leaf nodes according to a server's metadata, and skips unreadable entries.
+func LeafAccountsIn(metadata map[string]string) (accounts []bus.AppAccount) {
+	for word := range strings.FieldsSeq(metadata[LeafAccountsKey]) {
+		if name, err := bus.ParseAppAccount(word); err == nil {
+			accounts = append(accounts, name)
+		}
+	}
+	return accounts
+}
+
+// addLeafSettings marks the accounts in which any server allows leaf nodes. servers has the metadata of each, by node.
+func addLeafSettings(accounts []bus.AppAccountInfo, servers map[string]map[string]string, maxPayload int64) {
+	for _, node := range slices.Sorted(maps.Keys(servers)) {
+		allowed := LeafAccountsIn(servers[node])
+		for i, a := range accounts {
+			if a.Leaves == nil && slices.Contains(allowed, a.Name) {
+				accounts[i].Leaves = &bus.LeafSettings{Addresses: strings.Fields(servers[node][leafAddressesKey]), MaxPayload: maxPayload}
+			}
+		}
+	}
+}
