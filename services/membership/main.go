@@ -308,7 +308,7 @@ func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry 
 		ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version(), "service": "membership"},
 	})
 	info.Set(1)
-	reg.MustRegister(info, health.Collector(), api.MonitorCollector(monitor))
+	reg.MustRegister(info, health.Collector(), api.MonitorCollector(monitor, health))
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
 }

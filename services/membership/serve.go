@@ -30,6 +30,7 @@ import (
 	"unibus.internal/services/membership/internal/cutoff"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
+	"unibus.internal/services/membership/internal/leafguard"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/streamaudit"
@@ -109,6 +110,9 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 			Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Lease: p.view.Lease, PeersAreServing: p.node.PeersAreServing,
 			Log: log, Now: time.Now,
 		})
+	})
+	background.Go(func() {
+		leafguard.WatchReloads(workCtx, leafguard.Config{Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Log: log})
 	})
 	background.Go(func() { runWatchdog(workCtx, p.health) })
 	leaseWG.Go(func() {

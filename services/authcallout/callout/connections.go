@@ -46,7 +46,8 @@ type connection struct {
 	owner            *userConns
 	index            int // in owner.conns
 	host, name       string
-	isOpenEnded      bool           // the TTL does not limit its credential
+	isOpenEnded      bool // the TTL does not limit its credential
+	isLeaf           bool
 	firstSeen        time.Time      // local time of the first event or list that included this connection
 	hintedAccess     *access.Access // the access for which the client last got a reconnect hint
 	kick             *kick          // the current attempt to close it
@@ -98,7 +99,7 @@ func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection 
 	}
 	c := &connection{
 		Session: access.ReadSession(e.Tags, e.Start, e.IsSuspended()), id: id, owner: u, host: string(e.Host),
-		name: truncateName(e.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(e.Tags),
+		name: truncateName(e.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(e.Tags), isLeaf: e.IsLeaf,
 	}
 	t.byID[id] = c
 	t.takePlace(c)

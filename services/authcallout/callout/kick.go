@@ -88,6 +88,10 @@ func (e *Enforcer) sendKicks(s *server) {
 		k.isSent = true
 		q.sent++
 		e.afterUnlock = append(e.afterUnlock, func() {
+			if k.conn.isLeaf {
+				go e.kickLink(k)
+				return
+			}
 			subject, body := sys.KickRequest(s.id, k.conn.id.cid)
 			reply := e.inbox + "." + strconv.FormatUint(k.id, 10)
 			if err := e.send(subject, reply, body); err != nil {

@@ -47,6 +47,7 @@ func (s *Service) describePlace(c *authRequest, v decision) (_ connlimit.Login, 
 		Client:    connlimit.Client{Server: c.serverID, ID: c.clientID},
 		Holder:    connlimit.Holder{Account: granted.Account, User: v.access.User.Key},
 		UserLimit: int(grant.MaxConnections),
+		IsLeaf:    c.isLeaf(),
 	}, true
 }
 

@@ -56,7 +56,10 @@ func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string)
 		}
 	}
 	for _, c := range e.table.connsOnServer(s, only) {
-		if !listed[c.id.cid] && c.firstSeen.Before(began) {
+		switch isMissing := !listed[c.id.cid] && c.firstSeen.Before(began); {
+		case isMissing && c.isLeaf:
+			go e.checkUnlistedLink(c)
+		case isMissing:
 			e.handleDisconnect(c.id)
 		}
 	}

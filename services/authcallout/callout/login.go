@@ -14,6 +14,8 @@ import (
 //	creds file, and the key in the URL    like an nkey: tls://KEY@host, or tls://KEY:APP_<name>@host
 //	login token, as token or password     to the account or the rooms of that token
 //	a platform's token, likewise          to the account of the workload login that its audience selects: see workload.go
+//
+// A leaf node logs in only with a login token that was made for one: see leaves.go.
 
 // Request identifies a user who has proven themselves, by a signature in verifyClient or by a login token in verifyLoginToken.
 type Request struct {
@@ -27,7 +29,7 @@ type Request struct {
 
 // credential returns what the client claims. reason is set if the client must be denied before any verification.
 func (r *authRequest) credential() (_ access.Credential, reason string) {
-	if r.clientKind != "Client" || r.clientType != "nats" {
+	if isClient := r.clientKind == "Client" && r.clientType == "nats"; !isClient && !r.isLeaf() {
 		return access.Credential{}, "kind"
 	}
 	claimed, reason := access.ReadCredential(access.ConnectFields{
@@ -77,6 +79,9 @@ func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.S
 	if claimed.Account != "" && claimed.Account != token.Account {
 		return Request{}, "ambiguous"
 	}
+	if reason := refuseConnectionKind(r.isLeaf(), token); reason != "" {
+		return Request{}, reason
+	}
 	return Request{User: u.Key, account: token.Account, tokenID: id}, ""
 }
 
@@ -96,6 +101,8 @@ func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok boo
 	claimed, reason := c.credential()
 	switch {
 	case reason != "":
+	case c.isLeaf() && claimed.Token == "": // this also keeps out the keys of backups
+		reason = reasonNotALeaf
 	case claimed.WorkloadToken != "":
 		return s.identifyWorkload(c, claimed)
 	case claimed.Token == "":

@@ -60,6 +60,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 func (m *Metrics) startAtZero() {
 	closed := []string{
 		"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full",
+		"no_leaves",
 		workload.UnknownKey, workload.Outdated, workload.Early, workload.Restored,
 	}
 	for _, reason := range closed {
@@ -71,6 +72,7 @@ func (m *Metrics) startAtZero() {
 	denied := []string{
 		reasonUnknown, "hook", "revoked", "suspended", "expired", "unknown_status", "broken_record", "too_many_rooms", "too_large", "kind",
 		"anonymous", "jwt", "key", "nonce", "signature", "ambiguous", "token", reasonMalformedToken, "token_ended", "no_grant",
+		reasonNotALeaf, reasonLeafToken, "leaf_rights",
 		"default_account", "rooms_and_default_account", "backup_without_account",
 		workload.Malformed, workload.NoLogin, workload.Issuer, workload.Signature, workload.Claim, workload.Ended, workload.Lifetime,
 		workload.Expired,

@@ -303,7 +303,7 @@ func (m *minter) signSession(c *authRequest, req Request, account string, perms 
 	d := m.bufferPool.Get().(*responseBuffers)
 	defer m.bufferPool.Put(d)
 	d.claims = fmt.Appendf(d.claims[:0], userClaimsFormat,
-		account, until, m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms)
+		account, until, m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms, c.connectionType())
 	d.user = signJWT(d.user[:0], c, d.claims)
 	return m.sealResponse(d, c, "jwt", d.user, expires)
 }
@@ -316,7 +316,7 @@ func (m *minter) signSession(c *authRequest, req Request, account string, perms 
 // of -1 selects the limit in nats-server.conf; 0 would allow nothing.
 const (
 	userClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"name":%q,"sub":%q,"nats":{%s,` +
-		`"allowed_connection_types":["STANDARD"],"type":"user","version":2}}`
+		`"allowed_connection_types":[%q],"type":"user","version":2}}`
 	responseClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub":%q,"nats":{"%s":"%s","type":"authorization_response","version":2}}`
 )
 

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -84,6 +85,7 @@ type Health struct {
 	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
 	// there is none.
 	listenerFault string
+	leafProof     atomic.Pointer[leafProof]
 	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
 	connected     bool   // whether it is connected to the node's own nats-server
 	draining      bool

@@ -115,10 +115,13 @@ type createTokenRequest struct {
 	Name             string         `json:"name,omitempty" maxLength:"32" doc:"what the token is for; like a handle"`
 	ExpiresInSeconds int64          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"if absent, 90 days"`
 	Permanent        bool           `json:"permanent,omitempty" doc:"the token never expires"`
+	Leaf             bool           `json:"leaf_node,omitempty" doc:"the token admits a leaf node, and no client; an admin creates it for a machine with full rights"`
 }
 
 func (r *createTokenRequest) token() bus.NewLoginToken {
-	return bus.NewLoginToken{Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent}
+	return bus.NewLoginToken{
+		Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent, Leaf: r.Leaf,
+	}
 }
 
 func (r *createTokenRequest) check(*caller) error {

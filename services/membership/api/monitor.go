@@ -18,11 +18,11 @@ const monitorTimeout = time.Second
 // because nats-server has no metrics itself. It reads the monitor at every scrape
 // and stores nothing, so all values are current. If the server does not answer,
 // unibus_nats_up is 0, and the metrics without a value are missing.
-func MonitorCollector(m *sys.Monitor) prometheus.Collector {
-	return collectorFunc(func(to metricSink) { collectMonitor(m, to) })
+func MonitorCollector(m *sys.Monitor, health *Health) prometheus.Collector {
+	return collectorFunc(func(to metricSink) { collectMonitor(m, health, to) })
 }
 
-func collectMonitor(m *sys.Monitor, to metricSink) {
+func collectMonitor(m *sys.Monitor, health *Health, to metricSink) {
 	ctx, cancel := context.WithTimeout(context.Background(), monitorTimeout) //nolint:forbidigo // a scrape has no context
 	defer cancel()
 	var v sys.Varz
@@ -40,7 +40,7 @@ func collectMonitor(m *sys.Monitor, to metricSink) {
 	to.gauge(boolToFloat(vErr == nil), "unibus_nats_up", "1 if the node's nats-server answers.")
 	to.gauge(boolToFloat(hErr == nil), "unibus_nats_healthy", "1 if the node's nats-server is up to date with the cluster.")
 	if vErr == nil {
-		collectVarz(&v, to)
+		collectVarz(&v, health, to)
 	}
 	if rErr == nil {
 		others := map[string]bool{} // there may be several routes to one server
@@ -57,7 +57,7 @@ func collectMonitor(m *sys.Monitor, to metricSink) {
 	}
 }
 
-func collectVarz(v *sys.Varz, to metricSink) {
+func collectVarz(v *sys.Varz, health *Health, to metricSink) {
 	to.gauge(1, "unibus_nats_info", "The running nats-server.", "version", v.Version)
 	to.gauge(float64(v.Start.Unix()), "unibus_nats_start_timestamp_seconds", "Start of the node's nats-server.")
 	to.gauge(float64(v.ConfigLoadTime.Unix()), "unibus_nats_config_load_timestamp_seconds",
@@ -69,7 +69,8 @@ func collectVarz(v *sys.Varz, to metricSink) {
 		}
 	}
 	for _, l := range v.ForeignListeners() {
-		to.gauge(boolToFloat(l.Open), "unibus_nats_foreign_listener",
+		isForeign := l.Open || (l.Kind == leafListener && health.hasForeignLeafListener(v))
+		to.gauge(boolToFloat(isForeign), "unibus_nats_foreign_listener",
 			"1 if the node's nats-server has a listener of this kind, which bypasses access control.", "kind", l.Kind)
 	}
 	to.gauge(float64(v.Connections), "unibus_nats_connections", "Open connections to the node's nats-server, including services.")

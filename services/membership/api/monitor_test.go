@@ -43,7 +43,7 @@ func TestMonitorWithUnreachableServer(t *testing.T) {
 				t.Fatal(err)
 			}
 			reg := prometheus.NewRegistry()
-			reg.MustRegister(MonitorCollector(m))
+			reg.MustRegister(MonitorCollector(m, &Health{}))
 			began := time.Now()
 			families, err := reg.Gather()
 			if err != nil {

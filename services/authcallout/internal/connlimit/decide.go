@@ -17,6 +17,8 @@ const (
 	Fits        Verdict = ""
 	AccountFull Verdict = "account_full"
 	GrantFull   Verdict = "grant_full"
+	// NoLeaves only gives the reason early. The server itself refuses such a login, by the account's max_leafnodes.
+	NoLeaves Verdict = "no_leaves"
 )
 
 // counts are numbers of connections: of a login's account, and of its user in that account.

@@ -2,6 +2,7 @@ package connlimit
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 )
@@ -21,6 +22,7 @@ type Login struct {
 	Client
 	Holder
 	UserLimit int // of the user's grant; 0: none
+	IsLeaf    bool
 }
 
 // Limiter decides which logins have a place. It is safe for concurrent use.
@@ -104,6 +106,9 @@ func (l *Limiter) takePlace(login Login) Verdict {
 	// Another auth service may have admitted this very login. To close it now would evict a client.
 	if p, hasPlace := own.places[login.ID]; hasPlace && p.holder == login.Holder {
 		return Fits
+	}
+	if login.IsLeaf && own.declared != nil && !slices.Contains(own.leafAccounts, login.Account) {
+		return NoLeaves
 	}
 	usage := make([]serverUsage, 0, len(l.servers))
 	for _, s := range l.servers {

@@ -89,7 +89,7 @@ func (f *fixture) want(want Verdict, server string, h Holder, userLimit int) tim
 	f.t.Helper()
 	began := time.Now()
 	c := f.newClient(server)
-	got := f.admit(Login{c, h, userLimit})
+	got := f.admit(Login{Client: c, Holder: h, UserLimit: userLimit})
 	if got != want {
 		f.t.Errorf("a login at %s: %q, want %q", server, got, want)
 	}
@@ -182,7 +182,7 @@ func TestBurstTakesOnlyTheFreePlaces(t *testing.T) {
 func TestLoginDoesNotCountAgainstItself(t *testing.T) {
 	withServers(t, 1, func(f *fixture) {
 		c := f.open("A", web, 1)
-		if got := f.admit(Login{c, web, 1}); got != Fits {
+		if got := f.admit(Login{Client: c, Holder: web, UserLimit: 1}); got != Fits {
 			t.Errorf("the login of an open connection: %q", got)
 		}
 		<-time.After(time.Minute)

@@ -30,6 +30,7 @@ type server struct {
 	byHolder  map[Holder]int
 
 	declared     sys.AppAccounts
+	leafAccounts []bus.AppAccount
 	respondedAt  time.Time
 	lastResponse uint64 // the value of Limiter.responses at its last response
 	isSilent     bool   // a login has waited for it in vain, and it has not responded since
@@ -79,6 +80,7 @@ func (l *Limiter) handleResponse(data []byte) {
 	l.responses++
 	s := l.ensureServer(response.Server.ID)
 	s.declared = declared
+	s.leafAccounts = sys.LeafAccountsIn(response.Server.Metadata)
 	s.respondedAt = time.Now()
 	s.lastResponse = l.responses
 	s.isSilent = false
