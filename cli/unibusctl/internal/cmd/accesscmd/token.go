@@ -30,6 +30,7 @@ type tokenCreateOptions struct {
 	user     string
 	expires  *cmdutil.Deadline
 	out      string
+	hasMQTT  bool
 	machine  machineAccess // its handle is empty unless the machine may be added
 }
 
@@ -44,6 +45,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			"Give a service --expires never: nothing renews a token, and the service stops at its end.\n\n" +
 			"   unibusctl token create billing --account shop --expires never\n" +
 			"   unibusctl token create --account shop --name laptop\n" +
+			"   unibusctl token create store7 --account shop --leaf --expires never --out store7\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "account", Usage: "for the application `ACCOUNT`", Action: cmdutil.ParseInto(&o.token.Account, bus.ParseAppAccount)},
@@ -55,6 +57,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to a new `FILE` instead of printing it", Destination: &o.out},
+			&cli.BoolFlag{Name: "leaf", Usage: "for a leaf node: --out is then a new directory for the site's configuration", Destination: &o.token.Leaf},
+			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: the site also serves MQTT", Destination: &o.hasMQTT},
 		}, rights.flags()...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.handle, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
@@ -74,6 +78,9 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("with --direct, name the machine: --user USER")
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
+			}
+			if o.token.Leaf || o.hasMQTT {
+				return runLeafTokenCreate(c.Context, a, o)
 			}
 			if !hasMachine {
 				return runTokenCreate(c.Context, a, o)

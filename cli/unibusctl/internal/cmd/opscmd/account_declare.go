@@ -34,7 +34,7 @@ func localAccountCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// limitFlags returns a flag for each limit of an account. It has the name of its key in the inventory.
+// limitFlags returns a flag for each limit of an account, and --leaves. Each has the name of its key in the inventory.
 func limitFlags(showsDefaults bool) (flags []cli.Flag) {
 	for _, limit := range applimit.All() {
 		usage := limit.Help
@@ -43,7 +43,9 @@ func limitFlags(showsDefaults bool) (flags []cli.Flag) {
 		}
 		flags = append(flags, &cli.StringFlag{Name: limit.Key, Usage: usage})
 	}
-	return flags
+	return append(flags, &cli.BoolFlag{
+		Name: inventory.LeavesKey, Usage: "allow leaf nodes, which restarts the nodes for the first such account; --leaves=false ends that",
+	})
 }
 
 func missingLimitError() error {
@@ -60,6 +62,12 @@ func givenLimits(c *cli.Context) map[string]string {
 		if c.IsSet(key) {
 			limits[key] = c.String(key)
 		}
+	}
+	switch {
+	case c.Bool(inventory.LeavesKey):
+		limits[inventory.LeavesKey] = "on"
+	case c.IsSet(inventory.LeavesKey):
+		limits[inventory.LeavesKey] = "off"
 	}
 	return limits
 }
@@ -83,7 +91,7 @@ func accountSetCommand(a *cmdutil.App) *cli.Command {
 	return withInventory(a, cli.Command{
 		Name: "set", ArgsUsage: "ACCOUNT", Usage: "change the limits of an account",
 		Description: "It changes the account's row in the inventory, and applies that. A lower limit deletes no data.\n\n" +
-			"   unibusctl account set shop --disk 30GB",
+			"   unibusctl account set shop --disk 30GB\n   unibusctl account set shop --leaves",
 		Flags:  limitFlags(false),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
@@ -108,6 +116,12 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name
 		return err
 	}
 	result := map[string]any{"name": name, "limits": account.Limits, "added": isNew}
+	if account.AllowsLeaves {
+		result["leaves"] = true
+	}
+	if c.Bool(inventory.LeavesKey) {
+		defer a.Infof("For a site: %s", bus.Command("unibusctl token create SITE --account %s --leaf --out DIR", name))
+	}
 	if !isNew {
 		return a.PrintResult(result, "account %s", account.Row())
 	}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
@@ -107,10 +106,12 @@ func (items Items) Without(kinds ...Kind) Items {
 // WithMetadata returns a copy with the accounts and shares in the metadata of a server.
 func (items Items) WithMetadata(metadata map[string]string) Items {
 	loaded := items.Without(Account, Share)
-	for name, limits := range sys.AppAccountsIn(metadata) {
-		loaded.addAccount(inventory.Account{Name: name, Limits: limits})
+	var rows inventory.AccountRows
+	rows.AddLoaded(metadata)
+	for _, a := range rows.Accounts {
+		loaded.addAccount(a)
 	}
-	loaded.addShares(sys.AppSharesIn(metadata))
+	loaded.addShares(rows.Shares)
 	return loaded
 }
 

@@ -56,6 +56,9 @@ func Edit(c *term.Console, cluster Cluster, path string, edit func(*Draft) error
 	if err := edit(d); err != nil {
 		return nil, err
 	}
+	if err := inventory.CheckLeafShares(d.LeafAccounts(), d.Shares); err != nil {
+		return nil, err
+	}
 	if err := file.Declare(d.AccountRows); err != nil {
 		return nil, err
 	}
@@ -105,7 +108,7 @@ func (d *Draft) PutAccount(name bus.AppAccount, limits map[string]string) (inven
 		account = inventory.Account{Name: name, Limits: applimit.ForNewAccount()}
 	}
 	for _, key := range slices.Sorted(maps.Keys(limits)) {
-		if err := account.SetLimit(key, limits[key]); err != nil {
+		if err := account.Set(key, limits[key]); err != nil {
 			return account, term.Usagef("--%v", err)
 		}
 	}
@@ -194,7 +197,7 @@ func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 func (d *Draft) Import(rows inventory.AccountRows) error {
 	for _, a := range rows.Accounts {
 		d.AskFor(applied.Account, string(a.Name))
-		d.Accounts = append(d.accountsWithout(a.Name), a)
+		d.Accounts = append(d.accountsWithout(a.Name), d.keepingLeaves(a))
 	}
 	for _, s := range rows.Shares {
 		d.AskFor(applied.Share, s.String())
@@ -206,11 +209,17 @@ func (d *Draft) Import(rows inventory.AccountRows) error {
 		return err
 	}
 	for _, a := range rows.Accounts {
-		if err := d.confirmExistingAccount(a); err != nil {
+		if err := d.confirmExistingAccount(d.keepingLeaves(a)); err != nil {
 			return err
 		}
 	}
 	return d.confirmIndirectShares()
+}
+
+// keepingLeaves returns an imported account that still allows leaf nodes if the present one does.
+func (d *Draft) keepingLeaves(a inventory.Account) inventory.Account {
+	a.AllowsLeaves = a.AllowsLeaves || slices.Contains(d.Before.LeafAccounts(), a.Name)
+	return a
 }
 
 // confirmExistingAccount asks before an import changes the limits or the shares of an account that the cluster has. It may be
@@ -222,7 +231,7 @@ func (d *Draft) confirmExistingAccount(a inventory.Account) error {
 	}
 	d.console.Infof("The cluster has an account %s. If the file means another one, repeat migrate plan with --rename.", a.Name)
 	var changes []string
-	if present.Limits != a.Limits {
+	if present.Row() != a.Row() {
 		changes = append(changes, fmt.Sprintf("change it from %q to %q", present.Row(), a.Row()))
 	}
 	for _, s := range d.AddedShares() {

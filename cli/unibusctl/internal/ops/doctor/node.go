@@ -413,9 +413,15 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 			fmt.Errorf("the server does not report its state: %w", err))
 		return
 	}
+	passed := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
+	foreignLeafPort := varz.Leaf.Port
+	if len(sys.LeafAccountsIn(varz.Metadata)) > 0 { // the node's health says whether that listener has logins of its own
+		passed = fmt.Sprintf("leaf nodes on port %d; no websocket, mqtt or gateway; the monitor on loopback", varz.Leaf.Port)
+		foreignLeafPort = 0
+	}
 	why := []string{}
 	for name, port := range map[string]int{
-		"gateway": varz.Gateway.Port, "leafnode": varz.Leaf.Port, "mqtt": varz.MQTT.Port,
+		"gateway": varz.Gateway.Port, "leafnode": foreignLeafPort, "mqtt": varz.MQTT.Port,
 		"websocket": varz.Websocket.Port, "https monitor": varz.HTTPSPort,
 	} {
 		if port != 0 {
@@ -429,8 +435,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(varz.HTTPHost)))
 	}
 	slices.Sort(why)
-	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node",
-		"no leafnode, websocket, mqtt or gateway; the monitor on loopback", strings.Join(why, "; "))
+	c.addPassOrFail(n.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", passed, strings.Join(why, "; "))
 	fault := ""
 	if config := varz.JetStream.Config; config == nil || !config.SyncAlways || !config.Strict {
 		fault = "jetstream is off, or runs without sync_interval: always or strict: true"

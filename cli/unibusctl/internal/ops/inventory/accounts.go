@@ -20,9 +20,10 @@ import (
 //
 //	ACCOUNT_1="shop disk=3GB memory=128MB streams=20 consumers=250 connections=500"
 type Account struct {
-	Name   bus.AppAccount
-	Limits bus.AppAccountLimits
-	Line   int // line of the account's row, for error messages
+	Name         bus.AppAccount
+	Limits       bus.AppAccountLimits
+	AllowsLeaves bool
+	Line         int // line of the account's row, for error messages
 }
 
 // The inventory's keys for what each node sets aside for all application accounts. The servers' own limits follow from these.
@@ -63,11 +64,14 @@ func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
 	return int((disk + 1<<30 - 1) >> 30), int(memory >> 20)
 }
 
-// SetLimit sets the limit that a row calls key, such as disk, from its text.
-func (a *Account) SetLimit(key, value string) error {
+// Set sets what a row calls key, such as disk, from its text.
+func (a *Account) Set(key, value string) error {
+	if key == LeavesKey {
+		return a.setLeaves(value)
+	}
 	limit, ok := applimit.ByKey(key)
 	if !ok {
-		return fmt.Errorf("unknown key %q: expected %s", key, term.JoinWithOr(applimit.Keys()))
+		return fmt.Errorf("unknown key %q: expected %s", key, term.JoinWithOr(append(applimit.Keys(), LeavesKey)))
 	}
 	if limit.IsOptional() && value == "0" {
 		limit.Set(&a.Limits, 0)
@@ -112,6 +116,9 @@ func (a Account) Row() string {
 	for _, limit := range applimit.Of(a.Limits) {
 		words = append(words, limit.Key+"="+limit.Format(limit.Get(a.Limits)))
 	}
+	if a.AllowsLeaves {
+		words = append(words, LeavesKey+"=on")
+	}
 	return strings.Join(words, " ")
 }
 
@@ -136,7 +143,7 @@ func parseAccount(row string) (Account, error) {
 			return a, fmt.Errorf("%s: %s is given twice", a.Name, key)
 		}
 		given[key] = true
-		if err := a.SetLimit(key, value); err != nil {
+		if err := a.Set(key, value); err != nil {
 			return a, fmt.Errorf("%s: %w", a.Name, err)
 		}
 	}

@@ -77,6 +77,8 @@ type Node struct {
 // loopback only.
 type Ports struct {
 	NATS, Route, Monitor, API, MembershipAdmin, AuthcalloutAdmin int
+
+	Leaf int `json:",omitempty"` // 0 unless the inventory sets it: see LeafPort
 }
 
 // DefaultPorts returns the ports of a node for which the inventory names none.
@@ -162,7 +164,7 @@ func (n Node) APIURL() string { return "https://" + n.APIAddress() }
 func (p *Ports) ByName() map[string]*int {
 	return map[string]*int{
 		"nats": &p.NATS, "route": &p.Route, "monitor": &p.Monitor, "api": &p.API,
-		"membership_admin": &p.MembershipAdmin, "authcallout_admin": &p.AuthcalloutAdmin,
+		"membership_admin": &p.MembershipAdmin, "authcallout_admin": &p.AuthcalloutAdmin, leafPortName: &p.Leaf,
 	}
 }
 
@@ -562,10 +564,14 @@ func (p *inventoryParser) checkCollisions() error {
 		if n.Private != "" {
 			machine = n.Private
 		}
-		for _, name := range slices.Sorted(maps.Keys(n.Ports.ByName())) {
-			port := *n.Ports.ByName()[name]
+		ports := p.inv.PortsInUse(n)
+		for _, name := range slices.Sorted(maps.Keys(ports)) {
+			port := ports[name]
+			if port > maxPort {
+				return p.errorf(n.Line, "%s needs a port for leaf nodes: set LEAF_PORT", n.Name)
+			}
 			addresses := []string{machine}
-			isPublicPort := name == "nats" || name == "route" || name == "api"
+			isPublicPort := name == "nats" || name == "route" || name == "api" || name == leafPortName
 			if isPublicPort && n.Public != machine {
 				addresses = append(addresses, n.Public)
 			}

@@ -298,7 +298,7 @@ func (f *File) declareAccounts(accounts []Account) error {
 			f.Delete(row.key)
 			continue
 		}
-		if missing[i].Limits != present.Limits {
+		if missing[i].Row() != present.Row() {
 			if err := f.editRow(row, present.Row(), missing[i].Row()); err != nil {
 				return err
 			}

@@ -41,7 +41,7 @@ func TestInventory(t *testing.T) {
 	}
 	want := Node{
 		"n2", "root@h2", "198.18.0.2", "10.0.0.2", "bus2.lan,198.18.0.2,10.9.9.2",
-		Ports{4251, 6250, 8222, 8500, 9470, 9480},
+		Ports{4251, 6250, 8222, 8500, 9470, 9480, 0},
 		5, "n1 n2 bus2.lan n10 node10.bus.internal",
 	}
 	if n != want || inv.Nodes[1] != want {

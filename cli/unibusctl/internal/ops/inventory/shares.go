@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"maps"
 	"regexp"
 	"slices"
@@ -17,7 +18,7 @@ func (p *inventoryParser) finishShares() error {
 		row := p.shareRows[number]
 		s, err := bus.ParseShare(row.value)
 		if err == nil {
-			err = s.ValidateAmong(p.inv.Shares, p.inv.AccountNames())
+			err = cmp.Or(s.ValidateAmong(p.inv.Shares, p.inv.AccountNames()), CheckLeafShares(p.inv.LeafAccounts(), []bus.AppShare{s}))
 		}
 		if err != nil {
 			return p.errorf(row.line, "%s: %w", row.key, err)

@@ -62,10 +62,10 @@ type forbiddenSetting struct {
 	reason string
 }
 
+const unguarded = "opens a listener whose connections this bus does not expect"
+
 func forbiddenSettings() []forbiddenSetting {
-	const unguarded = "opens a listener whose connections this bus does not expect"
 	return []forbiddenSetting{
-		{"leafnodes|leaf", unguarded},
 		{"gateway", unguarded},
 		{"websocket|ws", unguarded},
 		{"mqtt", unguarded},
@@ -128,6 +128,7 @@ func CheckForbidden(dir string) term.Findings {
 }
 
 func (l *linter) checkForbidden() {
+	l.checkLeaves()
 	for _, forbidden := range forbiddenSettings() {
 		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
 			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")

@@ -65,5 +65,5 @@ func (l *linter) checkShareOrder() {
 // isShareText reports whether a value under this key can be the subject of a share. Programs choose these subjects, so a valid
 // subject may look like a placeholder. checkSharing checks them instead.
 func isShareText(key string) bool {
-	return slices.Contains([]string{sys.AppSharesKey, "stream", "service", "subject", "to"}, key)
+	return slices.Contains([]string{sys.AppSharesKey, sys.LeafAccountsKey, "stream", "service", "subject", "to"}, key)
 }

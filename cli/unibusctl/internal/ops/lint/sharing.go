@@ -52,7 +52,8 @@ func (s share) sameAs(other share) bool {
 // because earlier releases have rendered fewer of unibus's own.
 func (l *linter) checkSharing() {
 	node, isNameRight := l.nodeName()
-	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, slices.Sorted(maps.Keys(l.appAccounts())), l.checkSharesList()))
+	accounts := slices.Sorted(maps.Keys(l.appAccounts()))
+	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, accounts, l.leafAccounts(), l.checkSharesList()))
 	if err != nil { // a quote in the name breaks the text
 		l.addCritical(l.settingPos("server_name"), "exports, imports and mappings cannot be checked with this server_name", hintRenderAgain)
 		return

@@ -123,7 +123,8 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 		}
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
-			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares)
+			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares) &&
+				slices.Equal(sys.LeafAccountsIn(varz.Metadata), c.inventory.LeafAccounts())
 			if err == nil && !isLoaded {
 				err = errors.New(reloadFailure(lastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
 			}
@@ -162,6 +163,10 @@ func checkAccountsMove(current, target *inventory.Inventory) error {
 			return bus.E(bus.Invalid, "%s lacks the account %s", target.Path, a.Name).
 				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 		}
+	}
+	if !slices.Equal(current.LeafAccounts(), target.LeafAccounts()) {
+		return bus.E(bus.Invalid, "%s allows leaf nodes in other accounts than the local cluster", target.Path).
+			WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 	}
 	return checkSharesMove(current, target)
 }

@@ -55,7 +55,7 @@ func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Ch
 			changes = append(changes, own)
 		}
 	}
-	return changes, nil
+	return changes, c.confirmLeaves(ctx, inv)
 }
 
 func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {

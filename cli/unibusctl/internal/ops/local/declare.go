@@ -39,7 +39,13 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 		if err != nil {
 			return err
 		}
-		if err := c.audit(ctx, changes, func() error { return c.applyDraft(ctx, d) }); err != nil {
+		apply := func() error {
+			if err := c.applyDraft(ctx, d); err != nil {
+				return err
+			}
+			return c.closeOutdatedLinks(ctx, changes)
+		}
+		if err := c.audit(ctx, changes, apply); err != nil {
 			return err
 		}
 		c.warnOfDeletions(ctx, d.AddedShares())
@@ -125,6 +131,9 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 		return err
 	}
 	if err := c.saveAndRender(ctx, file); err != nil {
+		return err
+	}
+	if err := c.restartForLeaves(ctx); err != nil {
 		return err
 	}
 	if err := c.loadAccounts(ctx); err != nil {

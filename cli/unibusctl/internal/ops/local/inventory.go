@@ -145,7 +145,9 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 			continue
 		}
 		if ports != nil {
+			leaf := n.Ports.Leaf // only the operator sets it
 			n.Ports = ports[i]
+			n.Ports.Leaf = leaf
 		}
 		if host == "" || host == n.Public {
 			continue
@@ -161,8 +163,12 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 // formatRow returns a node as the value of NODE_<number>.
 func formatRow(n inventory.Node) string {
 	p := n.Ports
-	return fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
+	row := fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
 		n.Row(), p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
+	if p.Leaf != 0 {
+		row += fmt.Sprintf(" leaf=%d", p.Leaf)
+	}
+	return row
 }
 
 func formatRows(all []inventory.Node) (rows []string) {

@@ -185,18 +185,20 @@ func (c *Cluster) withNode(ctx context.Context, node string, work func() error) 
 
 // Restart stops the processes of one node, and starts them again. It does not wait until they are healthy.
 func (c *Cluster) Restart(ctx context.Context, node string) error {
-	return c.withNode(ctx, node, func() error {
-		if err := c.findPrograms(); err != nil { // before anything stops
-			return err
-		}
-		if err := c.stop(ctx, nodeKeys(node)); err != nil {
-			return err
-		}
-		if err := c.startNode(node); err != nil {
-			return err
-		}
-		return c.refusals[node]
-	})
+	return c.withNode(ctx, node, func() error { return c.restartNode(ctx, node) })
+}
+
+func (c *Cluster) restartNode(ctx context.Context, node string) error {
+	if err := c.findPrograms(); err != nil { // before anything stops
+		return err
+	}
+	if err := c.stop(ctx, nodeKeys(node)); err != nil {
+		return err
+	}
+	if err := c.startNode(node); err != nil {
+		return err
+	}
+	return c.refusals[node]
 }
 
 // Kill ends all processes of a node as a power cut would.

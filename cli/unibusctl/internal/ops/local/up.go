@@ -146,7 +146,7 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
-		if err := c.checkShareLevel(ctx, c.addedShares()); err != nil {
+		if err := cmp.Or(c.checkShareLevel(ctx, c.addedShares()), c.checkNewLeafListener(ctx, c.inventory)); err != nil {
 			return err
 		}
 		c.warnOfEditedShares()

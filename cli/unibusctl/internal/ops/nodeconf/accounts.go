@@ -2,6 +2,7 @@ package nodeconf
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -26,14 +27,14 @@ func DeclaredAccounts(text []byte) (names []bus.AppAccount) {
 
 // RenderAccounts returns the text of AccountsConf for a node with these application accounts and shares, without keys and limits.
 // It tells which exports, imports and mappings are those of unibus.
-func RenderAccounts(node string, accounts []bus.AppAccount, shares []bus.AppShare) string {
+func RenderAccounts(node string, accounts, leafAccounts []bus.AppAccount, shares []bus.AppShare) string {
 	c := nodeConfig{Mappings: Mappings(node), Shares: shares, Key: map[string]string{}, Both: map[string][]string{}}
 	for _, k := range Keys() { // the template demands an entry for each
 		c.Key[k.Name] = ""
 		c.Both[k.Name] = nil
 	}
 	for _, name := range accounts {
-		c.Accounts = append(c.Accounts, inventory.Account{Name: name})
+		c.Accounts = append(c.Accounts, inventory.Account{Name: name, AllowsLeaves: slices.Contains(leafAccounts, name)})
 	}
 	return string(renderTemplate(AccountsConf, c))
 }

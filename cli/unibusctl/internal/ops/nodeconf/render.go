@@ -79,6 +79,7 @@ func (node Node) Files() ([]remote.File, error) {
 	c := newNodeConfig(inv, n, s, node.Etc, node.State)
 	if node.ListenHost != "" {
 		c.Listen = hostPort(node.ListenHost, n.Ports.NATS)
+		c.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
 		c.APIListen = hostPort(node.ListenHost, n.Ports.API)
 	}
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
@@ -158,6 +159,9 @@ type nodeConfig struct {
 	Shares       []bus.AppShare
 	Server       serverLimits
 
+	LeafListen, LeafAdvertise string // host:port
+	LeafAddresses             string // of all nodes, separated by spaces
+
 	Common string // the content of CommonFile
 	Digest string // SHA-256 of nats-server's rendered files, except local.conf
 }
@@ -230,6 +234,7 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		Users:       stream.Users, Audit: stream.Audit,
 		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
 		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts), Shares: inv.Shares,
+		LeafListen: hostPort(listenHost(n.Public), n.Ports.LeafPort()), LeafAdvertise: n.LeafAddress(), LeafAddresses: listLeafAddresses(inv),
 	}
 	natsURLs := []string{n.NATSURL()}
 	apiURLs := []string{n.APIURL()}

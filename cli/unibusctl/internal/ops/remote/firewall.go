@@ -28,11 +28,20 @@ type NeededPort struct {
 
 // NeededPorts returns the ports that the nodes of an inventory offer to other machines.
 func NeededPorts(inv *inventory.Inventory) []NeededPort {
-	return []NeededPort{
+	ports := []NeededPort{
 		{Name: "client", Address: inventory.Node.NATSAddress, ForOperator: term.Critical},
 		{Name: "API", Address: inventory.Node.APIAddress, ForOperator: term.Critical, ForNodes: term.Warning}, // healthy nodes do without
 		{Name: "route", Address: inv.RouteAddress, ForNodes: term.Critical},
 	}
+	if inv.HasLeafListener() {
+		ports = append(ports, LeafPort())
+	}
+	return ports
+}
+
+// LeafPort returns the port for leaf nodes. No site can be asked, so the operator's machine stands for them.
+func LeafPort() NeededPort {
+	return NeededPort{Name: "leaf", Address: inventory.Node.LeafAddress, ForOperator: term.Warning}
 }
 
 // The results of an attempt to connect. Any other means that nothing has answered.
@@ -64,6 +73,9 @@ func (l Link) String() string {
 // Fix says how to open a closed link.
 func (l Link) Fix() string {
 	_, port, _ := net.SplitHostPort(l.Address)
+	if l.Port == LeafPort().Name {
+		return fmt.Sprintf("open port %s to your sites, and for this check to your machine", port)
+	}
 	if l.From == "" {
 		return fmt.Sprintf("open port %s to your machine and your users", port)
 	}

@@ -28,7 +28,7 @@ func (m *Machine) Check(inv *inventory.Inventory) term.Findings {
 	if m.isAnotherNode() {
 		return m.finding(term.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
 	}
-	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv), m.checkAccounts(inv), m.checkPorts())
+	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv), m.checkAccounts(inv), m.checkPorts(inv))
 }
 
 func (m *Machine) finding(s term.Severity, fix, format string, args ...any) term.Findings {
@@ -116,13 +116,13 @@ func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Finding
 	return findings
 }
 
-func (m *Machine) checkPorts() (findings term.Findings) {
+func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) {
 	if m.HasStore { // the node itself listens
 		return nil
 	}
-	ports := m.Host.Ports.ByName()
+	ports := inv.PortsInUse(m.Host.Node)
 	for _, name := range slices.Sorted(maps.Keys(ports)) {
-		if port := *ports[name]; slices.Contains(m.Listening, port) {
+		if port := ports[name]; slices.Contains(m.Listening, port) {
 			fix := fmt.Sprintf("stop that program, or set another %s_PORT in the inventory", strings.ToUpper(name))
 			findings = append(findings, m.finding(term.Critical, fix, "another program listens on port %d", port)...)
 		}

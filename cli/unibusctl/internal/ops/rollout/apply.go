@@ -126,6 +126,7 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 		}
 	}
 	a.reportAccounts(ctx)
+	a.warnOfClosedLeafPorts(ctx)
 	if err := a.finishJoin(ctx, lock); err != nil {
 		return err
 	}
@@ -158,6 +159,9 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 				return stoppedAt(s.Node, err)
 			}
 		}
+	}
+	if err := a.closeOutdatedLinks(ctx, steps); err != nil {
+		return err
 	}
 	for _, s := range steps {
 		if s.Joins {

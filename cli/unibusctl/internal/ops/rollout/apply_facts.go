@@ -119,19 +119,20 @@ func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 }
 
 func (a *Application) compareWithMachines(ctx context.Context, all []nodeFacts) {
-	warnings, _ := nodes.MapConcurrently(all, func(n nodeFacts) ([]string, error) {
+	compared, _ := nodes.MapConcurrently(all, func(n nodeFacts) (nodeFacts, error) {
 		if n.Err != nil {
-			return nil, n.Err
+			return n, n.Err
 		}
 		machine, err := n.Host.Inspect(ctx, a.Now)
 		if err != nil {
-			return []string{"the limits were not compared with the machine: " + err.Error()}, err
+			n.warnings = []string{"the limits were not compared with the machine: " + err.Error()}
+			return n, err
 		}
-		return remote.SpaceWarnings(a.inventory, machine), nil
+		n.warnings = remote.SpaceWarnings(a.inventory, machine)
+		n.listening = machine.Listening
+		return n, nil
 	})
-	for i := range all {
-		all[i].warnings = warnings[i]
-	}
+	copy(all, compared)
 }
 
 func (a *Application) askServers(ctx context.Context, f *clusterFacts) error {

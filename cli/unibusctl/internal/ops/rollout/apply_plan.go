@@ -45,6 +45,8 @@ type nodeFacts struct {
 	due      []string // the marks of earlier runs
 	replaced []string // the units whose program on disk is not the one that runs
 	warnings []string
+
+	listening []int // the ports in use on its machine; known only if an account changes
 }
 
 // Plan is what `cluster apply` would do.
@@ -152,7 +154,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 		p.Drift = append(p.Drift, f.driftOf(n)...)
 		refusal = cmp.Or(refusal, f.checkNode(n, step))
 	}
-	return p, cmp.Or(f.checkJoin(), f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares())
+	return p, cmp.Or(f.checkJoin(), f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares(), f.checkLeaves())
 }
 
 func (f clusterFacts) addedShares() []bus.AppShare {
@@ -169,6 +171,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	if account := f.missedAccount(n.Host.Name); account != "" {
 		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
 	}
+	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why)
 	isDue := func(u remote.Unit) bool {
 		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
 		return isStale || slices.Contains(marks, u.Name) || (u.Name == natsUnit && step.Why != "")

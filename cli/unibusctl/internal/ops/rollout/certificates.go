@@ -434,7 +434,7 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 		if err := d.endpoints.AllReady(ctx); err != nil {
 			return result, err
 		}
-		reloaded, err := reloadServer(ctx, d.endpoints, h.Name, d.Now)
+		reloaded, err := reloadServer(ctx, d.Console, d.endpoints, h.Name)
 		if err != nil {
 			return result, err
 		}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
@@ -119,7 +121,7 @@ func reloadWithAccounts(
 	if err != nil {
 		return reloadResult{}, err
 	}
-	r, err := reloadServer(ctx, reach, node, c.Now)
+	r, err := reloadServer(ctx, c, reach, node)
 	if err != nil {
 		return r, err
 	}
@@ -163,7 +165,7 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 }
 
 // reloadServer reloads one server and waits until the cluster has recovered.
-func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock func() time.Time) (r reloadResult, err error) {
+func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (r reloadResult, err error) {
 	nc, err := reach.DialSysAt(ctx, node)
 	if err != nil {
 		return r, err
@@ -178,16 +180,12 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 		return r, bus.E(bus.Unavailable, "the server does not answer")
 	}
 	r = reloadResult{Node: node, Clients: countClients(before)}
-	began := clock()
-	reloadCtx, cancelReload := context.WithTimeout(ctx, reloadTimeout)
-	if err = sys.Reload(reloadCtx, nc, before[i].ID); err == nil {
-		var varz sys.Varz
-		if varz, err = sys.RequestVarz(reloadCtx, nc, before[i].ID); err == nil {
-			err = checkHarmfulReload(before, node, varz)
-		}
-	}
-	cancelReload()
+	began := c.Now()
+	former, loaded, err := requestReload(ctx, nc, before[i].ID)
 	if err != nil {
+		return r, err
+	}
+	if err := cmp.Or(closeLinksSince(ctx, c, reach, former, loaded), checkHarmfulReload(before, node, loaded)); err != nil {
 		return r, err
 	}
 	recoveryCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
@@ -203,22 +201,22 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 				r.ReconnectMS = 0
 				why = fmt.Sprintf("%d clients have not reconnected", missing)
 			case r.Dropped > 0 && r.ReconnectMS == 0:
-				r.ReconnectMS = clock().Sub(began).Milliseconds()
+				r.ReconnectMS = c.Now().Sub(began).Milliseconds()
 			}
 			if r.ReadyMS == 0 && j >= 0 && current[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
 				if err := reach.AllReady(recoveryCtx); err == nil {
-					r.ReadyMS = clock().Sub(began).Milliseconds()
+					r.ReadyMS = c.Now().Sub(began).Milliseconds()
 					r.LoadedAt = current[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
 				} else {
 					why = err.Error()
 				}
 			}
-			waited := clock().Sub(began) > time.Second // a server closes connections a moment after it has answered
+			waited := c.Now().Sub(began) > time.Second // a server closes connections a moment after it has answered
 			clientsAreBack := r.Dropped == 0 || r.ReconnectMS > 0
 			if r.ReadyMS > 0 && waited && clientsAreBack {
 				return r, nil
 			}
-			if r.ReadyMS > 0 && clock().Sub(began) > reloadTimeout { // a client that has ended never comes back
+			if r.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout { // a client that has ended never comes back
 				r.ClientsMissing = true
 				return r, nil
 			}
@@ -227,6 +225,20 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster has not recovered after %s: %s", recoveryTimeout, why)))
 		}
 	}
+}
+
+// requestReload returns the state of a server before and after its reload.
+func requestReload(ctx context.Context, nc *nats.Conn, server string) (before, after sys.Varz, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	defer cancel()
+	if before, err = sys.RequestVarz(ctx, nc, server); err != nil {
+		return before, after, err
+	}
+	if err := sys.Reload(ctx, nc, server); err != nil {
+		return before, after, err
+	}
+	after, err = sys.RequestVarz(ctx, nc, server)
+	return before, after, err
 }
 
 // checkHarmfulReload returns an error if a reload has changed the node's cluster name or lowered its message size limit.

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -302,6 +303,9 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 	if err := checkAccountsKept(ctx, h, running); err != nil {
 		return running, err
 	}
+	if err := g.checkLeafLevelOf(ctx, h); err != nil {
+		return running, err
+	}
 	_, err = g.checkShares(ctx, h, verb, running)
 	return running, err
 }
@@ -322,6 +326,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
 	words := append([]string{"restart"}, units...)
 	var before []sys.Server
+	var former sys.Varz
 	if verb == "reload" {
 		words = []string{"reload"}
 		nc, err := g.endpoints.DialSys(ctx)
@@ -331,6 +336,9 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		before, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
 		nc.Close()
 		if err != nil {
+			return err
+		}
+		if former, err = g.endpoints.VarzOf(ctx, h.Node); err != nil {
 			return err
 		}
 	}
@@ -358,7 +366,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		return bus.E(bus.Conflict, "the server of %s still runs its old configuration: it refused the new one", h.Name).
 			WithHint("on %s: journalctl -u unibus-nats; a setting that needs a restart needs cluster rollout upgrade", h.Name)
 	}
-	if err := checkHarmfulReload(before, h.Name, varz); err != nil {
+	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, former, varz), checkHarmfulReload(before, h.Name, varz)); err != nil {
 		return err
 	}
 	if verb == "reload" && len(accounts.Accounts) > 0 {

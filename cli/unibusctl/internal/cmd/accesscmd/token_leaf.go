@@ -1,0 +1,86 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/siteconf"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func (o tokenCreateOptions) checkLeafUsage() error {
+	switch {
+	case !o.token.Leaf:
+		return term.Usagef("--mqtt goes with --leaf")
+	case o.user == "":
+		return term.Usagef("name the site: token create MACHINE --leaf")
+	case o.user == bus.HubDomain:
+		return term.Usagef("a site cannot be called %s, which is the JetStream domain of the cluster", bus.HubDomain)
+	case o.machine.change.Rights != nil && o.machine.change.Rights.Mode != bus.AccountFull:
+		return term.Usagef("nats-server cannot hold a leaf node to limited rights; give a site that is trusted less an account of its own")
+	case o.out == "" || o.out == "-":
+		return term.Usagef("--leaf needs --out DIR, for the site's configuration")
+	case term.Exists(o.out):
+		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
+	}
+	return o.token.Validate()
+}
+
+func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
+	o.user = cmp.Or(string(o.machine.handle), o.user)
+	o.machine.accounts = []bus.AppAccount{o.token.Account}
+	if err := o.checkLeafUsage(); err != nil {
+		return err
+	}
+	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b cmdutil.Backend) (err error) {
+		site := siteconf.Site{HasMQTT: o.hasMQTT}
+		if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {
+			return err
+		}
+		if site.CA, err = siteconf.ReadCA(a.Settings.CA); err != nil {
+			return err
+		}
+		if o.machine.handle != "" {
+			if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+				return err
+			}
+		}
+		if site.Token, err = createToken(ctx, a, b, o); err != nil {
+			return err
+		}
+		if err := site.Write(o.out); err != nil {
+			return withdrawLostToken(ctx, b, site.Token.ID, err)
+		}
+		return reportSite(a, site, o.out)
+	})
+}
+
+func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAccount) (bus.LeafSettings, error) {
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
+	switch {
+	case err != nil:
+		return bus.LeafSettings{}, err
+	case len(list.Accounts) == 0 || !list.Accounts[0].Declared:
+		return bus.LeafSettings{}, bus.E(bus.NotFound, "there is no account %s", account).WithHint("unibusctl account list")
+	case list.Accounts[0].Leaves == nil:
+		return bus.LeafSettings{}, bus.E(bus.Conflict, "account %s does not allow leaf nodes", account).
+			WithHint("an operator runs: unibusctl account set %s --leaves", account)
+	}
+	return *list.Accounts[0].Leaves, nil
+}
+
+func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
+	token := site.Token.LoginTokenInfo
+	a.WarnAlways("the site can read and delete every stream of account %s", token.Account)
+	if a.JSON {
+		return a.Print(map[string]any{"token": token, "dir": dir}, nil)
+	}
+	a.Infof("Created token %s of %s for a leaf node, %s.", token.ID, token.Handle, describeTokenExpiry(token))
+	a.Infof("Copy %s to the site, and run in it: nats-server -c %s", dir, siteconf.MainFile)
+	if site.IsOnLoopback() {
+		a.Infof("Only this machine reaches the cluster. For others: unibusctl local up --host NAME")
+	}
+	return nil
+}

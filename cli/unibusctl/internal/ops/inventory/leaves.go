@@ -1,0 +1,91 @@
+package inventory
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+
+	"unibus.internal/bus"
+)
+
+// LeavesKey is the key of an account's row that allows leaf nodes, with the value on.
+const LeavesKey = "leaves"
+
+const (
+	leafPortName    = "leaf"
+	defaultLeafPort = 7422
+)
+
+// LeafPort returns the port for leaf nodes. By default it moves with the client port, so that nodes can share a machine.
+func (p Ports) LeafPort() int { return cmp.Or(p.Leaf, defaultLeafPort+p.NATS-DefaultPorts().NATS) }
+
+// LeafAddress returns the host:port for leaf nodes.
+func (n Node) LeafAddress() string {
+	return net.JoinHostPort(n.Public, strconv.Itoa(n.Ports.LeafPort()))
+}
+
+// LeafAccounts returns the accounts that allow leaf nodes.
+func (r AccountRows) LeafAccounts() (names []bus.AppAccount) {
+	for _, a := range r.Accounts {
+		if a.AllowsLeaves {
+			names = append(names, a.Name)
+		}
+	}
+	return names
+}
+
+// LeafAccounts returns the accounts that allow leaf nodes.
+func (inv *Inventory) LeafAccounts() []bus.AppAccount {
+	return AccountRows{Accounts: inv.Accounts}.LeafAccounts()
+}
+
+// HasLeafListener reports whether the nodes listen for leaf nodes.
+func (inv *Inventory) HasLeafListener() bool { return len(inv.LeafAccounts()) > 0 }
+
+// PortsInUse returns the ports on which a node listens, by their keys in its row.
+func (inv *Inventory) PortsInUse(n Node) map[string]int {
+	ports := map[string]int{}
+	for name, port := range n.Ports.ByName() {
+		ports[name] = *port
+	}
+	ports[leafPortName] = n.Ports.LeafPort()
+	if !inv.HasLeafListener() {
+		delete(ports, leafPortName)
+	}
+	return ports
+}
+
+func (a *Account) setLeaves(value string) error {
+	if value != "on" && value != "off" {
+		return fmt.Errorf("%s must be on or off, not %q", LeavesKey, value)
+	}
+	a.AllowsLeaves = value == "on"
+	return nil
+}
+
+// CheckLeafShares returns an error if a share would let a leaf node reach more of another account than a client does. nats-server
+// does not check the reply subjects of a leaf node, and passes some of them on to the other account. It is a pure function.
+func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error {
+	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a site could then reach the JetStream of account %s"
+	const hint = "an account with leaf nodes can import subjects and services, and export nothing: unibusctl help leaf-nodes"
+	for _, s := range shares {
+		switch {
+		case slices.Contains(leafAccounts, s.From):
+			return bus.E(bus.Conflict, refusal, s.From, s, s.To).WithHint(hint)
+		case slices.Contains(leafAccounts, s.To) && s.Kind == bus.ShareConsumer:
+			return bus.E(bus.Conflict, refusal, s.To, s, s.From).WithHint(hint)
+		}
+	}
+	return nil
+}
+
+// CheckLeafOrder is like CheckLeafShares, for the time in which some servers have the running rows and others those of inv.
+func (inv *Inventory) CheckLeafOrder(running AccountRows) error {
+	err := cmp.Or(CheckLeafShares(running.LeafAccounts(), inv.Shares), CheckLeafShares(inv.LeafAccounts(), running.Shares))
+	if err != nil {
+		return bus.E(bus.Conflict, "%w", err).WithHint("apply the end of the one first, and then add the other")
+	}
+	return nil
+}

@@ -1,0 +1,164 @@
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/leaflink"
+)
+
+// CheckLeafLevel returns an error unless a cluster at this level may allow leaf nodes. Before level 11 a node can run a release that
+// takes their listener for a foreign one, and leaves service.
+func CheckLeafLevel(level stream.Level) error {
+	if level >= stream.Level11 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "leaf nodes need level %d, and the cluster is not known to have it", stream.Level11).
+		WithHint("finish the upgrade without leaves=on first: unibusctl cluster rollout finish")
+}
+
+// CheckLiveLeafLevel is CheckLeafLevel for a running cluster.
+func CheckLiveLeafLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach) error {
+	live, err := open(ctx, reach)
+	if err != nil {
+		return err
+	}
+	defer live.Close()
+	return CheckLeafLevel(live.View.Level())
+}
+
+// checkLeafLevelOf is CheckLeafLevel for the configuration on a node's disk.
+func (g *healthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error {
+	if !g.inventory.HasLeafListener() {
+		return nil
+	}
+	files, err := h.Read(ctx, nodeconf.NodeConf)
+	if err != nil || !HasLeafListener(nodeconf.DeclaredMetadata(files[nodeconf.NodeConf])) {
+		return err
+	}
+	return CheckLiveLeafLevel(ctx, g.Live, g.endpoints)
+}
+
+// HasLeafListener reports whether a server with this metadata listens for leaf nodes.
+func HasLeafListener(metadata map[string]string) bool { return len(sys.LeafAccountsIn(metadata)) > 0 }
+
+func (f clusterFacts) checkLeaves() error {
+	for _, n := range f.nodes {
+		var running inventory.AccountRows
+		running.AddLoaded(n.loaded)
+		if err := f.inventory.CheckLeafOrder(running); err != nil {
+			return err
+		}
+		if port := n.Host.Ports.LeafPort(); f.opensLeafPort(n) && slices.Contains(n.listening, port) {
+			return bus.E(bus.Conflict, "another program listens on port %d of %s, which leaf nodes need", port, n.Host.Name).
+				WithHint("stop that program, or set another LEAF_PORT in %s", f.inventory.Path)
+		}
+	}
+	if !f.inventory.HasLeafListener() {
+		return nil
+	}
+	return CheckLeafLevel(f.level)
+}
+
+func (f clusterFacts) opensLeafPort(n nodeFacts) bool {
+	return n.loadedDigest != "" && !HasLeafListener(n.loaded) && f.inventory.HasLeafListener()
+}
+
+// whyLeafRestart returns the reason for a restart if a node opens or closes its leaf listener, and else "".
+func (f clusterFacts) whyLeafRestart(n nodeFacts) string {
+	switch {
+	case f.opensLeafPort(n):
+		return fmt.Sprintf("it opens port %d for leaf nodes", n.Host.Ports.LeafPort())
+	case HasLeafListener(n.loaded) && !f.inventory.HasLeafListener():
+		return "it closes its port for leaf nodes"
+	}
+	return ""
+}
+
+// OutdatedLinks returns the accounts whose links must end once the servers have reloaded with changes, which lead to inv.
+func OutdatedLinks(inv *inventory.Inventory, changes []applied.Change) (accounts []bus.AppAccount) {
+	allowed := inv.LeafAccounts()
+	if len(allowed) == 0 { // the restart that closes the listener ends all links
+		return nil
+	}
+	for _, c := range changes {
+		share, _ := bus.ParseShare(c.Item.Name()) // zero for other items
+		account := bus.AppAccount(c.Item.Name())
+		switch kind := c.Item.Kind(); {
+		case kind == applied.Share && slices.Contains(allowed, share.To):
+			accounts = append(accounts, share.To)
+		case kind == applied.Account && !c.IsHarmless() && !slices.Contains(allowed, account):
+			accounts = append(accounts, account)
+		}
+	}
+	slices.Sort(accounts)
+	return slices.Compact(accounts)
+}
+
+// CloseLinks closes links that a reload has left as they were. reach needs the seed of ops.
+func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links leaflink.Selection) error {
+	if len(links.Accounts) == 0 {
+		return nil
+	}
+	const failure = "leaf nodes may still use %s as before the change: %w"
+	nc, err := reach.DialOps(ctx)
+	if err != nil {
+		return bus.E(bus.Unavailable, failure, links.Node, err)
+	}
+	defer nc.Close()
+	closed, err := leaflink.Close(ctx, nc, links)
+	if err != nil {
+		return bus.E(bus.Unavailable, failure, links.Node, err).WithHint("unibusctl conn list")
+	}
+	if closed > 0 {
+		c.Infof("%s: closed %s of leaf nodes, to which a reload does not apply", links.Node, term.Pluralize(closed, "link"))
+	}
+	return nil
+}
+
+// closeLinksSince is CloseLinks for a command that knows a change only from the server's state before and after it.
+func closeLinksSince(ctx context.Context, c *term.Console, reach nodes.Reach, before, after sys.Varz) error {
+	return CloseLinks(ctx, c, reach, leaflink.Selection{
+		Node: after.Name, Accounts: leaflink.Outdated(before.Metadata, after.Metadata), Allowed: sys.LeafAccountsIn(after.Metadata),
+	})
+}
+
+// closeOutdatedLinks includes the nodes without work, which an interrupted run has reloaded.
+func (a *Application) closeOutdatedLinks(ctx context.Context, steps []Step) error {
+	links := leaflink.Selection{Accounts: OutdatedLinks(a.inventory, a.Plan.Changes), Allowed: a.inventory.LeafAccounts()}
+	for _, s := range steps {
+		if s.Behind || s.Joins || slices.Contains(s.Restart, natsUnit) {
+			continue
+		}
+		links.Node = s.Node
+		if err := CloseLinks(ctx, a.Console, a.endpoints, links); err != nil {
+			return stoppedAt(s.Node, err)
+		}
+	}
+	return nil
+}
+
+// warnOfClosedLeafPorts tries the leaf listeners that this run has opened.
+func (a *Application) warnOfClosedLeafPorts(ctx context.Context) {
+	check := remote.PortCheck{Ports: []remote.NeededPort{remote.LeafPort()}}
+	for _, n := range a.facts.nodes {
+		if a.facts.opensLeafPort(n) {
+			check.Hosts = append(check.Hosts, n.Host)
+		}
+	}
+	closed, _ := check.FindClosed(ctx) // the attempts from this machine need no ssh
+	for _, link := range closed {
+		a.WarnAlways("%s: %s", link, link.Fix())
+	}
+}
