@@ -184,8 +184,8 @@ func (l *Layout) inventory() []byte {
 	b.WriteString("UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=private\n")
 	for i, p := range l.Ports {
 		host := l.Host(i + 1)
-		fmt.Fprintf(&b, "NODE_%d=\"%s public=%s private=%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d\"\n",
-			i+1, l.Node(i+1), host, host, p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
+		fmt.Fprintf(&b, "NODE_%d=\"%s public=%s private=%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d%s\"\n",
+			i+1, l.Node(i+1), host, host, p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin, l.leafField(i+1))
 	}
 	for i, row := range l.Accounts {
 		fmt.Fprintf(&b, "ACCOUNT_%d=\"%s\"\n", i+1, row)

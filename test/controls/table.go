@@ -115,6 +115,7 @@ var Table = slices.Concat(
 	leftoverControls,
 	shareControls,
 	connectionLimitControls,
+	leafControls,
 	appRepairControls,
 	doubtControls,
 	storeDiskControls,

@@ -1,6 +1,8 @@
 package upgrades
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
@@ -34,10 +36,16 @@ func testUpgradeFromLevel10(t *testing.T, release string) {
 	checks = append(checks, program.checkProgress)
 	sender := w.AddUser("sender")
 	w.Join("counted", sender, bus.Writer)
+	site := w.AddUser("site")
+	grants.Want(0, "user set site --machine")
+	grants.Want(0, "account grant shop site")
 	before := readableState(t, w, old)
 
 	rollThereAndBack(t, w, old, now, sender, checks...)
 	wantLevel(t, w, stream.Level10)
+	if err := createLeafToken(t, w, site); !strings.Contains(fmt.Sprint(err), "level 11") {
+		t.Errorf("the token of a leaf node at level 10: %v", err)
+	}
 
 	grants.Want(0, "cluster rollout finish --yes")
 	wantLevel(t, w, stream.NewestLevel)
@@ -48,6 +56,14 @@ func testUpgradeFromLevel10(t *testing.T, release string) {
 		check()
 	}
 	program.stopAndCheck()
+	if err := createLeafToken(t, w, site); err != nil {
+		t.Errorf("the token of a leaf node after the finish: %v", err)
+	}
+}
+
+func createLeafToken(t *testing.T, w *team.World, site *team.Person) error {
+	_, err := w.SDK(t, w.Admin).CreateLoginToken(t.Context(), site.Name, bus.NewLoginToken{Account: "shop", Leaf: true})
+	return err
 }
 
 // useGrantsOfLevel10 stores a grant with a preset and a limit of connections. The returned function checks that it still holds.

@@ -15,6 +15,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -208,6 +209,8 @@ func (c *Conn) read() (string, error) {
 		return line, c.write("PONG\r\n")
 	case "MSG", "HMSG":
 		return line, c.readMessage(word, strings.Fields(rest))
+	case "LMSG": // it has no subscription ID
+		return line, c.readMessage(word, slices.Insert(strings.Fields(rest), 1, ""))
 	}
 	return line, nil
 }

@@ -1,0 +1,40 @@
+package controls
+
+const (
+	leavesDir     = "test/leaves"
+	rolloutLeaves = "cli/unibusctl/internal/ops/rollout/leaves.go"
+)
+
+// leafControls has the controls for leaf nodes.
+var leafControls = []Control{
+	{
+		"leaf-gone", "a kick right after the login is taken as confirmed, and the link stays",
+		[]Edit{{"bus/sys/leaf_links.go", "out != Gone || l.IsGone(ctx, nc)", "true"}},
+		[]Test{{Dir: leavesDir, Name: "TestKickOfANewLink", WantMessage: "a link remains"}},
+	},
+	{
+		"leaf-reload", "share remove reports success, and a site goes on receiving",
+		[]Edit{{rolloutLeaves, "if len(links.Accounts) == 0 {", "if len(links.Accounts) >= 0 {"}},
+		[]Test{{Dir: leavesDir, Name: "TestCommandsEndLinks", WantMessage: "a link remains after share remove"}},
+	},
+	{
+		"leaf-reload-by-hand", "after a reload by hand, a site keeps an ended share",
+		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(links.Accounts) > 0 || ", ""}},
+		[]Test{{Dir: leavesDir, Name: "TestReloadByHandEndsLinks", WantMessage: "a link remains"}},
+	},
+	{
+		"leaf-own-keys", "the key of the system account logs in as a leaf node",
+		[]Edit{{"cli/unibusctl/internal/ops/nodeconf/templates/nats/conf.d/accounts.conf", "SYS {\n{{- template \"noLeaves\" .}}", "SYS {"}},
+		[]Test{{Dir: leavesDir, Name: "TestLeafAccess/the_cluster's_keys", WantMessage: "sys.nk is admitted"}},
+	},
+	{
+		"leaf-listener", "a node serves although its leaf listener has a password of its own",
+		[]Edit{{"services/membership/api/listeners.go", "isForeign: err != nil", "isForeign: false"}},
+		[]Test{{Dir: leavesDir, Name: "TestLeafListenerWithItsOwnLogins", WantMessage: "n1 to leave service"}},
+	},
+	{
+		"leaf-token", "any program's token makes a leaf node",
+		[]Edit{{"services/authcallout/callout/leaves.go", "case isLeaf && !token.Leaf:", "case false:"}},
+		[]Test{{Dir: leavesDir, Name: "TestLeafAccess/other_credentials", WantMessage: "a program's token is admitted"}},
+	},
+}
