@@ -252,8 +252,11 @@ needs-clients:
 	$(call want,node npm libnats script $(if $(NATS_PY),pynacl))
 	@test/tools.sh modules $(TOOLS)/clients $(NATS_JS)
 
+needs-leaves:
+	$(call want,mosquitto_pub)
+
 needs-manual: site
-	$(call need,chromium)
+	$(call need,chromium mosquitto_pub)
 	@mkdir -p $(BIN)/pictures
 
 needs-fleet:

@@ -47,6 +47,7 @@ install() {
 		script) packages+=(bsdutils) ;;
 		gcc) packages+=(gcc libc6-dev) ;; # for the race detector
 		mkfs.ext4) packages+=(e2fsprogs) ;;
+		mosquitto_pub) packages+=(mosquitto-clients) ;;
 		nft) packages+=(nftables) ;;
 		ip) packages+=(iproute2) ;;
 		tinyproxy) packages+=(tinyproxy-bin) ;; # without its service

@@ -97,6 +97,7 @@ nav:
       - programs/differences.md
       - programs/moving-an-application.md
       - programs/proxy.md
+      - programs/leaf-nodes.md
   - Manage access:
       - access/users.md
       - access/sign-in.md

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -21,6 +22,7 @@ type Site struct {
 	URL     string
 	Log     string
 	monitor string
+	pidFile string
 	t       testing.TB
 }
 
@@ -29,7 +31,8 @@ func StartSite(t testing.TB, server, dir string) *Site {
 	t.Helper()
 	port := cluster.ReservePorts(t)
 	s := &Site{URL: "nats://" + cluster.Loopback(port), monitor: "http://" + cluster.Loopback(port+1), t: t}
-	s.Log = Start(t, "env", "-C", dir, server, "-c", "site.conf", "-p", strconv.Itoa(port), "-m", strconv.Itoa(port+1))
+	s.pidFile = filepath.Join(t.TempDir(), "pid")
+	s.Log = Start(t, "env", "-C", dir, server, "-c", "site.conf", "-p", strconv.Itoa(port), "-m", strconv.Itoa(port+1), "-P", s.pidFile)
 	cluster.WaitReady(t, time.Minute, "the site's server", func() error {
 		if lines := cluster.Tail(s.Log, 200); !strings.Contains(lines, "Server is ready") {
 			return errors.New(lines)
@@ -76,4 +79,16 @@ func (s *Site) WaitForLink() (node string) {
 		return nil
 	})
 	return node
+}
+
+// Freeze makes the site stop reading, as behind a link that has failed without a reset.
+func (s *Site) Freeze() {
+	s.t.Helper()
+	pid, err := strconv.Atoi(strings.TrimSpace(cluster.Tail(s.pidFile, 1)))
+	if err == nil {
+		err = syscall.Kill(pid, syscall.SIGSTOP)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
 }

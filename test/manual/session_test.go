@@ -107,6 +107,8 @@ func startSession(t *testing.T, p *page) *session {
 	}
 	proxy := cluster.Loopback(cluster.FreePort(t)) // a developer may have a nats-server on the usual port
 	s.toReal = []string{"127.0.0.1:4222", proxy, "unibusctl proxy ", "unibusctl proxy --listen " + proxy + " "}
+	mqtt := strconv.Itoa(cluster.FreePort(t))
+	s.toReal = append(s.toReal, "127.0.0.1:1883", "127.0.0.1:"+mqtt, "-p 1883", "-p "+mqtt)
 	if !p.hasCluster {
 		s.reserveLocalPorts()
 		return s
@@ -214,6 +216,7 @@ func (s *session) perform(st *step) {
 	case st.kind == runSetup:
 		s.run(st)
 	case st.inBackground || st.inOwnTerminal:
+		s.moveSitePorts()
 		started := runningCommand{startInTerminal(s.t, s.shell(s.t.Context(), st.user, s.fillCommand(st.text))), st}
 		s.running = append(s.running, started)
 		s.compare(st, []runningCommand{started}, nil)
@@ -227,6 +230,17 @@ func (s *session) perform(st *step) {
 			output = func() string { return once }
 		}
 		s.compare(st, sameTerminal, output)
+	}
+}
+
+// moveSitePorts gives the site of a leaf node the ports that the page's commands get.
+func (s *session) moveSitePorts() {
+	files, _ := filepath.Glob(filepath.Join(s.dir, "*", "site.conf"))
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err := errors.Join(err, os.WriteFile(file, []byte(s.fillCommand(string(text))), 0o600)); err != nil {
+			s.t.Fatal(err)
+		}
 	}
 }
 
