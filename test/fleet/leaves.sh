@@ -10,7 +10,7 @@ at_site() { laptop site nats --server 127.0.0.1:4222 --js-domain hub "$@"; }
 scenario() {
 	local before
 	own_login alice
-	alice cluster init alice@10.77.0.{1,2,3} --handle alice --yes --backup-on-nodes-only \
+	alice cluster init alice@10.77.0.{1,2,3} --handle alice --yes \
 		--recovery-file "$safe/recovery.age" --recovery-passphrase-file "$safe/passphrase"
 	alice account add hq --yes
 
