@@ -39,13 +39,14 @@ func runFormerTests(t *testing.T, r release) {
 			File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level),
 		})
 	}
-	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...),
+	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0",
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
 	env = append(env, "UNIBUS_FULL=", tier.Env+"=") // a release runs only those of its long tests that UNIBUS_FORMER names
 	var patience []controls.Edit
 	if tests == "" {
 		tests = "^TestSDK$"
+		env = append(env, "UNIBUS_TODAY="+programsAtLevel(t, r.level))
 		if r.level < stream.Level10 {
 			patience = patientSDKTest
 		}
@@ -57,6 +58,7 @@ func runFormerTests(t *testing.T, r release) {
 		if !r.isBefore(releaseNamed(t, "10b")) { // it has split test/operate by area
 			folders = []string{"./access", "./accounts", "./api", "./backup", "./cli", "./clients", "./damage", "./grants", "./nodes", "./rooms"}
 		}
+		env = append(env, "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...))
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
 	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], patience, []controls.Edit{useTodaysPrograms[r.commit]})
@@ -198,4 +200,18 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	if strconv.Itoa(code) != args[0] {
 		ts.Fatalf("%v exits %d, want %s", args[1:], code, args[0])
 	}
+}
+
+// programsAtLevel returns today's programs, which start a new cluster at a level as long as nobody copies them. That saves a build.
+func programsAtLevel(t *testing.T, level stream.Level) (dir string) {
+	dir = t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS(cluster.Binaries(t, controls.Points...))); err != nil {
+		t.Fatal(err)
+	}
+	for _, program := range []string{"unibusctl", "unibus-membership", "unibus-authcallout"} {
+		if err := os.WriteFile(filepath.Join(dir, program+".level"), fmt.Appendf(nil, "%d", level), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
 }
