@@ -79,6 +79,7 @@ func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
 	}
 	a.Infof("Created token %s of %s for a leaf node, %s.", token.ID, token.Handle, describeTokenExpiry(token))
 	a.Infof("Copy %s to the site, and run in it: nats-server -c %s", dir, siteconf.MainFile)
+	a.Infof("If the site runs already, replace only link.conf and ca.crt, and restart it.")
 	if site.IsOnLoopback() {
 		a.Infof("Only this machine reaches the cluster. For others: unibusctl local up --host NAME")
 	}
