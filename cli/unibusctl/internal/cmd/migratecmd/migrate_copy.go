@@ -123,16 +123,26 @@ func openCopies(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount) 
 	return streamio.NewClient(dial), ledger, err
 }
 
-func fetchSharesOf(ctx context.Context, a *cmdutil.App, account bus.AppAccount) ([]bus.AppShare, error) {
-	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (shares []bus.AppShare, err error) {
-		list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
-		for _, info := range list.Accounts {
-			for _, share := range info.Shares {
-				shares = append(shares, share.AppShare)
-			}
-		}
-		return shares, err
+// readAccountInto sets the options that follow from the account's declaration.
+func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options) error {
+	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
+		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: o.Account})
 	})
+	for _, info := range list.Accounts {
+		for _, share := range info.Shares {
+			o.Shares = append(o.Shares, share.AppShare)
+		}
+		if info.Leaves != nil {
+			o.ConfirmLink = func() error { return confirmLinkedCopy(a, o.Account) }
+		}
+	}
+	return err
+}
+
+func confirmLinkedCopy(a *cmdutil.App, account bus.AppAccount) error {
+	a.WarnAlways("the old cluster is linked to account %s, so after this copy both would store and acknowledge each message. "+
+		"Keep the streams' programs stopped on both sides until the old servers run without JetStream: unibusctl help leaf-nodes", account)
+	return a.Confirm("make the copies active despite the link?")
 }
 
 // ensureGrant returns nil if the caller may do everything in the account. It offers an admin who has no grant one that expires.
@@ -162,8 +172,8 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	})
 }
 
-func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o streamcopy.Options) (err error) {
-	if o.Shares, err = fetchSharesOf(ctx, a, o.Account); err != nil {
+func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o streamcopy.Options) error {
+	if err := readAccountInto(ctx, a, &o); err != nil {
 		return err
 	}
 	o.OpenExporter = func(ctx context.Context, account bus.AppAccount) (e streamcopy.Exporter, err error) {
@@ -202,6 +212,8 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		return err
 	case len(report.Streams) == 0:
 		a.Infof("this account of the old cluster has no streams")
+	case report.IsLinked:
+		a.Infof("done in %s: run migrate check, restart the old servers without JetStream, and only then start the programs", took)
 	case o.Final:
 		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
 	default:

@@ -92,6 +92,7 @@ func (p *planner) explainProxyLimits(a *Account) {
 				Kind: CannotMove, At: []string{s.At}, Who: withoutLogin,
 				What:    "WebSocket without a password, token or key: the nodes demand one, and a proxy serves no WebSocket.",
 				Instead: "Give those programs a login token.",
+				Leaf:    leafForWebSocket,
 			})
 		}
 	}

@@ -94,9 +94,10 @@ var kinds = []Kind{CannotMove, MoreRights, Change, FewerRights, UnknownSetting, 
 type Finding struct {
 	Kind    Kind     `json:"kind"`
 	What    string   `json:"what"`
-	At      []string `json:"at,omitempty"`      // places in the old files
-	Who     []string `json:"who,omitempty"`     // handles of the programs that it concerns, and streams as "stream NAME"
-	Instead string   `json:"instead,omitempty"` // what to do
+	At      []string `json:"at,omitempty"`             // places in the old files
+	Who     []string `json:"who,omitempty"`            // handles of the programs that it concerns, and streams as "stream NAME"
+	Instead string   `json:"instead,omitempty"`        // what to do
+	Leaf    string   `json:"with_leaf_node,omitempty"` // how a leaf node helps, if one does
 
 	// Subjects are patterns for the subjects on which Who will be treated differently, if that is the difference.
 	Subjects []string `json:"subjects,omitempty"`
@@ -146,6 +147,7 @@ func Make(old *oldconf.Installation, o Options) (*Plan, error) {
 		p.explainOneReplica(a)
 		p.explainProxyLimits(a)
 	}
+	p.explainLeaves()
 	for i := range p.Findings {
 		f := &p.Findings[i]
 		f.At = withoutRepeats(f.At)

@@ -171,6 +171,9 @@ func (p *printer) writeFindings(plan *Plan, kind Kind) {
 		if f.Instead != "" {
 			p.writeWrapped("  Do:    ", f.Instead)
 		}
+		if f.Leaf != "" {
+			p.writeWrapped("  Or:    ", f.Leaf)
+		}
 	}
 }
 

@@ -58,6 +58,7 @@ func (p *planner) canMove(a *Account, u oldconf.User) bool {
 		f.Kind = CannotMove
 		f.What = "A user who may connect only as " + strings.Join(u.ConnectionTypes, " or ") + " is left out: unibus takes only NATS clients."
 		f.Instead = "Keep the old cluster for them, or run a relay that is a client of unibus."
+		f.Leaf = leafForConnectionTypes(u.ConnectionTypes)
 	default:
 		return true
 	}

@@ -29,7 +29,7 @@ func explanationOf(setting string) (explanation, bool) {
 		return wider("An account has no limit "+limit+" of its own.", "The limits that it has are in: unibusctl help declare-accounts"), true
 	}
 	e, ok := map[string]explanation{
-		"leafnodes": {CannotMove, "Leaf nodes: unibus neither accepts nor opens such connections.", relay, "Leafnode"},
+		"leafnodes": {CannotMove, "Leaf nodes: their logins do not move, and the nodes open no such connection themselves.", relay, "Leafnode"},
 		"gateway":   cannot("Gateways: unibus is one cluster of three nodes, and joins no other.", relay),
 		"mqtt":      {CannotMove, "MQTT: the nodes have no listener for it.", "Keep an MQTT broker, with a bridge that is a client of unibus.", "mqtt"},
 		"websocket": {
@@ -98,7 +98,7 @@ func (p *planner) explainSettings() {
 			}
 			p.Replaced = append(p.Replaced, block)
 		default:
-			p.add(Finding{Kind: e.kind, What: e.what, Instead: e.instead, At: []string{s.At}, Who: p.usersOfSetting(s, e)})
+			p.add(Finding{Kind: e.kind, What: e.what, Instead: e.instead, Leaf: leafForSetting(s.Name), At: []string{s.At}, Who: p.usersOfSetting(s, e)})
 		}
 	}
 	slices.Sort(p.Replaced)

@@ -45,6 +45,9 @@ type Options struct {
 	// Shares are those of the account. OpenExporter is called once for each account that shares an origin of these streams.
 	Shares       []bus.AppShare
 	OpenExporter func(context.Context, bus.AppAccount) (Exporter, error)
+	// ConfirmLink is called before a final run changes anything, if a leaf node's link joins both sides. Its error ends the run.
+	// It is nil for an account that allows no leaf nodes.
+	ConfirmLink func() error
 	// Progress gets the bytes that have been copied, Done each result, and Log why a stream will take long. They are never called at
 	// the same time.
 	Progress func(done, total int64)
@@ -86,6 +89,8 @@ type Report struct {
 	ElapsedMS int64          `json:"elapsed_ms"`
 	// DowntimeMS is how long the final run should take if every stream changes until then. Only a whole rehearsal has it.
 	DowntimeMS int64 `json:"expected_downtime_ms,omitempty"`
+	// IsLinked is set if a final run has found the old cluster linked to the account.
+	IsLinked bool `json:"linked,omitempty"`
 }
 
 // Err returns an error if a stream is not as the run should leave it. Its code is bus.Unavailable if the same run may succeed later.
@@ -115,6 +120,7 @@ type run struct {
 	exporters      map[bus.AppAccount]Exporter
 	notes          []string
 	hasBegunCopies bool
+	isLinked       bool
 	transfers      chan struct{} // has an item for each
 	largeTransfer  sync.Mutex
 
@@ -127,7 +133,7 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	started := time.Now()
 	r := &run{Options: o, transfers: make(chan struct{}, maxConcurrentTransfers)}
 	defer r.closeExporters()
-	for _, prepare := range []func(context.Context) error{r.plan, r.checkKept, r.checkLimits, r.openExporters} {
+	for _, prepare := range []func(context.Context) error{r.plan, r.checkKept, r.checkLimits, r.checkLink, r.openExporters} {
 		if err := prepare(ctx); err != nil {
 			return Report{}, err
 		}
@@ -135,6 +141,7 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	prepared := time.Now() // a question may have waited for its answer
 	r.execute(ctx)
 	report := Report{Account: o.Account, Final: o.Final, Streams: []Result{}, Notes: r.notes, ElapsedMS: time.Since(started).Milliseconds()}
+	report.IsLinked = r.isLinked
 	report.DowntimeMS = r.estimateDowntime(time.Since(prepared)).Milliseconds()
 	for _, j := range r.jobs {
 		report.Streams = append(report.Streams, j.result)
