@@ -784,6 +784,8 @@ tests:
         values: '0+100x60'
       - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="pace"}'
         values: '0+100x60'
+      - series: 'unibus_auth_requests_total{cluster="c1",node="n2",result="error",reason="no_leaves"}'
+        values: '0+100x60'
       - series: 'unibus_auth_closed_total{cluster="c1",node="n2",reason="account_full"}'
         values: '0+100x60'
       - series: 'unibus_auth_closed_total{cluster="c1",node="n3",reason="no_lease"}'

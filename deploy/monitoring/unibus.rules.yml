@@ -460,9 +460,9 @@ groups:
       - alert: UnibusConnectsUnanswered
         expr: >-
           sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
-          + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace|workload_.*"}[10m])) > 10
+          + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|no_leaves|pace|workload_.*"}[10m])) > 10
           or sum by (cluster, node) (unibus_auth_shed_total and on (cluster, node, job) process_start_time_seconds > time() - 600)
-          + sum by (cluster, node) (unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|pace|workload_.*"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
+          + sum by (cluster, node) (unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|no_leaves|pace|workload_.*"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
           or sum by (cluster, node) (increase(unibus_auth_closed_total{reason="no_lease"}[10m])) > 10
           or sum by (cluster, node) (unibus_auth_closed_total{reason="no_lease"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
         labels:

@@ -11,8 +11,12 @@ import (
 	"unibus.internal/services/membership/internal/streamaudit"
 )
 
-// programAttention lists the programs that are refused, the slow consumers that were dropped, and the streams that somebody has
-// asked to remove. It reads only memory. Anybody but an admin or auditor gets only their own refusals and disconnects.
+// attentionLinkFailing is the kind of an item about a leaf node whose link is closed again and again, or as too slow.
+const attentionLinkFailing bus.AttentionKind = "link_failing"
+
+// programAttention lists the programs that are refused, the slow consumers that were dropped, the links that keep failing, and the
+// streams that somebody has asked to remove. It reads only memory. Anybody but an admin or auditor gets only their own refusals and
+// disconnects.
 func (a *api) programAttention(_ context.Context, c *caller) (items []bus.AttentionItem) {
 	type subject struct {
 		nkey string
@@ -48,18 +52,25 @@ func troubleItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
 	if t.RunCount > 1 {
 		when = fmt.Sprintf("%d times, last %s", t.RunCount, when)
 	}
+	who := string(t.Handle)
+	if t.IsLink {
+		who = "the link of " + who
+	}
 	switch {
+	case t.Kind == bus.Disconnect && t.IsLink:
+		item.Kind = attentionLinkFailing
+		item.What = fmt.Sprintf("%s was closed%s %s: %s", who, place, when, t.Summary)
 	case t.Kind == bus.Disconnect:
 		item.Kind = bus.AttentionSlowConsumer
-		item.What = fmt.Sprintf("%s was dropped as a slow consumer%s %s, and lost messages", t.Handle, place, when)
+		item.What = fmt.Sprintf("%s was dropped as a slow consumer%s %s, and lost messages", who, place, when)
 	case t.Handle == "":
 		item.Urgent = false // anybody can cause such a refusal
 		item.What = fmt.Sprintf("a client at %s was refused %s: %s", t.Address, when, t.Summary)
 		item.Next = "unibusctl conn problems"
 	case t.IsLockedOut && now.Sub(t.Last) >= time.Minute:
-		item.What = fmt.Sprintf("%s was refused%s %s, and has not connected since: %s", t.Handle, place, when, t.Summary)
+		item.What = fmt.Sprintf("%s was refused%s %s, and has not connected since: %s", who, place, when, t.Summary)
 	default:
-		item.What = fmt.Sprintf("%s was refused%s %s: %s", t.Handle, place, when, t.Summary)
+		item.What = fmt.Sprintf("%s was refused%s %s: %s", who, place, when, t.Summary)
 	}
 	return item
 }

@@ -32,6 +32,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionAccountReserved:   "reserved",
 	bus.AttentionLoginRefused:      "refused",
 	bus.AttentionSlowConsumer:      "too slow",
+	"link_failing":                 "link failing",
 	bus.AttentionStreamRemoved:     "removed",
 	bus.AttentionExpiring:          "expiring",
 }

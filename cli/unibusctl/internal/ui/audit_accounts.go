@@ -64,6 +64,9 @@ func (e *auditEvent) explainRefusal(handle string) {
 	explanation := refusal.Explain()
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
+	if strings.HasPrefix(e.Hint, "unibusctl token create --user ") { // the entry does not say whether the token was a leaf node's
+		e.Hint = bus.Command("unibusctl user show %s", handle)
+	}
 	if login != "" {
 		e.Detail += " (" + login + ")"
 	}

@@ -32,22 +32,25 @@ type Trouble struct {
 	RunStart    time.Time // since when it has happened without a long pause
 	RunCount    int       // how often since then
 	IsLockedOut bool      // it is a machine that should run, and has not connected since
+	IsLink      bool      // of a leaf node
 }
 
 // IsRepeated reports whether the trouble has happened again and again.
 func (t Trouble) IsRepeated() bool { return t.RunCount >= minRunCount }
 
-// Troubles returns the programs that are being kept out, and the slow consumers that were dropped lately, the newest first.
+// Troubles returns the programs that are being kept out, the slow consumers that were dropped lately, and the links that keep
+// failing, the newest first.
 func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 	now := t.cfg.Now()
 	events, _ := t.ledger.find(now, func(e event) bool {
-		if e.Kind == bus.Disconnect { // the client reconnects at once, but the messages are lost
-			return e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow
+		if e.Kind == bus.Disconnect {
+			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // although it reconnects at once
+			return hasLostMessages || isFailingLink(e, now)
 		}
 		return isOwnFault(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
 	for _, e := range events {
-		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now)}
+		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now), isOfLink(state, e)}
 		isProgram := trouble.Machine || e.Token != ""
 		keepsSendingToken := e.User == "" && trouble.IsRepeated()
 		if e.Kind == bus.Disconnect || isProgram || keepsSendingToken {
@@ -88,7 +91,7 @@ func hasReplacedToken(u bus.User, e event, now time.Time) bool {
 		return false
 	}
 	return slices.ContainsFunc(u.LoginTokens(), func(t bus.LoginToken) bool {
-		isSuccessor := t.Account == refused.Account && !t.CreatedAt.Before(refused.CreatedAt) && u.TokenEnd(t, now) == ""
+		isSuccessor := t.Account == refused.Account && t.Leaf == refused.Leaf && !t.CreatedAt.Before(refused.CreatedAt) && u.TokenEnd(t, now) == ""
 		return isSuccessor && e.LastLogin.After(t.CreatedAt)
 	})
 }

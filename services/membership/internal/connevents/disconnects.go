@@ -41,7 +41,7 @@ func disconnectReason(serverWords string) string {
 // isRoutine reports whether e is part of the life of a healthy program.
 func isRoutine(e event) bool {
 	switch e.Reason {
-	case "client_closed", "session", "widened", "resumed", "server_shutdown":
+	case "client_closed", "session", "widened", "resumed", "shares_changed", "server_shutdown":
 		return e.Kind == bus.Disconnect
 	}
 	return false

@@ -32,6 +32,9 @@ type event struct {
 	First   time.Time `json:"first"`
 	Last    time.Time `json:"last"`
 
+	// LinkStart is set only for the disconnect of a leaf node, and says when its last link began.
+	LinkStart time.Time `json:"link_start,omitzero"`
+
 	// A run is the occurrences since the last long pause.
 	RunStart time.Time `json:"run_start"`
 	RunCount int       `json:"run_count"`
@@ -49,6 +52,9 @@ func (e event) isSameAs(other event) bool {
 // between two attempts. If the user has connected since, the fault was either mended or is that of another of its programs, which
 // would soon have tried again.
 func (e event) isCurrent(now time.Time) bool {
+	if !e.LinkStart.IsZero() {
+		return now.Sub(e.Last) < linkWindow
+	}
 	if e.Recovered {
 		return now.Sub(e.Last) < recoveredWindow
 	}

@@ -50,6 +50,9 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 		out.Machine = u.Kind().IsMachine()
 	}
 	out.Explanation = out.Explain()
+	if isOfLink(state, e) {
+		out.Explanation = explainForLink(out)
+	}
 	detail := e.Detail
 	if token, ok := u.LoginToken(e.Token); ok && e.Reason == "token_ended" {
 		detail = string(u.TokenEnd(token, state.Now))

@@ -172,6 +172,9 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 		Client: strings.Clone(bus.Truncate(client, maxClientName)), // a substring would keep the whole long text in memory
 		Login:  connreport.Login{User: string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason},
 	}
+	if isOfLink(t.state(), closed) {
+		closed.LinkStart = e.Start
+	}
 	if reason == reasonKicked {
 		t.kicks.noteKicked(connID{string(e.Server), e.CID}, closed)
 		return

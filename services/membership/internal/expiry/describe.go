@@ -44,10 +44,13 @@ func describeToken(u bus.User, t bus.LoginToken) string {
 func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
 	for _, other := range u.LoginTokens() {
 		lastsLonger := other.ExpiresAt == nil || other.ExpiresAt.Sub(*t.ExpiresAt) > minNotice
-		isNewer := other.Account == t.Account && other.CreatedAt.After(t.CreatedAt)
+		isNewer := other.Account == t.Account && other.Leaf == t.Leaf && other.CreatedAt.After(t.CreatedAt)
 		if isNewer && lastsLonger && u.TokenEnd(other, now) == "" {
 			return bus.Command("unibusctl token revoke %s, once its program has a newer token", t.ID)
 		}
+	}
+	if t.Leaf {
+		return bus.Command("unibusctl token create %s --account %s --leaf --expires never --out DIR", u.Handle, t.Account)
 	}
 	target := bus.ShellLiteral("--rooms")
 	if t.Account != "" {

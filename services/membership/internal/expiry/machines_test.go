@@ -54,3 +54,21 @@ func TestExpiringMachines(t *testing.T) {
 		}
 	}
 }
+
+// A token for clients is no successor to that of a leaf node.
+func TestSiteNeedsAnotherLeafToken(t *testing.T) {
+	old := bus.LoginToken{ID: "old", Account: "shop", Leaf: true, CreatedAt: now.Add(-day), ExpiresAt: in(day)}
+	for isLeaf, want := range map[bool]string{
+		false: "unibusctl token create store7 --account shop --leaf --expires never --out DIR",
+		true:  "unibusctl token revoke old, once its program has a newer token",
+	} {
+		u := bus.User{
+			Handle: "store7", Status: bus.Active, Machine: true,
+			Grants: &[]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: "shop"}}},
+			Tokens: &[]bus.LoginToken{old, {ID: "new", Account: "shop", Leaf: isLeaf, CreatedAt: now}},
+		}
+		if got := replaceTokenCommand(u, old, now); got != want {
+			t.Errorf("the next step is %q, want %q", got, want)
+		}
+	}
+}

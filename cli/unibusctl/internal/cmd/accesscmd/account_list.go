@@ -183,6 +183,9 @@ func showAccount(a *cmdutil.App, d accountDetail) (err error) {
 		a.Infof("Their limits, and the lag of their consumers: %s", bus.Command("unibusctl stream list %s", d.Name))
 	}
 	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
+	if d.Leaves != nil {
+		a.Infof("Leaf nodes are allowed, at %s.", strings.Join(d.Leaves.Addresses, ", "))
+	}
 	if d.Declared { // for an undeclared account, runAccountShow has printed what is left of it
 		warnAboutAccount(a, d.AppAccountInfo)
 	}

@@ -244,7 +244,11 @@ func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 		case a.Settings.Direct:
 			used = "unknown"
 		}
-		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, expires, used}
+		name := t.Name
+		if t.Leaf {
+			name = strings.TrimSpace("(leaf node) " + name)
+		}
+		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, expires, used}
 	})
 }
 

@@ -30,7 +30,8 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, d bus.UserDiagnosis) e
 		return a.PrintFields(diagnosisFields(a, d))
 	}
 	for _, e := range slices.Concat(d.Refusals, d.Disconnects) {
-		isProblem := e.Kind == bus.Refusal || e.Reason == "slow_consumer"
+		isOfLink := slices.ContainsFunc(d.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == e.Token })
+		isProblem := e.Kind == bus.Refusal || e.Reason == "slow_consumer" || (isOfLink && !e.Routine)
 		if isProblem && cmdutil.ClusterNow(a).Sub(e.Last) < cmdutil.RecentProblemAge {
 			a.Infof("%s", term.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(e), cmdutil.DescribeEvent(a, e), e.Advice, e.Next)))
 		}
@@ -100,6 +101,9 @@ func addFirst[T any](a *cmdutil.App, f *cmdutil.FieldList, label string, items [
 
 func describeTokenState(a *cmdutil.App, t bus.LoginTokenInfo) string {
 	words := []string{strings.TrimSpace(t.ID+" "+t.Name) + " for " + cmp.Or(string(t.Account), "rooms")}
+	if t.Leaf {
+		words = append(words, "for a leaf node")
+	}
 	switch end := cmp.Or(t.EndsAt, t.ExpiresAt); {
 	case t.Ended != "":
 		words = append(words, "ended ("+string(t.Ended)+")")
@@ -114,6 +118,9 @@ func describeTokenState(a *cmdutil.App, t bus.LoginTokenInfo) string {
 
 func describeOpenConnection(a *cmdutil.App, c bus.ConnectionInfo) string {
 	words := []string{fmt.Sprintf("to %s on %s for %s", cmp.Or(string(c.Account), "rooms"), c.Server, cmdutil.AgeOf(a, c.Since)), "from " + c.Address}
+	if c.Leaf {
+		words = append(words, "the link of a leaf node")
+	}
 	if c.Suspended {
 		words = append(words, "waits for a resume")
 	}

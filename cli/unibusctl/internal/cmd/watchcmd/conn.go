@@ -186,6 +186,9 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 func showConnections(a *cmdutil.App, list []bus.ConnectionInfo) error {
 	return cmdutil.ShowList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
 		program := strings.Replace(cmdutil.DescribeClient(c), "(line)", "(publish stream)", 1)
+		if c.Leaf { // first, because a narrow terminal cuts the end
+			program = strings.TrimSpace("(leaf node) " + program)
+		}
 		return table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, program}
 	})
 }

@@ -12,7 +12,7 @@ import { remark, showRights } from "./rights.js";
  * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, user_status: string, expires_at: string | null,
  *   default: boolean, granted_by: string, max_connections?: number, ended?: boolean, limited?: boolean, afterwards_rights?: string}} Access
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
- *   last_used: string | null, ended?: string, ends_at?: string}} Token
+ *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean}} Token
  */
 
 /** @param {string | null} at */
@@ -56,6 +56,13 @@ export function showGrants(grants, account, top) {
   });
 }
 
+/** @param {Token} t */
+const tokenName = t => [
+  t.name ? foreign(t.name) : soft("–"), " ",
+  t.ended && el("span", { class: "plate" }, t.ended.replaceAll("_", " ")),
+  t.leaf_node && remark("for a leaf node"),
+];
+
 /** @param {{tokens: Token[], grants: Access[]}} page @param {string} account the one whose page is shown, if any @param {Top} top */
 export function showTokens({ tokens, grants }, account, top) {
   /** @param {{nkey: string}} user */
@@ -63,7 +70,7 @@ export function showTokens({ tokens, grants }, account, top) {
   /** @type {Column<Token>[]} */
   const columns = [
     { ...ownerColumn(account, top), class: "" },
-    { title: "Name", class: "text", cell: t => [t.name ? foreign(t.name) : soft("–"), " ", t.ended && el("span", { class: "plate" }, t.ended.replaceAll("_", " "))] },
+    { title: "Name", class: "text", cell: tokenName },
     { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
     { title: "Expires", class: "wide", cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
     { title: "Last used", class: "wide", cell: t => ago(t.last_used) },
