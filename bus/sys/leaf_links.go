@@ -68,13 +68,13 @@ func ListWithLinks(
 }
 
 // addLinks adds the links in other. A node that is missing there becomes missing here, and keeps the rows that are known.
-func (all *ConnectionLists) addLinks(other ConnectionLists) {
+func (cl *ConnectionLists) addLinks(other ConnectionLists) {
 	for _, node := range other.Missing {
-		if !slices.Contains(all.Missing, node) {
-			all.Missing = append(all.Missing, node)
+		if !slices.Contains(cl.Missing, node) {
+			cl.Missing = append(cl.Missing, node)
 		}
 	}
-	for server, l := range all.Whole {
+	for server, l := range cl.Whole {
 		for _, c := range cmp.Or(other.Whole[server], &Listing{}).Rows {
 			i, isListed := slices.BinarySearchFunc(l.Rows, c.CID, func(row Connection, cid uint64) int { return cmp.Compare(row.CID, cid) })
 			if c.IsLeaf && !isListed {

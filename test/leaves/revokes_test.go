@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
@@ -22,13 +23,14 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// Revokes meet logins of leaf nodes, while nodes freeze and are cut off. After each revoke that exits with 0, no link remains and
-// nothing passes.
+// Revokes meet logins of leaf nodes, while nodes freeze and are cut off. After each confirmed revoke, no link remains and nothing
+// passes. The test calls the API itself, because unibusctl takes so long to start that the logins would be over.
 func TestRevokesAmidLogins(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	const workers = 4
 	r := &revokeRace{world: start(t, cluster.Options{Networks: true, Long: true}), dir: t.TempDir()}
+	r.admin = r.SDK(t, r.Admin)
 	var observers []*nats.Conn
 	for _, node := range r.Nodes() {
 		nc := r.client(node, "observer", "shop")
@@ -40,7 +42,7 @@ func TestRevokesAmidLogins(t *testing.T) {
 	for range workers {
 		working.Go(func() {
 			for r.confirmed.Load() < wantedRevokes && !t.Failed() {
-				r.revokeOne(fmt.Sprint("site", r.sites.Add(1)))
+				r.revokeSite(fmt.Sprint("site", r.sites.Add(1)))
 			}
 		})
 	}
@@ -50,9 +52,9 @@ func TestRevokesAmidLogins(t *testing.T) {
 	for _, nc := range observers {
 		must(t, nc.FlushTimeout(patience))
 	}
-	t.Logf("%d revokes confirmed, %d attempts not; %d links, of which %d were admitted during their revoke",
-		r.confirmed.Load(), r.unconfirmed.Load(), r.links.Load(), r.midstLinks.Load())
-	if r.midstLinks.Load() < wantedRevokes/10 || r.unconfirmed.Load() == 0 {
+	t.Logf("%d revokes confirmed, %d attempts not; %d links; %d revokes have stopped logins",
+		r.confirmed.Load(), r.unconfirmed.Load(), r.links.Load(), r.amidLogins.Load())
+	if r.amidLogins.Load() < wantedRevokes*9/10 || r.unconfirmed.Load() == 0 {
 		t.Error("too few revokes have met a login or a fault")
 	}
 }
@@ -61,9 +63,10 @@ const wantedRevokes = 1000
 
 type revokeRace struct {
 	world
-	dir string
+	dir   string
+	admin *client.Client
 
-	sites, confirmed, unconfirmed, links, midstLinks atomic.Int64
+	sites, confirmed, unconfirmed, links, amidLogins atomic.Int64
 }
 
 // disturbNodes freezes or cuts off a node after every hundred revokes: for a moment, or for longer than a lease.
@@ -87,23 +90,36 @@ func (r *revokeRace) disturbNodes() {
 	}
 }
 
-func (r *revokeRace) succeeds(args ...string) bool { return r.CLICommand(nil, args...).Run() == nil }
-
-func (r *revokeRace) revokeOne(site string) {
+// revokeSite revokes some tokens of a new machine, and then the machine. It gives up if a fault meets its set-up.
+func (r *revokeRace) revokeSite(site string) {
+	ctx := r.T.Context()
 	dir := filepath.Join(r.dir, site)
-	if !r.succeeds("token", "create", site, "--account", "shop", "--leaf", "--out", dir) {
-		return // a fault has met it
+	if r.CLICommand(nil, "token", "create", site, "--account", "shop", "--leaf", "--out", dir).Run() != nil {
+		return
 	}
-	const loginsPerNode = 4
-	admitted := make(chan *wire.Conn, 3*loginsPerNode)
-	var isRevoking atomic.Bool
+	for range 3 {
+		token, err := r.admin.CreateLoginToken(ctx, site, bus.NewLoginToken{Account: "shop", Leaf: true})
+		if err != nil {
+			return
+		}
+		r.revokeAmidLogins(site, token.Token, func() (bus.Change, error) { return r.admin.RevokeLoginToken(ctx, token.ID) })
+	}
+	r.revokeAmidLogins(site, tokenIn(dir), func() (bus.Change, error) { return r.admin.RevokeUser(ctx, site, false) })
+}
+
+// revokeAmidLogins logs in at each node again and again, until that fails. The revoke begins after the first login.
+func (r *revokeRace) revokeAmidLogins(site, token string, revoke func() (bus.Change, error)) {
+	const maxLoginsPerNode = 30
+	admitted := make(chan *wire.Conn, 3*maxLoginsPerNode)
+	var wasRefused atomic.Bool
 	var logins sync.WaitGroup
-	for i := range cap(admitted) {
+	for _, node := range r.Nodes() {
 		logins.Go(func() {
-			cluster.Wait(r.T.Context(), rand.N(200*time.Millisecond))
-			if c, err := r.tryLink(i%3+1, withToken(tokenIn(dir))); err == nil {
-				if isRevoking.Load() {
-					r.midstLinks.Add(1)
+			for range maxLoginsPerNode {
+				c, err := r.tryLink(node, withToken(token))
+				if err != nil {
+					wasRefused.Store(true)
+					return
 				}
 				admitted <- c
 			}
@@ -113,19 +129,27 @@ func (r *revokeRace) revokeOne(site string) {
 		logins.Wait()
 		close(admitted)
 	}()
-	cluster.Wait(r.T.Context(), 50*time.Millisecond)
-	isRevoking.Store(true)
-	for !r.succeeds("user", "revoke", site, "--yes") && !r.T.Failed() {
+	link := <-admitted
+	if link == nil {
+		return
+	}
+	for !r.T.Failed() {
+		if change, err := revoke(); err == nil && change.Verified {
+			break
+		}
 		r.unconfirmed.Add(1)
 	}
-	for c := range admitted {
-		if c.LeafPub("late", "", site) == nil {
+	for ; link != nil; link = <-admitted {
+		if link.LeafPub("late", "", site) == nil {
 			r.T.Errorf("a link of %s remains after its revoke", site)
 		}
-		c.Close()
+		link.Close()
 		r.links.Add(1)
 	}
 	r.confirmed.Add(1)
+	if wasRefused.Load() {
+		r.amidLogins.Add(1)
+	}
 }
 
 // A server sends the connect event of a leaf node before it can kick it. That lasts for microseconds, so this test takes a bare

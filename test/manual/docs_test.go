@@ -35,6 +35,7 @@ var notRun = []rule{
 	{`^unibusctl (pki|apply|room|room (call|pager|put|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
 	{`^unibusctl (local|migrate|request --all|user add --machine)$`, "only names a command"},
 	{`^unibusctl local (up|down|status)`, "starts a cluster of its own; TestPages and TestLocalClusterForeground do the same"},
+	{`^unibusctl (token create old|user revoke old|migrate (copy|check) shop --from \$OLD)`, "needs an old server; TestMoveOneProgramAtATime does the same"},
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
 	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},
 	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
