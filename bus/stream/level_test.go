@@ -26,7 +26,7 @@ func TestLevels(t *testing.T) {
 			}
 		}
 	}
-	users.Metadata = map[string]string{"unibus-layout": "11"}
+	users.Metadata = map[string]string{"unibus-layout": "12"}
 	if err := Check(users); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a cluster of a later release is opened: %v", err)
 	}
