@@ -292,7 +292,8 @@ func TestMintDenials(t *testing.T) {
 		request func(*requestParts)
 		view    func(*access.Access) (*access.Access, error)
 	}{
-		"kind": {request: func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }},
+		"not_a_leaf": {request: func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }},
+		"kind":       {request: func(p *requestParts) { p.natsClaim("client_info")["type"] = "mqtt" }},
 		"anonymous": {request: func(p *requestParts) {
 			p.natsClaim("connect_opts")["nkey"], p.natsClaim("connect_opts")["sig"] = "", ""
 		}},

@@ -176,7 +176,7 @@ func TestVerifyClientRejectsInvalidProof(t *testing.T) {
 		spoil func(*requestParts)
 		why   string
 	}{
-		"a leafnode":  {func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }, "kind"},
+		"a leafnode":  {func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }, "not_a_leaf"},
 		"a router":    {func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Router" }, "kind"},
 		"a websocket": {func(p *requestParts) { p.natsClaim("client_info")["type"] = "websocket" }, "kind"},
 		"mqtt":        {func(p *requestParts) { p.natsClaim("client_info")["type"] = "mqtt" }, "kind"},

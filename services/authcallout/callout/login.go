@@ -43,6 +43,9 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 			reason = reasonMalformedToken
 		}
 	}
+	if reason == "" && r.isLeaf() && claimed.Token == "" { // this also keeps out the keys of backups
+		return access.Credential{}, reasonNotALeaf
+	}
 	return claimed, reason
 }
 
@@ -101,8 +104,6 @@ func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok boo
 	claimed, reason := c.credential()
 	switch {
 	case reason != "":
-	case c.isLeaf() && claimed.Token == "": // this also keeps out the keys of backups
-		reason = reasonNotALeaf
 	case claimed.WorkloadToken != "":
 		return s.identifyWorkload(c, claimed)
 	case claimed.Token == "":
