@@ -21,6 +21,7 @@ linters:
     misspell:
       ignore-rules:
         - noteable # GitLab's word
+        - mosquitto # the MQTT clients
     govet:
       enable:
         - lostcancel

@@ -21,7 +21,7 @@ import (
 // BenchmarkLeaf compares the link of a site with one to three bare servers, which have the same listener. It runs once, regardless of b.N.
 func BenchmarkLeaf(b *testing.B) {
 	rounds := sized(15, 2)
-	messages := sized(500_000, 2*coreWindow)
+	messages := sized(100_000, 2*coreWindow)
 	user := team.NewPerson(b, "app")
 	ours := startWithAccount(b, user, "leaves=on")
 	bare := cluster.Start(b, cluster.Options{Accounts: []string{"shop leaves=on"}, Edit: editAccounts(func([]byte) ([]byte, error) {
@@ -118,11 +118,14 @@ func benchManySites(b *testing.B, frozen, bytesPerSecond int) {
 		site.Freeze()
 	}
 
+	var sent int
 	var waits []float64
 	began := time.Now()
 	payload := make([]byte, bytesPerSecond/messagesPerSecond)
 	for tick := time.Tick(time.Second / messagesPerSecond); countLinks(b, w.Cluster) > sites-frozen; <-tick {
-		must(b, publisher.Publish("prices", payload))
+		for ; sent < int(time.Since(began).Seconds()*messagesPerSecond); sent++ { // a slow request must not lower the rate
+			must(b, publisher.Publish("prices", payload))
+		}
 		asked := time.Now()
 		_, err := caller.Request("echo", nil, stallTimeout)
 		must(b, err)
@@ -130,7 +133,7 @@ func benchManySites(b *testing.B, frozen, bytesPerSecond int) {
 	}
 	took := time.Since(began).Seconds()
 	cluster.WaitFor(b, stallTimeout, "the other sites to get every message", func() error {
-		if missing := int64(len(waits)*(sites-frozen)) - received.Load(); missing != 0 {
+		if missing := int64(sent*(sites-frozen)) - received.Load(); missing != 0 {
 			return fmt.Errorf("%d are missing", missing)
 		}
 		return nil
@@ -138,7 +141,7 @@ func benchManySites(b *testing.B, frozen, bytesPerSecond int) {
 	peak, err := cluster.ProcessMemoryKiB(w.PID(1, cluster.NATS), "VmHWM")
 	must(b, err)
 	out := table{os.Stdout}
-	out.head("%d sites on one node get %.0f KB a second each, and %d stop reading.", sites, float64(len(waits)*len(payload))/took/1000, frozen)
+	out.head("%d sites on one node get %.0f KB a second each, and %d stop reading.", sites, float64(sent*len(payload))/took/1000, frozen)
 	out.row("seconds until their links are closed", "", "%.0f", took)
 	out.row("MB of that nats-server at most", "within its unit's limit", "%d", peak>>10)
 	out.row("ms of another account's request: median, longest", "", "%.1f, %.0f", median(waits), slices.Max(waits))
