@@ -2,6 +2,7 @@ package bench
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,24 +19,17 @@ import (
 	"unibus.internal/test/team"
 )
 
-// BenchmarkLeaf compares the link of a site with one to three bare servers, which have the same listener. It runs once, regardless of b.N.
+// BenchmarkLeaf compares the link of a site with one to three bare servers, which have the same listener. Their sites reach JetStream only
+// if they have a domain, which maps subjects as an account with leaf nodes does. It runs once, regardless of b.N.
 func BenchmarkLeaf(b *testing.B) {
 	rounds := sized(15, 2)
 	messages := sized(100_000, 2*coreWindow)
 	user := team.NewPerson(b, "app")
 	ours := startWithAccount(b, user, "leaves=on")
-	bare := cluster.Start(b, cluster.Options{Accounts: []string{"shop leaves=on"}, Edit: editAccounts(func([]byte) ([]byte, error) {
-		return fmt.Appendf(nil, bareAccounts, user.Key().NKey()+" }, { user: leaf, password: leaf"), nil
-	})})
-	bareDir := b.TempDir()
-	must(b, os.WriteFile(filepath.Join(bareDir, "site.conf"), fmt.Appendf(nil,
-		`host: 127.0.0.1, leafnodes { remotes: [{ url: "tls://leaf:leaf@%s", tls { ca_file: %q } }] }`, bare.LeafAddress(1), bare.CA()), 0o600))
+	hubs := []leafHub{{ours, writeSite(b, ours, "site")}, startBareHub(b, user, ""), startBareHub(b, user, "\ndomain: hub\n")}
 
 	var up, down []func() float64
-	for _, hub := range []struct {
-		*cluster.Cluster
-		dir string
-	}{{ours, writeSite(b, ours, "site")}, {bare, bareDir}} {
+	for _, hub := range hubs {
 		site := external.StartSite(b, filepath.Join(hub.Bin, "nats-server"), hub.dir)
 		otherNode := 1
 		if site.WaitForLink() == "n1" {
@@ -56,10 +50,32 @@ func BenchmarkLeaf(b *testing.B) {
 		alternate(1, sides...) // warms up
 		rates := alternate(rounds, sides...)
 		out.ratioRow(name+": unibus / bare", "at least 0.9", rates[0], rates[1])
+		out.ratioRow(name+": unibus / bare with a domain", "at least 0.9", rates[0], rates[2])
 		out.row("  a second, unibus", "", "%.0f", median(rates[0]))
 	}
 	compare("from a site", up)
 	compare("to a site", down)
+}
+
+// leafHub is a cluster, and the directory of a site that links to it.
+type leafHub struct {
+	*cluster.Cluster
+	dir string
+}
+
+func startBareHub(b *testing.B, user *team.Person, jetStreamSettings string) leafHub {
+	setAccounts := editAccounts(func([]byte) ([]byte, error) {
+		return fmt.Appendf(nil, bareAccounts, user.Key().NKey()+" }, { user: leaf, password: leaf"), nil
+	})
+	setJetStream := editConfig("jetstream.conf", func(text []byte) ([]byte, error) { return append(text, jetStreamSettings...), nil })
+	c := cluster.Start(b, cluster.Options{
+		Accounts: []string{"shop leaves=on"},
+		Edit:     func(l *cluster.Layout) error { return errors.Join(setAccounts(l), setJetStream(l)) },
+	})
+	dir := b.TempDir()
+	must(b, os.WriteFile(filepath.Join(dir, "site.conf"), fmt.Appendf(nil,
+		`host: 127.0.0.1, leafnodes { remotes: [{ url: "tls://leaf:leaf@%s", tls { ca_file: %q } }] }`, c.LeafAddress(1), c.CA()), 0o600))
+	return leafHub{c, dir}
 }
 
 func runCLI(b *testing.B, c *cluster.Cluster, args ...string) (stdout string) {

@@ -74,7 +74,8 @@ func TestMetricsAreDocumented(t *testing.T) {
 				return err
 			}
 			b, err := os.ReadFile(path)
-			noMetrics := strings.NewReplacer(`json:"`, "", `AppSharesKey = "`, "") // a field, and a key of the servers' metadata
+			// A field, and keys of the servers' metadata.
+			noMetrics := strings.NewReplacer(`json:"`, "", `AppSharesKey = "`, "", `LeafAccountsKey  = "`, "", `leafAddressesKey = "`, "")
 			for _, m := range literal.FindAllStringSubmatch(noMetrics.Replace(string(b)), -1) {
 				made = append(made, m[1])
 			}
