@@ -288,7 +288,9 @@ func (in *inspection) findMissingSample(was block, m *messageFiles) (string, err
 	for _, sample := range was.Witnesses {
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(was)
 		wasBeforeMarker := in.lacksMarker && sample.Seq <= in.snapshot.lastSeq
-		wasUnsynced := in.serverStopped && sample.Seq > max(m.highest, in.Synced) && !wasBeforeMarker
+		// The leader's snapshot can end a replay early, and the server then copies what it has dropped.
+		mayBeDropped := in.serverStopped || sample.Seq <= in.Replayed
+		wasUnsynced := mayBeDropped && sample.Seq > max(m.highest, in.Synced) && !wasBeforeMarker
 		if m.seen[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}

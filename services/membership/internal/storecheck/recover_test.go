@@ -114,6 +114,35 @@ func TestChosenReplicaMayBeReplayed(t *testing.T) {
 	})
 }
 
+// The leader's snapshot can arrive before a starting server has replayed its log. The server then copies the dropped messages
+// from the leader instead.
+func TestLeadersSnapshotMayInterruptAReplay(t *testing.T) {
+	for name, c := range map[string]struct {
+		change    func(*fixture)
+		isDamaged bool
+	}{
+		"the dropped messages are missing": {func(*fixture) {}, false},
+		"a synced message is missing too":  {func(f *fixture) { f.block(3, 21, 24) }, true},
+		"the copy has left them out":       {func(f *fixture) { f.block(4, 31, 40) }, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFixture(t, "")
+				f.check()
+				w := newWatcher(f.open())
+				w.checkAll(t.Context())
+				f.edit(f.stream("msgs/3.blk"), keepRecords(5, 10))
+				f.snapshot(90, 1, 90)
+				f.remove(f.raft("msgs"))
+				c.change(f)
+				if notices := w.checkAll(t.Context()).Notices; (len(notices) > 0) != c.isDamaged {
+					t.Errorf("notices: %+v", notices)
+				}
+			})
+		})
+	}
+}
+
 func TestPutBackOfAHeldReplicaSurvivesAnInterruption(t *testing.T) {
 	f := newFixture(t, "")
 	f.check()
