@@ -66,7 +66,8 @@ older_directory() {
 	ends 0 bob cluster fetch
 	grep -q streams=30 "$work/bob/cluster/nodes.env.before-fetch" || fail "the fetch has lost an edit"
 	ends 0 carol cluster fetch --from deploy@10.77.0.3
-	diff -r -x secrets -x pki "$work/alice/cluster" "$work/carol/cluster" || fail "the fetched files differ"
+	[[ -s $work/carol/cluster/.gitignore ]] || fail "a fetched directory has no .gitignore"
+	diff -r -x secrets -x pki -x .gitignore "$work/alice/cluster" "$work/carol/cluster" || fail "the fetched files differ"
 	ends 0 alice audit list --access --json
 	said 'by alice (' 'add account chat' 'end the share from account shop' 'raise account shop: disk from 1GB to 2GB'
 	step "an older directory changes no node, and can fetch; the audit log names the operator"

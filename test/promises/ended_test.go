@@ -58,7 +58,8 @@ var amendments = map[string][]amendment{
 	cluster.Release9: slices.Concat([]amendment{finishReachesNewestLevel, moreMemory, knownInvite}, emptyClusterCloses8, fullAccount,
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing"), ownBackup("operate")),
-	cluster.Release10:  slices.Concat(longerAnswer("lease_fencing"), ownBackup("operate"), silentPlan, separateMachines, fixedConnectionLimit),
+	cluster.Release10: slices.Concat([]amendment{finishReachesNewestLevel}, longerAnswer("lease_fencing"), ownBackup("operate"),
+		silentPlan, separateMachines, fixedConnectionLimit),
 	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess, ownBackup("backup"), unreadCopy),
 }
 
