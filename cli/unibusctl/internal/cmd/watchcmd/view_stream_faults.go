@@ -106,7 +106,8 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 		return "Let its publishers wait for JetStream's acknowledgements: a core publish gets no error when it is dropped. " +
 			"To see when the server has dropped messages: unibusctl logs"
 	case bus.AppSilent:
-		return "See whether its origin exists and has a leader. One of another account also needs its share: unibusctl share list"
+		return "See whether its origin exists and has a leader. An origin at a site needs that site's link (unibusctl conn list). " +
+			"One of another account also needs its share: unibusctl share list"
 	case bus.AppDiverged:
 		return "It has messages of the former origin, and skips as many of the new one. Delete this mirror, and create it again. " +
 			"That loses its consumers and the messages of the former origin, so first save what you need."
