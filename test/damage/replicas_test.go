@@ -29,7 +29,8 @@ import (
 // `cluster refill` must repair it, even if the node leads the streams or the command
 // is killed halfway. If the node has lost only a revoke, it must not admit that user.
 // All that holds even if the node's own check of its store fails: the node must start
-// nevertheless, and say so. At last `cluster refill --stream` must repair one replica.
+// nevertheless, say so, and not restart for a repair that this check would have to make.
+// At last `cluster refill --stream` must repair one replica.
 func TestDamage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -260,7 +260,7 @@ func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f doubt.Facts, h
 	f.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	f.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil && (!store.IsEmptyStart() || !store.At.IsZero())
-	f.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking
+	f.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
 	f.HasOnlyCopyInMemory = n.accounts.hasOnlyCopyInMemory
 	return f, hasNewerPeer
 }

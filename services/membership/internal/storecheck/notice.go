@@ -83,6 +83,9 @@ type Report struct {
 	Notices []DamageNotice `json:"notices"`
 	Problem string         `json:"problem,omitempty"` // why some files are not checked
 
+	// HasFailedAtStart means that the last Check has failed, so the next one may not carry out its orders either.
+	HasFailedAtStart bool `json:"failed_at_start,omitempty"`
+
 	// Stalled has the streams of application accounts whose replica has lacked the end of its Raft snapshot since before the server
 	// started, with the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`

@@ -95,6 +95,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	var written *Report
 	publish := func(r Report) {
 		r.Doubts = s.readDoubts()
+		r.HasFailedAtStart = exists(s.failurePath())
 		r = s.withDiskRefusal(r)
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
