@@ -87,21 +87,6 @@ func (n *Node) describeRestartLossLocked() string {
 		"in their programs and then with nats stream edit"
 }
 
-// accountOrdersToKeepLocked returns the orders about application accounts that must stay although the plan no longer has them. A
-// server that stops for an order closes its streams while it still responds, and that changes the plan.
-func (n *Node) accountOrdersToKeepLocked(now time.Time) map[string]storecheck.Order {
-	r := &n.recovery
-	if isRestartReason(n.outOfService) {
-		r.stoppingAt = now
-	}
-	if now.Sub(r.stoppingAt) > commandTimeout {
-		return nil
-	}
-	kept := maps.Clone(r.orders.Streams)
-	maps.DeleteFunc(kept, func(id string, _ storecheck.Order) bool { return !storecheck.IsAccountStream(id) })
-	return kept
-}
-
 // addLiveAccountReplicas adds the replicas of application accounts that the local server runs to live, as far as they are among ids
 // and can be read. A failure here must not delay the recovery of rooms and users.
 func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []string, live map[string]*liveReplica) {

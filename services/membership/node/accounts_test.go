@@ -120,6 +120,18 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 	}
 }
 
+// The chosen replica of a room stays chosen while its server stops. One is discarded only by a present plan.
+func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
+	for action, stays := range map[storecheck.Action]bool{storecheck.PutBack: true, storecheck.Replace: false} {
+		n := New(Config{Node: "n1", Now: time.Now})
+		n.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
+		n.outOfService = restartToRecoverText
+		if orders := n.planOrders([]string{"ROOM_ops"}, nil); (len(orders.Streams) == 1) != stays {
+			t.Errorf("%s: %+v", action, orders)
+		}
+	}
+}
+
 // A server that stops has no replica to describe, and its check must still find the order for which it stops.
 func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 	for name, isStopping := range map[string]bool{"it stops": true, "it serves": false} {

@@ -329,12 +329,34 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	r.steps = steps
 	n.warnOfStuckStartLocked()
 	orders.Doubts = n.planDoubtsLocked()
-	for name, order := range n.accountOrdersToKeepLocked(now) {
+	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
 		}
 	}
 	return orders
+}
+
+// ordersToKeepLocked returns the orders that must stay although the plan no longer has them. A server that stops for an order
+// closes its streams while it still responds, and that changes the plan.
+//
+// Without an order, the check leaves the replica of an account alone, and sets any other suspected replica aside. That would
+// replace a chosen replica with a worse one.
+func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
+	r := &n.recovery
+	if isRestartReason(n.outOfService) {
+		r.stoppingAt = now
+	}
+	if now.Sub(r.stoppingAt) > commandTimeout {
+		return nil
+	}
+	kept := map[string]storecheck.Order{}
+	for id, order := range r.orders.Streams {
+		if storecheck.IsAccountStream(id) || order.Action == storecheck.PutBack {
+			kept[id] = order
+		}
+	}
+	return kept
 }
 
 // hasOlderPeerLocked reports whether a live peer takes no part in the recovery of streams.
