@@ -44,8 +44,8 @@ func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inven
 		}
 		_ = l.Close() // nothing was accepted
 	}
-	switch hasNeverRun := !term.Exists(c.path(stateFile)); {
-	case hasNeverRun, c.storedLevel() >= stream.Level11:
+	switch {
+	case c.isWithoutData(), c.storedLevel() >= stream.Level11:
 		return nil
 	case len(c.runningServers()) > len(inv.Nodes)/2:
 		return rollout.CheckLiveLeafLevel(ctx, c.Live, c.opsReach())

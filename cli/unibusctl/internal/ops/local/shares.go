@@ -90,8 +90,7 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 
 // checkShareLevel returns an error if shares are added to a cluster whose level does not support shares.
 func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) error {
-	hasNeverRun := !term.Exists(c.path(stateFile))
-	if hasNeverRun || len(added) == 0 || c.storedLevel() >= stream.Level10 {
+	if c.isWithoutData() || len(added) == 0 || c.storedLevel() >= stream.Level10 {
 		return nil
 	}
 	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
@@ -99,6 +98,14 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 	}
 	return bus.E(bus.Conflict, "shares between accounts need level %d, and the stopped cluster is not known to have it", stream.Level10).
 		WithHint("without SHARE rows: %s; then unibusctl cluster rollout finish", c.withDir("unibusctl local up"))
+}
+
+// isWithoutData reports whether the next start makes a new cluster, which has the newest level.
+func (c *Cluster) isWithoutData() bool {
+	local := c.localNodes()
+	hasStore := func(n inventory.Node) bool { return term.Exists(filepath.Join(c.storeDir(n.Name), "jetstream")) }
+	hasMovedNodes := c.inventory != nil && len(local) < len(c.inventory.Nodes)
+	return !hasMovedNodes && !slices.ContainsFunc(local, hasStore)
 }
 
 // storedLevel returns the highest level of the cluster that the store check of a node has noted, or 0.
