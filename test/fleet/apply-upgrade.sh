@@ -44,7 +44,8 @@ install_release() {
 upgrade_and_manage() {
 	ends 1 ann cluster fetch
 	said 'no record yet'
-	ends 0 ann cluster apply --dry-run
+	ends 1 ann cluster apply --dry-run
+	said 'has an earlier release' 'cluster apply --programs'
 	unsaid 'replace unibus'
 	ends 0 ann cluster apply --programs "${units[@]}" --yes --timeout 5m
 	said 'the nodes have b70c1212' 'replace unibus-membership'
