@@ -61,7 +61,7 @@ ask() {
 	askers[$1]=$!
 	within 120 has_asked_or_ended "$1"
 	cp "$work/$1.screen" "$work/said"
-	said 'root@10.77.0.1, ' '[y/N]'
+	said '10.77.0.1, ' '[y/N]'
 }
 
 # confirms_in_vain WHO PATTERN: answers yes, and the command must refuse with words that match.
