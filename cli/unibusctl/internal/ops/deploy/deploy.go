@@ -190,6 +190,10 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	if err != nil || sources.Bin == "" || exec.CommandContext(ctx, server, "--version").Run() != nil {
 		server = "" // perhaps it is for another system: Check then looks for one that runs here
 	}
+	encryption := lint.CheckEncryption(d.mayUseEncryption(), out)
+	if len(encryption) > 0 && encryption[0].Severity == term.Critical {
+		return bus.E(bus.Invalid, "nats.conf: %s", encryption[0].Problem).WithHint("remove that key, and encrypt the disks instead")
+	}
 	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
 		switch f.Severity {
 		case term.Unknown: // the node checks its configuration before a restart
@@ -205,7 +209,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 		for _, f := range lint.CheckFeatures(out) {
 			d.WarnAlways("nats.conf: %s. To mend that, %s", f.Problem, f.Fix)
 		}
-		for _, f := range lint.CheckEncryption(d.mayUseEncryption(), out) {
+		for _, f := range encryption {
 			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)
 		}
 	}
