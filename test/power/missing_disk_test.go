@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -59,6 +60,13 @@ func startMountedLocal(t *testing.T) *mountedLocal {
 func (l *mountedLocal) mount() {
 	l.t.Helper()
 	check(l.t, unix.Mount(l.disk.Dir, l.point, "", unix.MS_BIND, ""))
+}
+
+// pathOnRootDisk returns the path of the unmounted point, from the root of its file system.
+func (l *mountedLocal) pathOnRootDisk() string {
+	found := must(exec.CommandContext(l.t.Context(), "findmnt", "-nro", "FSROOT,TARGET", "--target", l.point).Output())(l.t)
+	root, target, _ := strings.Cut(strings.TrimSpace(string(found)), " ")
+	return filepath.Join(root, strings.TrimPrefix(l.point, target))
 }
 
 func (l *mountedLocal) stopAndUnmount() {
@@ -146,7 +154,8 @@ func (l *mountedLocal) wantWholeBuckets() {
 }
 
 // wantHeldAfterExchange expects that the server ends by itself, and starts only when the operator has seen the buckets named.
-func (l *mountedLocal) wantHeldAfterExchange(server cluster.Process) {
+// present is a part of the description of the files that the node then finds.
+func (l *mountedLocal) wantHeldAfterExchange(server cluster.Process, present string) {
 	l.t.Helper()
 	cluster.WaitFor(l.t, cluster.Patience, "the server's end", func() error {
 		if server.Alive() {
@@ -158,7 +167,7 @@ func (l *mountedLocal) wantHeldAfterExchange(server cluster.Process) {
 	l.ctl(0, "local down")
 	l.ctl(3, "local up", exchangeWords)
 	for _, bucket := range l.buckets {
-		l.ctl(2, "cluster accept-disk n2", "shop/KV_"+bucket, "finds now: /jetstream/jetstream of /dev/loop", "needs --yes")
+		l.ctl(2, "cluster accept-disk n2", "shop/KV_"+bucket, present, "needs --yes")
 	}
 	if l.server().Alive() {
 		l.t.Fatal("the server has started unasked")
@@ -206,13 +215,13 @@ func TestExchangedStoreKeepsItsBuckets(t *testing.T) {
 
 	server := l.server()
 	l.mount()
-	l.wantHeldAfterExchange(server)
+	l.wantHeldAfterExchange(server, "finds now: /jetstream/jetstream of /dev/loop")
 	l.ctl(0, "cluster accept-disk n2 --yes")
 	l.wantWholeBuckets()
 
 	server = l.server()
 	check(t, unix.Unmount(l.point, unix.MNT_DETACH))
-	l.wantHeldAfterExchange(server)
+	l.wantHeldAfterExchange(server, "finds now: "+l.pathOnRootDisk())
 	l.mount()
 	l.ctl(0, "cluster accept-disk n2 --yes")
 	l.wantWholeBuckets()
