@@ -196,7 +196,7 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 	if err := source.findKeys(a); err != nil {
 		return b, err
 	}
-	b.catalog = &recovery.Catalog{Console: &a.Console}
+	b.catalog = &recovery.Catalog{Console: &a.Console, Named: s.site.named}
 	if source.needsSearch() {
 		unlisted, err := source.search(ctx, a, b.catalog)
 		if err != nil {
@@ -259,7 +259,7 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 		a.Infof("It holds %s.", choice.Count(s.wanted))
 	}
 	if s.path == "" {
-		a.Infof("For an earlier one, add its name from: unibusctl backup list")
+		a.Infof("For an earlier one, add its name from: %s", catalog.ListCommand())
 	}
 	return choice.Restorable, nil
 }

@@ -213,7 +213,7 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 		suggestion = cmp.Or(suggestion, r.suggest())
 	}
 	return bus.E(bus.NotFound, "no backup since %s has all of that%s", term.FormatTime(&oldest.CreatedAt), suggestion).
-		WithHint("check the spelling; or add the name of an older or incomplete backup, from unibusctl backup list")
+		WithHint("check the spelling; or add the name of an older or incomplete backup, from %s", c.ListCommand())
 }
 
 // Open opens a file of this machine, or else the first good copy of the backup with this name.
@@ -226,7 +226,7 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 		r, err := c.check(ctx, b)
 		return Choice{Restorable: r, Full: b, Access: b}, err
 	}
-	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("unibusctl backup list")
+	var failure error = bus.E(bus.NotFound, "there is no backup %s", name).WithHint("%s", c.ListCommand())
 	var tried []*Candidate
 	for {
 		b := c.fetchNewest(ctx, func(b *Candidate) bool { return b.hasName(name) && !slices.Contains(tried, b) })

@@ -180,3 +180,12 @@ func TestCheckShowsProgressAndCanBeStopped(t *testing.T) {
 		}
 	})
 }
+
+func TestHintListsTheNamedBackups(t *testing.T) {
+	catalog := Catalog{Console: newConsole(io.Discard), Named: "my backups"}
+	_, err := catalog.Open(t.Context(), "unibus-20270101T000000Z.backup")
+	const want = "unibusctl backup list --backups 'my backups'"
+	if failure, ok := errors.AsType[*bus.Error](err); !ok || failure.Hint != want {
+		t.Errorf("got %#v, want the hint %q", err, want)
+	}
+}

@@ -111,6 +111,7 @@ func readCandidate(path string) (*Candidate, error) {
 type Catalog struct {
 	Console *term.Console
 	Trust   Trust
+	Named   string       // the value of --backups, if any
 	List    []*Candidate // the newest first; of two copies, the one that was added first
 
 	searched []string // the directories and sources that could be listed
@@ -120,6 +121,14 @@ type Catalog struct {
 // Close removes what was fetched.
 func (c *Catalog) Close() {
 	_ = os.RemoveAll(c.tempDir) // the files are encrypted
+}
+
+// ListCommand returns the command that lists the same backups.
+func (c *Catalog) ListCommand() bus.ShellLiteral {
+	if c.Named == "" {
+		return "unibusctl backup list"
+	}
+	return bus.ShellLiteral(bus.Command("unibusctl backup list --backups %s", c.Named))
 }
 
 func (c *Catalog) sort() {
