@@ -196,7 +196,7 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 	if err := source.findKeys(a); err != nil {
 		return b, err
 	}
-	b.catalog = &recovery.Catalog{Console: &a.Console, Named: s.site.named}
+	b.catalog = &recovery.Catalog{Console: &a.Console, Named: source.site.named}
 	if source.needsSearch() {
 		unlisted, err := source.search(ctx, a, b.catalog)
 		if err != nil {
