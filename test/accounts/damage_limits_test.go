@@ -48,7 +48,7 @@ func (s *damageSite) wantGateOpen() {
 func TestAccountDamageWithFewReplicas(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("PAIR", "limits", 2)
 	node := s.leaderOf("PAIR")
 	flipped, cut := s.createSingleOn(node, "FLIPPED"), s.createSingleOn(node, "CUT")
@@ -105,7 +105,7 @@ func TestAccountDamageWithFewReplicas(t *testing.T) {
 func TestSingleReplicaThatComesBackEmpty(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("SAFE", "limits", 3)
 	idle, busy := s.createSingleOn(2, "IDLE"), s.createSingleOn(2, "BUSY")
 	s.replaceDisk(2)
@@ -129,7 +129,7 @@ func TestSingleReplicaThatComesBackEmpty(t *testing.T) {
 func TestLeaderlessAccountStreamIsReported(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("SAFE", "limits", 3)
 	s.create("PAIR", "limits", 2)
 	const series = `unibus_app_account_leaderless_streams{app_account="shop"}`
@@ -187,7 +187,7 @@ func (s *damageSite) uploadFiles(config jetstream.StreamConfig, files map[string
 func TestUploadedDamageRestartsNothing(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("ORDERS", "limits", 3)
 	s.Term(3)
 	files := map[string][]byte{}

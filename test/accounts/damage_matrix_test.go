@@ -21,7 +21,7 @@ import (
 func TestAccountDamageMatrix(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	damages := map[string]string{}
 	want := map[string]string{}
 	for kind := range damageKinds {
@@ -65,7 +65,7 @@ func TestAccountDamageMatrix(t *testing.T) {
 func TestAccountDamageOfARunningLeader(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	damages := map[string]string{}
 	for _, kind := range []string{"limits", "queue", "bucket", "compressed"} {
 		for _, how := range []string{"flip", "cut", "gone"} {
@@ -98,7 +98,7 @@ func TestAccountDamageOfARunningLeader(t *testing.T) {
 func TestAccountConsumersSurviveDamage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	const done = 40
 	state := func(name string) string { return filepath.Join(s.streamDir(3, name), "obs", "all", "o.dat") }
 	damages := map[string]func(name string){
@@ -200,7 +200,7 @@ func (s *damageSite) moveConsumerLeader(stream string, node int) {
 func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("ORDERS", "limits", 3)
 	for _, i := range s.Nodes() {
 		s.waitChecked(i)
@@ -229,7 +229,7 @@ func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
 func TestAccountReplicaThatDiffers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startDamageSite(t)
+	s := startDamageSite(t, cluster.Options{})
 	s.create("EVENTS", "queue", 3)
 	s.Term(3)
 	s.damage(3, "EVENTS", "gone")

@@ -42,14 +42,14 @@ var damageKinds = map[string]jetstream.StreamConfig{
 // storedMessages is the number of messages that fill four blocks.
 const storedMessages = 100
 
-func startDamageSite(t *testing.T) *damageSite {
+func startDamageSite(t *testing.T, o cluster.Options) *damageSite {
 	t.Helper()
 	touch, err := exec.LookPath("touch") // leaves the file "stop" in the service's directory
 	noError(t, err)
 	s := &damageSite{content: map[string]map[uint64][]byte{}, restarts: map[int]int{}}
-	s.shopWorld = startShop(t, "streams=60", cluster.Options{
-		Long: true, Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_STOP_SERVER": touch}},
-	})
+	o.Long = true
+	o.Env = map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_STOP_SERVER": touch}}
+	s.shopWorld = startShop(t, "streams=60", o)
 	s.js, err = jetstream.New(s.connectShop(1, nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ReconnectWait(100*time.Millisecond)))
 	noError(t, err)
 	return s

@@ -29,9 +29,9 @@ type newDiskSite struct {
 	names []string
 }
 
-func startNewDiskSite(t *testing.T) *newDiskSite {
+func startNewDiskSite(t *testing.T, o cluster.Options) *newDiskSite {
 	t.Helper()
-	s := &newDiskSite{damageSite: startDamageSite(t)}
+	s := &newDiskSite{damageSite: startDamageSite(t, o)}
 	s.SetAccounts("shop streams=130")
 	return s
 }
@@ -152,7 +152,7 @@ func (s *newDiskSite) wantStepDownSeenFrom(node int, kind, name string) {
 func TestNewDiskWaitsForBothOtherNodes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
 	s.Pause(1, cluster.Membership)
 	short := s.emptyUntilShort(3)
@@ -181,7 +181,7 @@ func TestNewDiskWaitsForBothOtherNodes(t *testing.T) {
 func TestNewDiskBesideChangingStreams(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, cluster.Options{})
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	for i := range 3 {
@@ -218,7 +218,7 @@ func recreateInterestStream(ctx context.Context, js jetstream.JetStream, name st
 func TestTwoNewDisksNeedAnOperator(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
 	// All elections run at once, because after two minutes the servers compact their logs, and a new replica is then whole.
 	for _, name := range s.names {
@@ -246,7 +246,7 @@ func TestNewDiskBesideEarlierRelease(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	released := cluster.Released(t, cluster.Release10)
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, atLevel10(t))
 	runOthersFrom := func(bin string) {
 		for _, i := range []int{1, 2} {
 			s.Term(i, cluster.Membership, cluster.Authcallout)
@@ -269,7 +269,7 @@ func TestNewDiskBesideEarlierRelease(t *testing.T) {
 func TestSuccessorOfForgottenNodeLosesNoMessage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, cluster.Options{})
 	programs := startEventPrograms(t, s.js, 40)
 	programs.waitForBacklog()
 	s.Kill(3)
@@ -299,7 +299,7 @@ func TestSuccessorOfForgottenNodeLosesNoMessage(t *testing.T) {
 func TestNewDiskOnlyWarnsOfInterestStreamsInMemory(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	s := startNewDiskSite(t)
+	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.MemoryStorage)
 	s.emptyUntilShort(3)
 	s.waitForOutput(0, "cluster gate", "WARNING: n3", "they are in memory")

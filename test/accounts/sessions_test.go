@@ -184,7 +184,7 @@ func TestReleaseRenewsOpenEndedSessions(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	released := cluster.Released(t, cluster.Release10b)
-	w := startLoginWorld(t, withShortTTL(cluster.Options{}))
+	w := startLoginWorld(t, withShortTTL(atLevel10(t)))
 	token, _ := w.machine("orders")
 	conn := w.login(1, tokenOf(token))
 	began := time.Now()

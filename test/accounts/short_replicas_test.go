@@ -170,7 +170,7 @@ func TestShortReplicasBesideEarlierRelease(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	released := cluster.Released(t, cluster.Release10b)
-	s := startShortSite(t, cluster.Options{})
+	s := startShortSite(t, atLevel10(t))
 	for _, i := range []int{1, 2} {
 		s.Term(i, cluster.Membership, cluster.Authcallout)
 		s.SetBinary(i, cluster.Membership, filepath.Join(released, "unibus-membership"))

@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"testing"
 	"time"
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
 )
 
 const platformID = "0191e2f4-7c1a-4b6e-9d35-5a8c0f3b2e71"
@@ -99,8 +101,11 @@ func (w ciWorld) testPlatforms() {
 	w.run(1, "issuer add rke rke --keys "+bundle, "https://")
 }
 
-// testPreviousRelease shows that the release before the newer owner claims reads a record with one, and admits nobody by it.
-func (w ciWorld) testPreviousRelease() {
+// The release before the newer owner claims reads a record with one, and admits nobody by it.
+func TestEarlierReleaseReadsWorkloadLogins(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newCIWorld(startLoginWorld(t, atLevel10(t)))
 	w.admin("credential", "create", "mixed", "--account", "shop")
 	token := w.issuer.Token(w.createWorkload("mixed", "main", "--issuer ci --claim pipeline_id="+platformID),
 		external.Claims{"pipeline_id": platformID, "sub": "organization:acme"})

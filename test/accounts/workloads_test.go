@@ -68,7 +68,6 @@ func TestWorkloadLogins(t *testing.T) {
 		{"github recipe", ciWorld.testGitHubRecipe},
 		{"gitlab", ciWorld.testGitLab},
 		{"other platforms", ciWorld.testPlatforms},
-		{"previous release", ciWorld.testPreviousRelease},
 		{"recipes recover", ciWorld.testRecipesRecover},
 		{"only the account", ciWorld.testOnlyTheAccount},
 		{"wrong tokens", ciWorld.testWrongTokens},

@@ -46,7 +46,7 @@ func runFormerTests(t *testing.T, r release) {
 	var patience []controls.Edit
 	if tests == "" {
 		tests = "^TestSDK$"
-		env = append(env, "UNIBUS_TODAY="+programsAtLevel(t, r.level))
+		env = append(env, "UNIBUS_TODAY="+cluster.BinariesAtLevel(t, r.level))
 		if r.level < stream.Level10 {
 			patience = patientSDKTest
 		}
@@ -200,18 +200,4 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	if strconv.Itoa(code) != args[0] {
 		ts.Fatalf("%v exits %d, want %s", args[1:], code, args[0])
 	}
-}
-
-// programsAtLevel returns today's programs, which start a new cluster at a level as long as nobody copies them. That saves a build.
-func programsAtLevel(t *testing.T, level stream.Level) (dir string) {
-	dir = t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(cluster.Binaries(t, controls.Points...))); err != nil {
-		t.Fatal(err)
-	}
-	for _, program := range []string{"unibusctl", "unibus-membership", "unibus-authcallout"} {
-		if err := os.WriteFile(filepath.Join(dir, program+".level"), fmt.Appendf(nil, "%d", level), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return dir
 }

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -20,8 +21,8 @@ import (
 func TestPresetSessionsOutlastAnUpgrade(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old, now := cluster.Released(t, cluster.Release10), cluster.Binaries(t)
-	w := team.GrantWorld{World: team.Start(t, cluster.Options{Accounts: []string{"shop"}, Long: true}), T: t}
+	old, now := cluster.Released(t, cluster.Release10), cluster.BinariesAtLevel(t, stream.Level10)
+	w := team.GrantWorld{World: team.Start(t, cluster.Options{Bin: now, Accounts: []string{"shop"}, Long: true}), T: t}
 	w.WriteAdminSeed(w.Admin)
 	w.SetUpGroups()
 	getsLookup := map[*team.Person]bool{w.AddMember("member"): true, w.AddMember("denied"): false, w.AddMember("limited"): false}
