@@ -125,4 +125,5 @@ func TestEarlierReleaseReadsWorkloadLogins(t *testing.T) {
 	conns := w.loginEverywhere(tokenOf(token))
 	older("--direct workload revoke mixed main --yes", "closed 3")
 	team.WantClosed(w.t, conns...)
+	w.wantNoTokenInLogs()
 }
