@@ -2,7 +2,6 @@
 # shellcheck disable=SC2154,SC2016 # fleet.sh has the variables, and the nodes expand those of commands
 # The other site as a bucket and as a mounted share: each ordinary mistake is refused or raises the alert, and one command restores
 # a stream or the cluster from what the timers have made. fleet.sh sources this file.
-# FLEET_OLDER  a unibusctl that knows no places, to which one node goes back
 
 for part in sites prometheus; do
 	# shellcheck source=/dev/null
@@ -102,20 +101,6 @@ declare_bucket() {
 	raises_alert 'the bucket was deleted' NoSuchBucket
 	s3 mkdir offsite:unibus
 	copies_again
-}
-
-copies_of_n1() { alice backup list | grep n1.backup | grep -cF "$1"; }
-
-# older_release PLACE
-older_release() {
-	local before
-	[[ -n ${FLEET_OLDER:-} ]] || return 0
-	before=$(copies_of_n1 "$1")
-	install "$FLEET_OLDER" "$work/n1/root/usr/bin/unibusctl"
-	on 1 'sudo systemctl start unibus-backup@full-now unibus-backup@state-now'
-	(($(copies_of_n1 "$1") > before)) || fail "the older release copies nothing"
-	install "$bin/unibusctl" "$work/n1/root/usr/bin/unibusctl"
-	step "a node that has gone back to the older release goes on copying to $1"
 }
 
 deleted_consumer() {
@@ -260,13 +245,11 @@ scenario() {
 	bucket_mistakes
 	commands
 	declare_bucket
-	older_release offsite:unibus
 	deleted_stream offsite:unibus 20
 	lost_with_bucket
 	file_server
 	share_mistakes
 	declare_share
-	older_release /mnt/backups
 	take_orders
 	deleted_stream /mnt/backups 40
 	lost_with_share

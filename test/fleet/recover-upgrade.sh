@@ -6,14 +6,6 @@
 # shellcheck source=/dev/null
 source "$repo/test/fleet/recover.sh"
 
-# as_release COMMAND...: runs a command with the programs and units of FLEET_FROM.
-as_release() {
-	local was
-	was=$(older "$FLEET_FROM")
-	ln -sf "$bin/nats" "$work/path/"
-	bin=$was/bin repo=$was/tree "$@"
-}
-
 install_and_back_up() {
 	local user
 	install_cluster --backup-command "$offsite_command" --backup-secret "$work/rclone.conf"

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"path/filepath"
 	"testing"
 
 	"unibus.internal/test/cluster"
@@ -25,6 +24,10 @@ func TestFleetRecoversWithFilesOfRelease(t *testing.T) {
 
 func TestFleetRestoresFromAPlace(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	older := filepath.Join(cluster.Released(t, cluster.Release10b), "unibusctl")
-	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place", "FLEET_OLDER="+older)
+	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place")
+}
+
+func TestFleetCopiesToAPlaceAfterGoingBack(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place-upgrade", "FLEET_FROM="+cluster.Release10b)
 }

@@ -28,6 +28,14 @@ older() {
 	echo "$dir"
 }
 
+# as_release COMMAND...: runs a command with the programs and units of FLEET_FROM.
+as_release() {
+	local was
+	was=$(older "$FLEET_FROM")
+	ln -sf "$bin/nats" "$work/path/"
+	bin=$was/bin repo=$was/tree "$@"
+}
+
 # says HEADING WORDS [PAGE]: finds the lines of the page's commands below a heading that begin with
 # these words, and puts them into line.
 says() {
