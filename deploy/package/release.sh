@@ -85,7 +85,7 @@ for arch in "$host" $([[ $host == arm64 ]] && echo amd64 || echo arm64); do
 	deploy/package/build.sh "$bin" "$out" "$version" "$tools/nfpm" "$arch" "$work/unibus-$plain-linux-$host/bin"
 	deploy/package/notices.sh "$bin"/* >"$work/$name/NOTICES.txt"
 	describe "linux/$arch" "$bin"/*
-	cp -r --parents README.md NEWS.md deploy/{haproxy,hooks,monitoring,nats,systemd} "$work/$name"
+	cp -r --parents README.md NEWS.md CONTRIBUTING.md ARCHITECTURE.md deploy/{haproxy,hooks,monitoring,nats,systemd} "$work/$name"
 	find docs \( -name '*.md' -o -name '*.png' -o -name '*.json' \) -exec cp --parents -t "$work/$name" {} +
 	archive "$name"
 done
