@@ -34,7 +34,7 @@ func BenchmarkConnections(b *testing.B) {
 	rounds := sized(3, 1)
 	out := table{os.Stdout}
 	out.head("%d clusters of each kind, with a crash and a restart.", rounds)
-	for _, size := range sized([]int{1000, 10_000}, []int{200}) {
+	for _, size := range sized([]int{1000, 3000, 10_000}, []int{200}) {
 		for _, users := range []string{"shared", "each"} {
 			name := fmt.Sprintf("%d/%s", size, users)
 			isShared := users == "shared"
