@@ -56,13 +56,13 @@ type roomSubscriber struct {
 // paused and stopped, on one node at a time. Each subscriber must receive each message
 // once, and the messages of one sender in order.
 func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Alone) // at full size, two nodes need both processors to catch up before a command gives up
 	testDurableRoomFaults(t, 3*time.Minute)
 }
 
 // What TestDurableRoomsSurviveNodeFaults checks also holds for ten minutes.
 func TestDurableRoomsSurviveTenMinutesOfFaults(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Alone)
 	cluster.RequireFull(t)
 	testDurableRoomFaults(t, 10*time.Minute)
 }
