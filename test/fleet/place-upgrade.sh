@@ -25,7 +25,7 @@ scenario() {
 	local n
 	s3_server
 	install_rclone 1 2 3
-	as_release install_cluster
+	as_release install_cluster --units "$(older "$FLEET_FROM")/tree/deploy/systemd"
 	prints "replace unibus-membership" alice cluster apply --programs --units "$repo/deploy/systemd" --yes --timeout 5m
 	release_copies_to offsite:unibus --backup-secret "$work/rclone.conf"
 	file_server

@@ -8,7 +8,7 @@ source "$repo/test/fleet/recover.sh"
 
 install_and_back_up() {
 	local user
-	install_cluster --backup-command "$offsite_command" --backup-secret "$work/rclone.conf"
+	install_cluster --units "$repo/deploy/systemd" --backup-command "$offsite_command" --backup-secret "$work/rclone.conf"
 	alice account add shop --yes
 	alice token create billing --account shop --yes >"$work/billing.token"
 	alice monitoring config --yes
