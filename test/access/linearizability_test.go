@@ -18,165 +18,6 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// modelUserCount is the number of users in the model of the admins' changes.
-const modelUserCount = 5
-
-// modelState is the state of the model. A user is - (unknown), A or M (active admin or
-// member), a or m (the same, suspended) or R (revoked). A membership is 0 (never), 1
-// (writer), 9 (owner) or 2 (removed). The room is o (open) or x (archived).
-type modelState struct {
-	users, members [modelUserCount]byte
-	room           byte
-}
-
-type verb string
-
-const (
-	vAdd     verb = "add"
-	vRevoke  verb = "revoke"
-	vSuspend verb = "suspend"
-	vResume  verb = "resume"
-	vDemote  verb = "demote"
-	vPromote verb = "promote"
-	vJoin    verb = "join"
-	vRemove  verb = "remove"
-	vArchive verb = "archive"
-)
-
-// operation is one request. caller and target are slots.
-type operation struct {
-	caller, target int
-	verb           verb
-}
-
-// result is the outcome of a request, as far as the caller knows it.
-type result int
-
-const (
-	resultApplied  result = iota // the change is in effect, by this request or an earlier one
-	resultUnknown                // no answer, or an answer that leaves the effect open
-	resultRejected               // refused before anything was written
-)
-
-func (s modelState) admins() (n int) {
-	for _, u := range s.users {
-		if u == 'A' {
-			n++
-		}
-	}
-	return n
-}
-
-// apply is the sequential specification. It returns the state after an operation, and
-// whether the operation is possible.
-func (o operation) apply(s modelState) (modelState, bool) {
-	u := s.users[o.target]
-	set := func(b byte) (modelState, bool) { s.users[o.target] = b; return s, true }
-	last := u == 'A' && s.admins() == 1
-	switch o.verb {
-	case vAdd:
-		if u != '-' {
-			return s, false
-		}
-		return set('A')
-	case vRevoke:
-		if last || u == '-' {
-			return s, false
-		}
-		return set('R')
-	case vSuspend:
-		if last || u == '-' || u == 'R' {
-			return s, false
-		}
-		return set(u | 0x20)
-	case vResume:
-		if u == '-' || u == 'R' {
-			return s, false
-		}
-		return set(u &^ 0x20)
-	case vDemote:
-		if last || u == '-' || u == 'R' {
-			return s, false
-		}
-		return set('M' | u&0x20)
-	case vPromote:
-		if u == '-' || u == 'R' {
-			return s, false
-		}
-		return set('A' | u&0x20)
-	case vJoin:
-		if s.room != 'o' || u == '-' || u == 'R' {
-			return s, false
-		}
-		s.members[o.target] = '1'
-		return s, true
-	case vRemove:
-		if s.members[o.target] == '0' {
-			return s, false
-		}
-		s.members[o.target] = '2'
-		return s, true
-	case vArchive:
-		s.room = 'x'
-		return s, true
-	}
-	panic(o.verb)
-}
-
-// isAuthorized reports whether the caller has the right to an operation. An active admin may do
-// everything. An active member may change a room that they own, and leave any room.
-func (o operation) isAuthorized(s modelState) bool {
-	switch s.users[o.caller] {
-	case 'A':
-		return true
-	case 'M':
-		owner := s.members[o.caller] == '9'
-		switch o.verb {
-		case vJoin, vArchive:
-			return owner
-		case vRemove:
-			return owner || o.caller == o.target
-		}
-	}
-	return false
-}
-
-// adminModel returns the model that the responses must match. It contains no refusals:
-// two Views may learn of a change at different times, so a refusal has no definite
-// place in the order.
-func adminModel() porcupine.Model {
-	m := porcupine.NondeterministicModel{
-		Init: func() []any {
-			s := modelState{room: 'o'}
-			for i := range modelUserCount {
-				s.users[i], s.members[i] = '-', '0'
-			}
-			s.users[0], s.users[1], s.users[2] = 'A', 'A', 'A'
-			s.members[0] = '9' // the creator of the room
-			return []any{s}
-		},
-		Step: func(state, in, out any) []any {
-			s, o := state.(modelState), in.(operation)
-			next, can := o.apply(s)
-			may := can && o.isAuthorized(s) // a caller without the right changes nothing
-			switch {
-			case out.(result) == resultUnknown && may:
-				return []any{s, next}
-			case out.(result) == resultUnknown:
-				return []any{s}
-			case may:
-				return []any{next}
-			}
-			return nil
-		},
-		DescribeOperation: func(in, out any) string {
-			o := in.(operation)
-			return fmt.Sprintf("%d: %s %d = %d", o.caller, o.verb, o.target, out)
-		},
-	}
-	return m.ToModel()
-}
-
 // TestLinearizable has admins change each other and a room through all three nodes at
 // once, while processes are killed and paused. One order of the changes must explain
 // all responses. An active admin must remain, and nobody may be admitted after their
@@ -368,15 +209,16 @@ func (r *linearizabilityRun) injectFaults(ctx context.Context, faults int) {
 // remains. It returns the length of the history.
 func (r *linearizabilityRun) check() int {
 	r.T.Helper()
-	verdict, info := porcupine.CheckOperationsVerbose(adminModel(), r.history, 2*time.Minute)
-	if verdict != porcupine.Ok {
-		file := r.Dir + "/history.html"
-		_ = porcupine.VisualizePath(adminModel(), info, file)
+	if verdict := findOrder(r.history); verdict != porcupine.Ok {
 		for _, op := range r.history {
 			o := op.Input.(operation)
 			r.T.Logf("[%d, %d] %d: %s %d = %d", op.Call, op.Return, o.caller, o.verb, o.target, op.Output)
 		}
-		r.T.Errorf("round %d: no order explains these answers: %s", r.n, verdict)
+		if verdict == porcupine.Unknown {
+			r.T.Errorf("round %d: the search for an order of these answers ran out of time", r.n)
+		} else {
+			r.T.Errorf("round %d: no order explains these answers", r.n)
+		}
 	}
 	left := 0
 	for _, u := range r.CurrentView().State().Users() {
@@ -390,40 +232,4 @@ func (r *linearizabilityRun) check() int {
 	r.T.Logf("round %d: %d done, %d unknown, %d refused at once", r.n, r.resultCounts[resultApplied],
 		r.resultCounts[resultUnknown], r.resultCounts[resultRejected])
 	return len(r.history)
-}
-
-// TestModelRejectsImpossibleHistories checks the model itself. It must refuse impossible histories and
-// accept possible ones.
-func TestModelRejectsImpossibleHistories(t *testing.T) {
-	at := func(call, ret int64, o operation, out result) porcupine.Operation {
-		return porcupine.Operation{ClientId: int(call), Input: o, Call: call, Output: out, Return: ret}
-	}
-	for name, h := range map[string][]porcupine.Operation{
-		"two adds of one key": {at(1, 5, operation{0, 3, vAdd}, resultApplied), at(2, 6, operation{1, 3, vAdd}, resultApplied)},
-		"all admins revoke each other": {
-			at(1, 9, operation{0, 1, vRevoke}, resultApplied), at(2, 8, operation{1, 2, vRevoke}, resultApplied),
-			at(3, 7, operation{2, 0, vRevoke}, resultApplied),
-		},
-		"a change by one who was revoked": {at(1, 2, operation{0, 1, vRevoke}, resultApplied), at(3, 4, operation{1, 3, vAdd}, resultApplied)},
-		"a member of an archived room":    {at(1, 2, operation{0, 0, vArchive}, resultApplied), at(3, 4, operation{0, 1, vJoin}, resultApplied)},
-		"a demoted admin removes another": {at(1, 2, operation{1, 2, vJoin}, resultApplied), at(3, 4, operation{0, 1, vDemote}, resultApplied), at(5, 6, operation{1, 2, vRemove}, resultApplied)},
-		"an owner made a writer goes on": {
-			at(1, 2, operation{1, 0, vJoin}, resultApplied), at(3, 4, operation{1, 0, vDemote}, resultApplied),
-			at(5, 6, operation{0, 2, vJoin}, resultApplied),
-		},
-	} {
-		if porcupine.CheckOperations(adminModel(), h) {
-			t.Errorf("%s: the model has nothing against it", name)
-		}
-	}
-	for name, h := range map[string][]porcupine.Operation{
-		"two revoke each other, one comes through": {at(1, 5, operation{0, 1, vRevoke}, resultApplied), at(6, 9, operation{0, 3, vAdd}, resultApplied)},
-		"a demoted admin leaves":                   {at(1, 2, operation{1, 1, vJoin}, resultApplied), at(3, 4, operation{0, 1, vDemote}, resultApplied), at(5, 6, operation{1, 1, vRemove}, resultApplied)},
-		"an owner goes on":                         {at(1, 2, operation{1, 0, vDemote}, resultApplied), at(3, 4, operation{0, 2, vJoin}, resultApplied)},
-		"a late effect":                            {at(1, math.MaxInt64, operation{0, 3, vAdd}, resultUnknown), at(2, 3, operation{1, 3, vRevoke}, resultApplied)},
-	} {
-		if !porcupine.CheckOperations(adminModel(), h) {
-			t.Errorf("%s: the model refuses it", name)
-		}
-	}
 }
