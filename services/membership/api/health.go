@@ -555,7 +555,7 @@ func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		r, ok := h.report()
 		if h.isConnected() {
-			overview.expireOnChange(r.Reason)
+			overview.expireOnChange(r.Reason, r.Doubts != nil)
 			r.Overview = overview.get(cluster, h.cfg.Now())
 		}
 		writeJSON(w, healthStatusCode(ok), r)

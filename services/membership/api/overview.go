@@ -13,10 +13,11 @@ const overviewTTL = 500 * time.Millisecond
 
 // overviewCache has the overview of the cluster for /healthz and for errors. It is safe for concurrent use.
 type overviewCache struct {
-	mu       sync.Mutex
-	overview *healthz.Overview
-	reason   string // see expireOnChange
-	madeAt   time.Time
+	mu        sync.Mutex
+	overview  *healthz.Overview
+	reason    string // see expireOnChange
+	hasDoubts bool
+	madeAt    time.Time
 }
 
 func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.Overview {
@@ -29,12 +30,14 @@ func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.O
 	return c.overview
 }
 
-// expireOnChange drops the overview when the node's own report has a new reason, so that the two do not contradict each other.
-func (c *overviewCache) expireOnChange(reason string) {
+// expireOnChange drops the overview when the node's own report has a new reason, or when its doubts about replicas begin or end, so
+// that the two do not contradict each other.
+func (c *overviewCache) expireOnChange(reason string, hasDoubts bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if reason != c.reason {
+	if reason != c.reason || hasDoubts != c.hasDoubts {
 		c.reason = reason
+		c.hasDoubts = hasDoubts
 		c.madeAt = time.Time{}
 	}
 }

@@ -53,6 +53,9 @@ func (n *Node) publishStats(ctx context.Context) {
 	counted := map[string]recordCount{}
 	for {
 		began := time.Now()
+		n.mu.Lock()
+		wasRepairing := n.doubtsLocked().warnsOfRepair()
+		n.mu.Unlock()
 		n.refreshMembers(ctx)
 		if out, err := collector.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.noteStalled(sys.UserAccount, collector.faults)
@@ -72,6 +75,7 @@ func (n *Node) publishStats(ctx context.Context) {
 				out.Notice = &notice
 			}
 			n.mu.Lock()
+			out.IsRepairing = wasRepairing || n.doubtsLocked().warnsOfRepair()
 			out.RecordCounts = n.recordCounts
 			out.Damage = sharedNotices(n.storeReport)
 			out.Warnings = append(out.Warnings, n.recovery.warnings...)

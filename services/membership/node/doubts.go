@@ -61,6 +61,8 @@ type doubtResult struct {
 // isRepairing reports whether the node expects to end its doubts by itself.
 func (r doubtResult) isRepairing() bool { return r.Status != nil && r.Status.Waits }
 
+func (r doubtResult) warnsOfRepair() bool { return r.isRepairing() && r.Status.IsWarning }
+
 // doubtFindings is what one survey has found.
 type doubtFindings struct {
 	standings   map[string]doubt.Standing // of the suspects and of the streams that differ, by ID
@@ -361,7 +363,13 @@ func (n *Node) doubtsLocked() doubtResult {
 func (n *Node) Doubts() (status *doubt.Status, isComparing bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.doubtsLocked().Status, n.doubts.isComparing()
+	status = n.doubtsLocked().Status
+	// The gate counts the warnings in the published stats, so it would open with those of a repair that has just ended.
+	own := n.stats[n.cfg.Node]
+	if status == nil && own != nil && own.IsRepairing && own.isFresh(n.cfg.Now()) {
+		status = doubt.Finishing()
+	}
+	return status, n.doubts.isComparing()
 }
 
 // addDoubtsLocked tells the other nodes which replicas of this one they must not trust.

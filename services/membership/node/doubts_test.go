@@ -91,3 +91,25 @@ func TestRestartedServerStartsAtOnce(t *testing.T) {
 		}
 	}
 }
+
+// The gate waits for stats from after a repair, but not for a node that publishes none.
+func TestRepairEndsWithTheNextStats(t *testing.T) {
+	for name, c := range map[string]struct {
+		stats    *peerStats
+		wantWait bool
+	}{
+		"during the repair": {&peerStats{nodeStats: nodeStats{IsRepairing: true}, lastSeen: testStart}, true},
+		"after the repair":  {&peerStats{lastSeen: testStart}, false},
+		"outdated":          {&peerStats{nodeStats: nodeStats{IsRepairing: true}, lastSeen: testStart.Add(-time.Hour)}, false},
+		"none":              {nil, false},
+	} {
+		n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart }}, stats: map[string]*peerStats{"n1": c.stats}}
+		status, _ := n.Doubts()
+		if (status != nil) != c.wantWait {
+			t.Errorf("%s: the status is %+v", name, status)
+		}
+		if status != nil && (!status.Waits || status.IsWarning) {
+			t.Errorf("%s: %+v, want a wait without a warning", name, status)
+		}
+	}
+}

@@ -52,6 +52,7 @@ type nodeStats struct {
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
 	CatchingUp   bool                      `json:"catches_up,omitempty"` // its server copies a stream from another one
+	IsRepairing  bool                      `json:"repairing,omitempty"`  // measured during a repair of replicas in doubt, whose warnings it may have
 	Idle         []string                  `json:"idle,omitempty"`       // see statsCollector.idleReplicas
 
 	SingleReplicas     []string `json:"single_replicas,omitempty"` // see bus.ClusterNode

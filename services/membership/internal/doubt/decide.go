@@ -59,6 +59,11 @@ type Status struct {
 	IsWarning bool `json:"-"` // false while no stream is known to be concerned, as in a new cluster
 }
 
+// Finishing returns the status of a node whose repair has ended, while its published stats still warn of it.
+func Finishing() *Status {
+	return &Status{What: "its replicas are whole; it updates its report", Next: waitCommand, Waits: true}
+}
+
 // Decision is what a node does next.
 type Decision struct {
 	Status   *Status // nil if no replica is in doubt
