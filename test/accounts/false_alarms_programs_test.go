@@ -107,7 +107,16 @@ func (p *churnProgram) create(ctx context.Context, s *churnStream) error {
 	return try(ctx, func(ctx context.Context) error { return s.create(ctx, replicas, p.streams[0].name) })
 }
 
-func (p *churnProgram) delete(ctx context.Context, s *churnStream, _ jetstream.Stream) error {
+// mayShortenReplica reports whether creating this stream again, or a consumer of it, could make a node that is away drop messages.
+// Its warning and its restart would then be right: see TestChangesDuringAnAbsenceLoseNoMessage.
+func (p *churnProgram) mayShortenReplica(handle jetstream.Stream) bool {
+	return handle.CachedInfo().Config.Retention == jetstream.InterestPolicy && !p.areOutagesOver.Load()
+}
+
+func (p *churnProgram) delete(ctx context.Context, s *churnStream, handle jetstream.Stream) error {
+	if p.mayShortenReplica(handle) {
+		return errNotApplicable
+	}
 	if err := p.deleteForSure(ctx, s); err != nil || s == p.streams[0] {
 		return err
 	}
@@ -161,6 +170,9 @@ func (p *churnProgram) pickConsumerName() string {
 }
 
 func (p *churnProgram) setConsumer(ctx context.Context, _ *churnStream, handle jetstream.Stream) error {
+	if p.mayShortenReplica(handle) {
+		return errNotApplicable
+	}
 	config := jetstream.ConsumerConfig{Durable: p.pickConsumerName(), AckWait: time.Second, MaxDeliver: pickOne(p.random, -1, 2)}
 	isLimits := handle.CachedInfo().Config.Retention == jetstream.LimitsPolicy
 	if handle.CachedInfo().Config.Retention == jetstream.WorkQueuePolicy {
@@ -199,6 +211,9 @@ func (p *churnProgram) setConsumer(ctx context.Context, _ *churnStream, handle j
 }
 
 func (p *churnProgram) deleteConsumer(ctx context.Context, _ *churnStream, handle jetstream.Stream) error {
+	if p.mayShortenReplica(handle) {
+		return errNotApplicable
+	}
 	return try(ctx, func(ctx context.Context) error { return handle.DeleteConsumer(ctx, p.pickConsumerName()) })
 }
 
@@ -339,6 +354,9 @@ type streamSnapshot struct {
 // snapshotAndRestore does what the nats CLI does to back up a stream and to restore it. The stream has more messages in between,
 // and so goes back in time.
 func (p *churnProgram) snapshotAndRestore(ctx context.Context, s *churnStream, handle jetstream.Stream) error {
+	if p.mayShortenReplica(handle) {
+		return errNotApplicable
+	}
 	// A replica could really lose messages, and the warning would be right: see TestRestoredInterestStreamLosesMessages in test/upstream.
 	info := handle.CachedInfo()
 	if info.Config.Retention == jetstream.InterestPolicy && info.Config.Replicas > 1 && info.State.Consumers > 1 {

@@ -135,6 +135,12 @@ func (s *churnSite) newPrograms(account string) (programs []*churnProgram) {
 			stream := &churnStream{js: js, random: p.random, kind: kinds[k], name: p.names[k/2], prefix: fmt.Sprint("kind", k), mayWatch: p.scales}
 			p.streams = append(p.streams, stream)
 			eventually(s.t, account+" to have "+stream.kind.name, func(ctx context.Context) error { return stream.create(ctx, 3, p.streams[0].name) })
+			if stream.kind.name == "interest" { // it stores nothing without a consumer, and gets none during the outages
+				eventually(s.t, "a consumer of the interest stream", func(ctx context.Context) error {
+					_, err := js.CreateConsumer(ctx, stream.name, jetstream.ConsumerConfig{Durable: "worker", AckWait: time.Second})
+					return err
+				})
+			}
 		}
 		programs = append(programs, p)
 	}
