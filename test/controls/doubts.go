@@ -56,7 +56,11 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-loss", "consumers skip confirmed messages after a new disk",
-		[]Edit{{doubtDir + "/tracker.go", "if mayHaveSkipped || ", "if false && mayHaveSkipped || "}},
+		[]Edit{
+			{doubtDir + "/tracker.go", "if mayHaveSkipped || ", "if false && mayHaveSkipped || "},
+			// The counts would find the same replicas.
+			{doubtDir + "/standing.go", "return hasTwoWitnesses || hasLastingWitness", "return false && (hasTwoWitnesses || hasLastingWitness)"},
+		},
 		[]Test{{Dir: accountsDir, Name: "TestNewDiskLosesNoMessage", WantMessage: "has skipped the confirmed messages"}},
 	},
 	{
