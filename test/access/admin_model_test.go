@@ -178,7 +178,7 @@ func initialState() modelState {
 // Each unknown result doubles the search, but few of them are needed to explain the others.
 // So the search first lets none of them have an effect, then one, and at last all.
 func findOrder(history []porcupine.Operation) porcupine.CheckResult {
-	const patience = 2 * time.Minute
+	deadline := time.Now().Add(2 * time.Minute)
 	unknown := 0
 	for _, op := range history {
 		if op.Output == resultUnknown {
@@ -186,6 +186,10 @@ func findOrder(history []porcupine.Operation) porcupine.CheckResult {
 		}
 	}
 	for effects := range unknown + 1 {
+		timeLeft := time.Until(deadline)
+		if timeLeft <= 0 {
+			return porcupine.Unknown
+		}
 		model := porcupine.Model{
 			Init: func() any {
 				return searchState{modelState: initialState(), appliedLeft: len(history) - unknown, effectsLeft: effects}
@@ -195,7 +199,7 @@ func findOrder(history []porcupine.Operation) porcupine.CheckResult {
 				return ok, next
 			},
 		}
-		if verdict := porcupine.CheckOperationsTimeout(model, history, patience); verdict != porcupine.Illegal {
+		if verdict := porcupine.CheckOperationsTimeout(model, history, timeLeft); verdict != porcupine.Illegal {
 			return verdict
 		}
 	}
