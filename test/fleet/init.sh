@@ -149,6 +149,17 @@ kill_when() {
 
 printed() { [[ $(<"$work/init.log") == *"$1"* ]]; }
 
+# A node makes its store some time after the order to start, and cluster init refuses to go on if
+# a store appears between its check of the machines and its lock.
+wait_for_started_nodes() {
+	local n
+	for n in 1 2 3; do
+		if on "$n" 'systemctl is-enabled -q unibus.target'; then
+			within 20 compgen -G "$work/n$n/*/var/lib/unibus/jetstream/jetstream/*"
+		fi
+	done
+}
+
 killed_in_each_phase() {
 	# shellcheck disable=SC2016 # for the nodes
 	local offsite=(--backup-command 'cat >/var/lib/unibus-backup/copy-$UNIBUS_BACKUP_NAME')
@@ -161,6 +172,7 @@ killed_in_each_phase() {
 	kill_when test -e "$work/n2/root/var/lib/unibus-deploy/unfinished"
 	kill_when printed '] Starting'
 	on 1 'systemctl enable -q --now unibus.target' # as if only this one had got the order
+	wait_for_started_nodes
 	kill_when printed '] Making you the first admin'
 	kill_when has_admin
 	kill_when printed '] Testing'
