@@ -59,7 +59,7 @@ linters:
           files: ["!**/cli/unibusctl/internal/ops/lint/*.go", "!**/test/**"]
           deny:
             - pkg: github.com/nats-io/nats-server/v2/conf
-              desc: only cli/unibusctl/internal/ops/lint parses the configuration of nats-server (docs/security/decisions/api.md)
+              desc: only cli/unibusctl/internal/ops/lint parses the configuration of nats-server (docs/design/decisions/api.md)
         jwt:
           files: ["!**/services/authcallout/**", "!**/test/**"]
           deny:

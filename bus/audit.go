@@ -61,7 +61,7 @@ type AuditRecord struct {
 	Instance string `json:"instance"` // the writer: membership-n1, authcallout-n2, unibusctl-direct
 }
 
-// AuditBlock is one raw message of the audit log's stream: see docs/reference/audit.md.
+// AuditBlock is one raw message of the audit log's stream: see docs/design/audit.md.
 type AuditBlock struct {
 	Seq     uint64 `json:"seq"`
 	Subject string `json:"subject"`

@@ -21,7 +21,7 @@ import (
 )
 
 // The audit log is a set of chains, one per writing instance, each on its own subject.
-// docs/reference/audit.md specifies the format, and testdata/chain.json holds test vectors.
+// docs/design/audit.md specifies the format, and testdata/chain.json holds test vectors.
 const (
 	subjectPrefix = "unibus.audit."
 	formatVersion = 1

@@ -1,5 +1,5 @@
 // Package audit writes the audit log of changes, denials and logins, and makes later tampering detectable.
-// docs/reference/audit.md specifies the format.
+// docs/design/audit.md specifies the format.
 //
 // This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
 //

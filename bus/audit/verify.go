@@ -28,7 +28,7 @@ const (
 	checkpointsToCover = 5
 )
 
-// Verify checks the whole audit log for tampering, using its hash chains and signed checkpoints. docs/reference/audit.md
+// Verify checks the whole audit log for tampering, using its hash chains and signed checkpoints. docs/design/audit.md
 // describes what this proves. signers lists the keys trusted to sign checkpoints. If it is empty, any key is accepted, and
 // the report lists the keys found.
 //

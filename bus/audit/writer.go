@@ -40,7 +40,7 @@ type Config struct {
 }
 
 // Writer appends one service instance's entries to the audit stream, as a hash-linked chain of blocks: see
-// docs/reference/audit.md. It stores one block at a time, and entries that arrive meanwhile go into the next block. Each
+// docs/design/audit.md. It stores one block at a time, and entries that arrive meanwhile go into the next block. Each
 // block is stored with a compare-and-set on the chain's subject, so the chain never forks, even if two processes use the
 // same instance name.
 //

@@ -11,7 +11,7 @@ import (
 // This file reserves a part of every bucket for admins and services. nats-server has
 // one limit for all writers. If members could fill a bucket, it would accept no
 // barrier and no revoke, and nobody could connect.
-// docs/security/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the
+// docs/design/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the
 // reserve.
 
 const (

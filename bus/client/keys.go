@@ -61,8 +61,8 @@ type Alert struct {
 }
 
 // Keys holds a user's keys for encrypted rooms, and verifies the key data that the servers return. It accepts only data
-// that is signed by the right user and consistent with everything seen before (see docs/reference/encryption.md and
-// docs/security/decisions/rooms.md). Keys is safe for concurrent use.
+// that is signed by the right user and consistent with everything seen before (see docs/design/encryption.md and
+// docs/design/decisions/rooms.md). Keys is safe for concurrent use.
 //
 // When Keys rejects a response, it returns a bus.Forbidden error that names the inconsistency. A retry does not help.
 type Keys struct {

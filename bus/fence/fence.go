@@ -3,7 +3,7 @@
 // This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
 //
 // To fence a room is to end every delivery of its consumers to users who have lost the right to it: see
-// docs/security/leases.md. A request succeeds only if the gateway has done that after it received the request.
+// docs/design/leases.md. A request succeeds only if the gateway has done that after it received the request.
 package fence
 
 import (

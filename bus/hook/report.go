@@ -181,7 +181,7 @@ type packedDocument struct {
 	Report string `json:"unibus_alerts"`
 }
 
-// storedReport is the JSON of a Report: see docs/reference/protocol.md.
+// storedReport is the JSON of a Report: see docs/design/protocol.md.
 type storedReport struct {
 	Alerts  []storedAlert `json:"alerts"`
 	Ends    []string      `json:"ends,omitempty"`

@@ -12,7 +12,7 @@ import (
 )
 
 // This file decides when which service writes a barrier. It makes no requests.
-// docs/security/leases.md explains the proof and the purpose of each rule.
+// docs/design/leases.md explains the proof and the purpose of each rule.
 
 const (
 	// renewInterval is the interval at which a service requests a lease renewal. bus.UntilNextTick aligns the requests.

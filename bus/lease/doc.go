@@ -48,7 +48,7 @@
 //
 // If a feed falls silent because its server or consumer has died, the View loads the
 // stream again. Meanwhile it decides on the old data until the lease is over. It
-// acknowledges nothing in that time, so writers wait (docs/security/leases.md).
+// acknowledges nothing in that time, so writers wait (docs/design/leases.md).
 //
-// docs/security/leases.md explains the terms and the proofs.
+// docs/design/leases.md explains the terms and the proofs.
 package lease

@@ -15,7 +15,7 @@ import (
 
 // This file detects a rollback: two servers have restarted with old data, as from machine snapshots, and continue from
 // there as a majority. No record shows that. But a View that has seen a newer record finds that its next barrier gets a
-// sequence number that was already used. docs/security/leases.md explains why that never happens otherwise.
+// sequence number that was already used. docs/design/leases.md explains why that never happens otherwise.
 
 const (
 	// rollbackKey is the key of the newest rollback record. The record does not expire, because a node may return after

@@ -1,5 +1,5 @@
 // Package seal implements the cryptography of encrypted rooms: keys, rosters,
-// envelopes, messages and files, as bytes. docs/reference/encryption.md specifies every format.
+// envelopes, messages and files, as bytes. docs/design/encryption.md specifies every format.
 //
 // Each user has an encryption key, derived from the seed of the identity and a
 // counter, and signed by the identity (bus.EncryptionKey). A room passes through
@@ -16,7 +16,7 @@
 // readers who are shown different rosters notice it when they compare numbers
 // (RoomFingerprint).
 //
-// docs/reference/encryption.md lists the limits. The two most important: the key of an epoch
+// docs/design/encryption.md lists the limits. The two most important: the key of an epoch
 // opens all messages of that epoch, and a removed member keeps the old keys.
 //
 // All signed bytes begin with "unibus/v1/". No NATS nonce and no HTTP signature base

@@ -1,5 +1,5 @@
 // Package sig signs and verifies HTTP requests. It knows one format, unibus-v1, a
-// closed profile of RFC 9421 and RFC 9530 (docs/security/decisions/api.md). docs/reference/protocol.md section 7.1
+// closed profile of RFC 9421 and RFC 9530 (docs/design/decisions/api.md). docs/design/protocol.md section 7.1
 // explains how to write a client in any language.
 //
 // A signature covers the method, authority, path, query and digest of the body. Its

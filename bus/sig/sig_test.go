@@ -140,10 +140,10 @@ func TestGoldenVectors(t *testing.T) {
 	}
 }
 
-// docs/reference/protocol.md contains one of the vectors unchanged, because people write clients
+// docs/design/protocol.md contains one of the vectors unchanged, because people write clients
 // with it.
 func TestTheProtocolPageShowsAVector(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/protocol.md")
+	page, err := os.ReadFile("../../docs/design/protocol.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func TestTheProtocolPageShowsAVector(t *testing.T) {
 		v.Headers["Signature-Input"], v.Headers["Signature"])
 	for _, text := range []string{all.Seed, v.Method + " " + v.URL, "`" + v.Body + "`", "\n" + v.Base + "\n", headers} {
 		if !bytes.Contains(page, []byte(text)) {
-			t.Errorf("docs/reference/protocol.md does not show %q", text)
+			t.Errorf("docs/design/protocol.md does not show %q", text)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // userRights lists the subjects that one person of the matrix may use. The lists are
-// written by hand from the table in docs/reference/protocol.md. The tested code does not compute
+// written by hand from the table in docs/design/protocol.md. The tested code does not compute
 // them.
 type userRights struct {
 	*team.Person

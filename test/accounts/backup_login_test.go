@@ -18,7 +18,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// deriveBackupLogin derives the key of a backup login as docs/reference/backup-format.md describes it.
+// deriveBackupLogin derives the key of a backup login as docs/design/backup-format.md describes it.
 func deriveBackupLogin(t *testing.T, seedFile string) *team.Person {
 	t.Helper()
 	seed, err := team.ReadKeyPair(t, seedFile).Seed()

@@ -32,7 +32,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// TestAudit checks the promises of docs/reference/audit.md on a live cluster.
+// TestAudit checks the promises of docs/design/audit.md on a live cluster.
 func TestAudit(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

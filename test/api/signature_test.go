@@ -59,7 +59,7 @@ func serverSide(t testing.TB, req *http.Request) (*http.Request, []byte) {
 }
 
 // TestSignatureInterop checks that another implementation accepts the signatures of
-// unibus, and that unibus accepts those of the other one. So docs/reference/protocol.md section
+// unibus, and that unibus accepts those of the other one. So docs/design/protocol.md section
 // 7.1 is enough to write a client.
 func TestSignatureInterop(t *testing.T) {
 	t.Parallel()

@@ -31,7 +31,7 @@ import (
 )
 
 // TestThreats attacks the API of a live cluster. Each subtest is a threat of
-// docs/security/threat-model.md, and independent of the others.
+// docs/design/threat-model.md, and independent of the others.
 func TestThreats(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

@@ -80,8 +80,8 @@ func (t Test) SharedPattern() string {
 	return "^" + top + "$/^(" + strings.Join(parts, "|") + ")$"
 }
 
-// Table has all controls. docs/security/leases.md explains the terms of the first ones, and
-// docs/reference/encryption.md those of encrypted rooms.
+// Table has all controls. docs/design/leases.md explains the terms of the first ones, and
+// docs/design/encryption.md those of encrypted rooms.
 var Table = slices.Concat(
 	core,
 	migratePlanControls,

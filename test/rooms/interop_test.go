@@ -30,7 +30,7 @@ import (
 // alone.
 const memberProgram = "testdata/interop/room.cjs"
 
-// vectors contains the test vectors of docs/reference/encryption.md.
+// vectors contains the test vectors of docs/design/encryption.md.
 type vectors struct {
 	Users map[string]struct {
 		Seed, SignPub string
@@ -242,7 +242,7 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	}
 }
 
-// buildEnvelopeFromSpec makes an envelope as docs/reference/encryption.md describes it. Unlike our own
+// buildEnvelopeFromSpec makes an envelope as docs/design/encryption.md describes it. Unlike our own
 // code, it also accepts a wrong key.
 func buildEnvelopeFromSpec(t *testing.T, s sig.Signer, r *seal.Roster, to bus.UserKey, n uint64, public []byte, k seal.Key) (context, envelope []byte) {
 	t.Helper()
@@ -275,7 +275,7 @@ func signedEnvelope(t *testing.T, s sig.Signer, context, unsigned []byte) []byte
 }
 
 // checkInteropRejectsForgeries checks that the other program refuses the forgeries that
-// docs/reference/encryption.md names, each for the right reason.
+// docs/design/encryption.md names, each for the right reason.
 func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	alice, aliceSeed := v.identity(t, "alice")
 	bob, bobSeed := v.identity(t, "bob")

@@ -512,7 +512,7 @@ func (w *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	const tail = 1 + 86 + 1 // docs/reference/backup-format.md
+	const tail = 1 + 86 + 1 // docs/design/backup-format.md
 	_, body, _ := bytes.Cut(raw, []byte("\n"))
 	_, body, _ = bytes.Cut(body, []byte("\n"))
 	plain, err := age.Decrypt(bytes.NewReader(body[:len(body)-tail]), identities...)

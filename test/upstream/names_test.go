@@ -79,7 +79,7 @@ func (a *authority) issue(t *testing.T, name string, c *x509.Certificate) (*x509
 
 // A client that was given one server by name looks for that name in the certificates of
 // all others. So the certificate of each node of unibus has the names of all nodes
-// (docs/security/decisions/connections.md): without that, a program stays away when its first node dies.
+// (docs/design/decisions/connections.md): without that, a program stays away when its first node dies.
 func TestFailoverChecksTheFirstName(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)

@@ -259,7 +259,7 @@ func TestAdmitDoesNotShareMemory(t *testing.T) {
 }
 
 // TestGoldenPermissions compares the permissions with the bytes that
-// docs/reference/protocol.md describes.
+// docs/design/protocol.md describes.
 func TestGoldenPermissions(t *testing.T) {
 	s := newKeyFixture(t)
 	raw, err := newTestMinter(t, s.keys).encodePermissions(s.access(t,

@@ -94,7 +94,7 @@ func auditOperations() []operation {
 		queryOperation(operationSpec{
 			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
 			summary:  "Read the audit log as it is stored",
-			detail:   "Admins and auditors only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
+			detail:   "Admins and auditors only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/design/audit.md describes data.",
 			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
 			errors:   []int{http.StatusForbidden},
 		}, auditList, func(_ *api, ctx context.Context, c *caller, in *auditBlocksQuery) (bus.AuditBlocks, error) {

@@ -53,7 +53,7 @@ func (a *api) listMemberKeys(_ context.Context, c *caller, in *roomPath) (member
 
 type newEpochRequest struct {
 	roomPath
-	Roster    []byte   `json:"roster" doc:"the member list of the epoch, signed by the caller; docs/reference/encryption.md defines its format"`
+	Roster    []byte   `json:"roster" doc:"the member list of the epoch, signed by the caller; docs/design/encryption.md defines its format"`
 	Envelopes [][]byte `json:"envelopes" maxItems:"2000" doc:"one for each member in the roster, in the same order"`
 
 	parsed *seal.Roster
@@ -119,7 +119,7 @@ func keyOperations() []operation {
 		queryOperation(operationSpec{
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
 			summary: "Show the rosters of a room and the caller's envelopes",
-			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the response. " + notFoundNote,
+			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/design/encryption.md says how a client must check the response. " + notFoundNote,
 			response: roomKeysAnswer{bus.RoomKeys{
 				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},

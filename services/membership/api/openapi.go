@@ -139,7 +139,7 @@ func buildOpenAPI(version string) []byte {
 			}},
 			"securitySchemes": jsonObject{"signature": jsonObject{
 				"type": "apiKey", "in": "header", "name": "Signature",
-				"description": "With Signature-Input and Content-Digest: RFC 9421, profile unibus-v1. See docs/reference/protocol.md, section 7.1.",
+				"description": "With Signature-Input and Content-Digest: RFC 9421, profile unibus-v1. See docs/design/protocol.md, section 7.1.",
 			}},
 		},
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // publishStreamPath is the route that opens a publish stream. It is not in /openapi.json, because it
-// upgrades the connection instead of returning JSON: see docs/reference/protocol.md.
+// upgrades the connection instead of returning JSON: see docs/design/protocol.md.
 const publishStreamPath = "/v1/line"
 
 // Limits on open publish streams, per node and per user. A client needs one stream.

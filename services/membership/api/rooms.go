@@ -398,7 +398,7 @@ type setMemberRequest struct {
 	memberPath
 	Role      bus.RoomRole `json:"role"`
 	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"end of a temporary membership: then the user gets their permanent role back, or leaves the room"`
-	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/reference/encryption.md"`
+	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/design/encryption.md"`
 	Asked     bool         `json:"asked,omitempty" doc:"approves the user's access request: they are a member at once, and get no more than they have requested"`
 
 	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a present or former member keeps their limits"`

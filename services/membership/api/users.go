@@ -91,7 +91,7 @@ type encryptionKeyRequest struct {
 	N         int64     `json:"n" minimum:"1" doc:"number of the key; a new key needs a higher number than the one before"`
 	Public    []byte    `json:"public" doc:"1216 bytes: ML-KEM-768 and X25519"`
 	CreatedAt time.Time `json:"created_at"`
-	Signature []byte    `json:"signature" doc:"signature by the identity key; docs/reference/encryption.md defines the signed bytes"`
+	Signature []byte    `json:"signature" doc:"signature by the identity key; docs/design/encryption.md defines the signed bytes"`
 }
 
 func (r *encryptionKeyRequest) key() bus.EncryptionKey {
@@ -234,7 +234,7 @@ func (r *revokeRequest) resolve(c *caller) error {
 type rotateRequest struct {
 	userPath
 	SignPub    publicKeyParam  `json:"sign_pub" doc:"the new key"`
-	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"for encrypted rooms: the old key's signed statements that the new key may get the room's key, see docs/reference/encryption.md"`
+	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"for encrypted rooms: the old key's signed statements that the new key may get the room's key, see docs/design/encryption.md"`
 }
 
 type roomAdmission struct {

@@ -30,7 +30,7 @@ func BackupCommand(a *cmdutil.App) *cli.Command {
 		Name: "backup", Usage: "make, check and test backups of users, rooms and their contents",
 		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit log, as they were at one\n" +
 			"moment, and after them the messages of durable rooms, files, and the streams of application accounts.\n" +
-			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/reference/backup-format.md.",
+			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/design/backup-format.md.",
 		Subcommands: []*cli.Command{
 			backupDeclareCommand(a), backupNowCommand(a), backupListCommand(a), backupRunCommand(a),
 			backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a),

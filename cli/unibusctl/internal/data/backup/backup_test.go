@@ -162,7 +162,7 @@ func TestHoldsRooms(t *testing.T) {
 	}
 }
 
-// The format stays as docs/reference/backup-format.md describes it: the stored file can be read,
+// The format stays as docs/design/backup-format.md describes it: the stored file can be read,
 // and the same records give the same plaintext, byte for byte.
 func TestBackupVector(t *testing.T) {
 	dir := "testdata"

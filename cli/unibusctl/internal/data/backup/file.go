@@ -27,7 +27,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file implements the format of docs/reference/backup-format.md. A backup consists of a
+// This file implements the format of docs/design/backup-format.md. A backup consists of a
 // header in plaintext, an age file, and a signature over both:
 //
 //	unibus-backup 1\n

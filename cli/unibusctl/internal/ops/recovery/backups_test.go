@@ -23,7 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// emptyBackup returns the backup of a cluster without records, in the format of docs/reference/backup-format.md.
+// emptyBackup returns the backup of a cluster without records, in the format of docs/design/backup-format.md.
 func (d directory) emptyBackup(at time.Time, signerFile string) []byte {
 	signer := must(bus.ReadSeed(filepath.Join(d.secrets, signerFile)))
 	var file bytes.Buffer
