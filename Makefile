@@ -334,7 +334,10 @@ tools: ## [commit] Install what tests need, and put prometheus, the proxies and 
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
-.PHONY: docs site
+.PHONY: docs reference site
+reference: ours ## [manual] Regenerate the pages on commands, settings and metrics, and the table of contents
+	cd test && go run ./cmd/reference -bin $(BIN)
+
 docs: tools needs-manual ## [manual] Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site
 	$(IN_TEST) $(TOOLS_ENV) go test -count=1 -v -parallel 4 -timeout 30m ./manual
 
@@ -349,7 +352,7 @@ fleet-base:
 	$(call want,systemd-nspawn mmdebstrap ip nft mkfs.ext4 git ssh rsync rclone age jq script)
 	@test/fleet/fleet.sh --base
 
-fleet: package fleet-base ## [long] The five operator pages on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
+fleet: package fleet-base ## [long] The operator guides on booted Debian systems, from cluster init to the loss of all (root; FLEET_SCENARIO=NAME)
 	@FLEET_BIN=$(BIN) FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
 
 .PHONY: grow
@@ -422,7 +425,8 @@ check-monitoring: tools
 check-package: check-needs package
 	@deploy/package/check.sh $(BIN)/package
 
-check-docs:
+check-docs: build
+	@cd test && go run ./cmd/reference -bin $(BIN) -check
 	@cd cli/unibusctl && go test -count=1 -vet=off $(UNHURRIED) -run 'TestLinksLeadSomewhere|TestDocumentedCommandsAreUnderstood' .
 
 check-tree: check-needs

@@ -36,13 +36,14 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 		if err != nil {
 			return err
 		}
+		handwritten, _, _ := strings.Cut(string(text), "<!-- The rest of this page is generated.") // the help has its own tests
 		block, isConsole := false, false
-		for n, line := range strings.Split(string(text), "\n") {
+		for n, line := range strings.Split(handwritten, "\n") {
 			if strings.HasPrefix(strings.TrimSpace(line), "```") {
-				block, isConsole = !block, line == "```console"
+				block, isConsole = !block, slices.Contains([]string{"```console", "```text"}, strings.TrimSpace(line))
 				continue
 			}
-			if isConsole && !strings.Contains(line, "$ ") { // output, which make docs compares
+			if isConsole && !strings.Contains(line, "$ ") { // output or a diagram
 				continue
 			}
 			for _, shown := range documentedCommandPattern.FindAllString(line, -1) {
@@ -250,22 +251,9 @@ func checkGuide(t *testing.T, name, file string) {
 	}
 }
 
-// Each page of an operator's path is short, shows no building block, and ends by naming the next one. No command hides it.
-func TestOperatorsPath(t *testing.T) {
-	buildingBlock := regexp.MustCompile(`deploy (plan|stage|start)|cluster (rollout|reload|gate)|config (init|render)|pki (init|issue)|local account|bootstrap`)
-	names := []string{"install", "connect", "change", "watch", "recover"}
-	for i, name := range names {
-		file := "operate/" + name + ".md"
-		checkGuide(t, name, file)
-		page, _ := docs.Guides.ReadFile(file) // checkGuide has reported an error
-		if words := len(strings.Fields(string(page))); words > 800 {
-			t.Errorf("%s has %d words; move the rare cases to another page", file, words)
-		}
-		if command := buildingBlock.Find(page); command != nil {
-			t.Errorf("%s shows %s, which belongs on a page for rare cases", file, command)
-		}
-		if i+1 < len(names) && !strings.HasSuffix(string(page), fmt.Sprintf("(%s.md): `unibusctl help %[1]s`.\n", names[i+1])) {
-			t.Errorf("%s does not lead to %s", file, names[i+1])
-		}
+// The five main operator guides are available as help topics, and no command of the same name hides them.
+func TestOperatorGuides(t *testing.T) {
+	for _, name := range []string{"install", "connect", "change", "watch", "recover"} {
+		checkGuide(t, name, "operate/"+name+".md")
 	}
 }

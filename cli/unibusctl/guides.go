@@ -40,34 +40,32 @@ Everything   unibusctl help --all            all commands, guides and flags
 `
 
 // guideTopics maps a guide's file name to its alternative names. The help lists the first one instead of the file
-// name. The former names of a renamed file stay here.
+// name. The former names of a renamed or merged file stay here.
 var guideTopics = map[string][]string{
-	"account-limits":          {"account-limits", "declare-accounts"},
-	"alerts":                  {"alerts", "alerting", "severity"},
+	"accounts":                {"accounts", "account-limits", "declare-accounts"},
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
-	"ci":                      {"ci", "credentials", "gitops", "service-accounts"},
-	"clients":                 {"clients", "nats"},
+	"change":                  {"change", "maintenance", "rollouts"},
+	"clients":                 {"clients", "nats", "clients-go", "clients-javascript", "core-clients", "jetstream"},
 	"database-import":         {"database-import", "importing", "moving-in"},
 	"encrypted-rooms":         {"encryption", "e2e", "end-to-end"},
 	"forwarders":              {"forwarders", "programs"},
 	"go-sdk":                  {"go-sdk", "sdk"},
-	"load-balancer":           {"load-balancer", "failover"},
-	"metrics-and-logs":        {"monitoring", "metrics", "prometheus"},
+	"install":                 {"install", "install-options", "uninstall", "remove"},
+	"load-balancer":           {"load-balancer", "failover", "networks", "proxies", "firewall", "websocket", "browsers"},
 	"moving-an-application":   {"migration", "moving"},
-	"networks":                {"proxies", "firewall", "websocket", "browsers"},
-	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation", "calls"},
+	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation", "calls", "alerts", "alerting", "severity"},
 	"proxy":                   {"sidecar"},
+	"recover":                 {"recover", "restoring"},
 	"requests":                {"requests", "request-reply", "rpc", "responders"},
-	"rooms":                   {"rooms", "retention"},
-	"single-sign-on":          {"sso", "oidc", "company-accounts"},
+	"rooms":                   {"rooms", "retention", "topic-permissions"},
+	"single-sign-on":          {"sso", "oidc", "company-accounts", "sign-in"},
 	"stream-failures":         {"stream-failures", "account-streams"},
 	"streams-and-consumers":   {"streams", "consumers", "lag", "watching"},
-	"uninstall":               {"uninstall", "remove"},
 	"users":                   {"users", "invites", "audit-log", "people"},
-	"web-ui":                  {"web-ui", "web", "page"},
+	"watch":                   {"watch", "metrics-and-logs", "monitoring", "metrics", "prometheus", "web-ui", "web", "page"},
 	"webhooks":                {"webhooks", "webhook", "alertmanager", "hooks"},
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
-	"workload-logins":         {"workload-logins", "kubernetes", "k8s", "github-actions", "workload-identity"},
+	"workload-logins":         {"workload-logins", "kubernetes", "k8s", "github-actions", "workload-identity", "ci", "credentials", "gitops", "service-accounts"},
 }
 
 // showGuide returns the embedded guide with the given name or alias, wrapped to width. ok is false if there is no such guide.

@@ -18,6 +18,9 @@ from mkdocs.exceptions import PluginError
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "NEWS.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "deploy/*/README.md", "docs/**/*.md"]
 DOCS = ROOT / "docs"
+# Pages for maintainers are built so that links to them work, but they aren't in the navigation or the search.
+UNLISTED: tuple[str, ...] = ("CONTRIBUTING.", "ARCHITECTURE.", "deploy/", "contributing/")
+UNSEARCHED: tuple[str, ...] = (*UNLISTED, "design/", "contents.")
 MOVED = {link.relative_to(DOCS): link.resolve().relative_to(DOCS) for link in DOCS.glob("*/*.md") if link.is_symlink()}
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
@@ -86,7 +89,7 @@ def on_pre_build(config):
 
 def on_nav(nav, config, files):
     listed = {page.file.src_path for page in nav.pages}
-    missing = [file.src_path for file in files.documentation_pages() if file.src_path not in listed]
+    missing = [file.src_path for file in files.documentation_pages() if file.src_path not in listed and not file.src_path.startswith(UNLISTED)]
     if missing:
         raise PluginError(f"add to nav in docs/site/mkdocs.yml: {', '.join(missing)}")
 
@@ -99,6 +102,7 @@ def write_offline_search(site, keywords):
     """A page from file:// may neither fetch the index nor start a worker from a file, so one script carries both."""
     index_file = site / "search/search_index.json"
     index = json.loads(index_file.read_text(encoding="utf-8"))
+    index["docs"] = [entry for entry in index["docs"] if not entry["location"].startswith(UNSEARCHED)]
     entries = {entry["location"]: entry for entry in index["docs"]}
     for location, words in keywords.items():
         if location not in entries:

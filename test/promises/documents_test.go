@@ -100,7 +100,7 @@ func (s schemas) outlineFields(text string) (names []string) {
 	return names
 }
 
-// fields reads the JSON fields in commands.md by the first command of their heading, so
+// fields reads the JSON fields in json-output.md by the first command of their heading, so
 // that another command may join it.
 func (s schemas) fields(page string) facts {
 	f := newFacts()

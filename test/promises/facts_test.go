@@ -28,14 +28,14 @@ var (
 	// releases has every released commit, the oldest first.
 	releases = []release{
 		{"6", cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
-		{"7", cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
-		{"8", cluster.Release8, stream.Level8, today.openAPI, today.metrics, today.commands},
-		{"9", cluster.Release9, stream.Level9, today.openAPI, today.metrics, today.commands},
-		{"10", cluster.Release10, stream.Level10, today.openAPI, today.metrics, today.commands},
-		{"10b", cluster.Release10b, stream.Level10, today.openAPI, today.metrics, today.commands},
+		{"7", cluster.Release7, stream.Level7, today.openAPI, today.metrics, "reference/commands.md"},
+		{"8", cluster.Release8, stream.Level8, today.openAPI, today.metrics, "reference/commands.md"},
+		{"9", cluster.Release9, stream.Level9, today.openAPI, today.metrics, "reference/commands.md"},
+		{"10", cluster.Release10, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
+		{"10b", cluster.Release10b, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
 	}
 	newest = releases[len(releases)-1]
-	today  = release{"today", "", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
+	today  = release{"today", "", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/json-output.md"}
 )
 
 func releaseNamed(t *testing.T, name string) release {

@@ -108,7 +108,7 @@ func TestOutput(t *testing.T) {
 		for fact := range now[line].promised {
 			name := fact[strings.LastIndex(fact, ".")+1:]
 			if !strings.Contains(name, " ") && !slices.Contains(listed, name) {
-				t.Errorf("docs/reference/commands.md lacks %q, which unibusctl %s prints as %s", name, line, fact)
+				t.Errorf("docs/reference/json-output.md lacks %q, which unibusctl %s prints as %s", name, line, fact)
 			}
 		}
 	}

@@ -63,6 +63,8 @@ func todaysManual(t *testing.T) string {
 func TestSettingsAreDocumented(t *testing.T) {
 	t.Parallel()
 	const page = "docs/operate/settings.md"
+	// No flag corresponds to this variable, so the introduction describes it.
+	unlisted := map[string]string{"unibusctl": strings.Join(matches("(`UNIBUS_CREDENTIAL`)", section(t, page, "Configure unibusctl")), "")}
 	for _, program := range []string{"unibus-membership", "unibus-authcallout", "unibusctl"} {
 		help, text := todaysManual(t), section(t, page, program)
 		if program != "unibusctl" {
@@ -76,22 +78,13 @@ func TestSettingsAreDocumented(t *testing.T) {
 			}
 			has = append(has, variables...)
 		}
-		wantSameItems(t, "settings of "+program, has, matches("`((?:UNIBUS|NATS)_.+?)`", strings.Join(items(text), "\n")))
+		wantSameItems(t, "settings of "+program, has, matches("`((?:UNIBUS|NATS)_.+?)`", strings.Join(items(text), "\n")+unlisted[program]))
 	}
 }
 
 func TestCommandsAreDocumented(t *testing.T) {
 	t.Parallel()
-	var listed []string
-	for _, item := range items(section(t, "docs/reference/commands.md", "Commands")) {
-		names, noun := matches("`(.+?)`", item), ""
-		if strings.Contains(item, "`: ") {
-			names, noun = names[1:], names[0]+" "
-		}
-		for _, name := range names {
-			listed = append(listed, noun+name)
-		}
-	}
+	listed := matches(`(?m)^### unibusctl (.*)`, cluster.ReadRepositoryFile(t, "docs/reference/commands.md"))
 	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
 }
 
@@ -99,13 +92,13 @@ func TestExitCodesAreDocumented(t *testing.T) {
 	t.Parallel()
 	text := section(t, "docs/reference/commands.md", "Exit codes")
 	wantSameItems(t, "exit codes of unibusctl",
-		matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
-	_, services, _ := strings.Cut(text, "Services")
+		matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(strings.ReplaceAll(text, "`", "")))
+	services := section(t, "docs/reference/commands.md", "Service exit codes")
 	wantSameItems(t, "exit codes of the services",
 		append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
 }
 
-// commands.md has each field in the source of unibusctl, and no other. Whether it stands under the
+// json-output.md has each field in the source of unibusctl, and no other. Whether it stands under the
 // right command is known only of those that TestOutput and TestPages see.
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
@@ -130,7 +123,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
 	}
-	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"), "\n## Changes")
+	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/json-output.md"), "\n## Changes")
 	listed := today.schemas(t).outlineFields(text)
 	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) +
 		source(t, cluster.RepositoryFile("services")) + source(t, cluster.RepositoryFile("internal"))

@@ -109,12 +109,12 @@ type liveMetrics struct {
 }
 
 func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
-	counters := func(name, help string) *prometheus.CounterVec {
-		return promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"result"})
+	counters := func(name, help, label string) *prometheus.CounterVec {
+		return promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
-	requests := counters("unibus_gateway_live_requests_total", "Live requests of users, by result. Only ok ones were passed on.")
+	requests := counters("unibus_gateway_live_requests_total", "Live requests of users, by result. Only ok ones were passed on.", "result")
 	responses := counters("unibus_gateway_live_responses_total",
-		"Responses to live requests, by result. Only ok ones were passed on. no_responders: nobody subscribed to the request.")
+		"Responses to live requests, by result. Only ok ones were passed on. no_responders: nobody subscribed to the request.", "result")
 	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
 		m.responses[result] = responses.WithLabelValues(label)
 		if liveResult(result) < liveExpired {
