@@ -580,7 +580,7 @@ func (e *edgeSuite) checkDeadNode(t *testing.T) {
 	e.WaitHealthy(time.Minute)
 }
 
-// A node can move to another address as docs/operate/rollouts.md says: it restarts
+// A node can move to another address as docs/operate/replace-a-node.md says: it restarts
 // first, and the others after it. The cluster must not count it as a fourth node, and
 // two nodes must be up all the time.
 func (e *edgeSuite) checkNodeMove(t *testing.T) {

@@ -28,9 +28,9 @@ check_rpm_signatures() {
 	command -v rpmkeys >/dev/null || { echo "SKIP elsewhere: there is no rpmkeys"; return; }
 	local keys=(--dbpath "$work/rpmdb" --define '_pkgverify_level signature') line
 	line="rpmkeys() { command rpmkeys ${keys[*]@Q} \"\$@\"; }; cd ${release@Q};"
-	refuses 'NOT OK' bash -c "$line $(documented operate/install-options.md 'rpmkeys --checksig')"
-	quietly bash -c "$line $(documented operate/install-options.md 'rpmkeys --import')"
-	quietly bash -c "$line $(documented operate/install-options.md 'rpmkeys --checksig')"
+	refuses 'NOT OK' bash -c "$line $(documented operate/install.md 'rpmkeys --checksig')"
+	quietly bash -c "$line $(documented operate/install.md 'rpmkeys --import')"
+	quietly bash -c "$line $(documented operate/install.md 'rpmkeys --checksig')"
 	! grep -v ': digests signatures OK$' "$work/said" || fail "these packages are not signed"
 	echo "$(rpmkeys --version) accepts the signatures of $(wc -l <"$work/said") packages"
 	LC_ALL=C sed 's/client of the unibus/Client of the unibus/' "$release"/unibusctl-*."$(uname -m)".rpm >"$work/changed.rpm"

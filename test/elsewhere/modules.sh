@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # elsewhere.sh has the variables
-# unibusctl and the SDK as docs/operate/install-options.md says: from the release on a web server, and the
+# unibusctl and the SDK as docs/operate/install.md says: from the release on a web server, and the
 # SDK also from a bare git repository. They must work on a local cluster.
 
 # there COMMAND: runs it in the empty directory. Modules of others come from this machine if it
@@ -30,7 +30,7 @@ try_modules() {
 	mkdir "$work"/{home,empty,git}
 	at_exit "chmod -R u+w ${work@Q}/home"
 	serve "$release"
-	sources=$(documented operate/install-options.md 'export GOPROXY=')
+	sources=$(documented operate/install.md 'export GOPROXY=')
 	sources=${sources/https:\/\/files.example.org/$url}
 	there 'go install unibus.internal/cli/unibusctl@latest'
 	[[ $(there 'unibusctl --version') == *"$plain"* ]] || fail "installed is $(there 'unibusctl --version'), not $version"

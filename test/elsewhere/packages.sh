@@ -23,7 +23,7 @@ pulls_in() {
 try_deb() {
 	has_base || return 0
 	local full client
-	full=$(documented operate/install.md 'apt-get install ./unibus_') client=$(documented operate/install-options.md 'apt-get install ./unibusctl_')
+	full=$(documented operate/install.md 'apt-get install ./unibus_') client=$(documented operate/install.md 'apt-get install ./unibusctl_')
 	boot deb
 	start_clock
 	quietly as_root "$full"

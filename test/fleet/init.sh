@@ -57,7 +57,8 @@ unfit_machines() {
 # The commands are those of install.md and connect.md, with these machines, and with flags for the questions.
 by_the_manual() {
 	local commands line
-	mapfile -t commands < <(grep -hE '^(unibusctl|nats) ' "$repo"/docs/operate/{install,connect}.md)
+	mapfile -t commands < <(sed '/^## Keep the files$/q; s/^ *//' "$repo/docs/operate/install.md" |
+		grep -hE '^(unibusctl|nats) ' - "$repo/docs/operate/connect.md")
 	((${#commands[@]} == 5)) || fail "install.md and connect.md have ${#commands[@]} commands until a message is stored"
 	occupy 1 8222 # as another nats-server would
 	for line in "${commands[@]}"; do

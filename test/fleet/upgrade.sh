@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # An upgrade from the packages of an earlier commit, back, to its end, and the removal, under
-# load. Every command comes from docs/operate/upgrade.md, uninstall.md or docs/operate/rollouts.md,
+# load. Every command comes from docs/operate/upgrade.md or install.md,
 # and runs on the machine that the page names. fleet.sh sources this file, and runs it instead of a scenario if
 # FLEET_FROM names the commit.
 
@@ -74,10 +74,10 @@ forward() {
 	desk "$line"
 	for n in 1 2 3; do node "$n" "$line"; done
 	verb=$(grep -o 'cluster rollout [a-z]*' "$work/said") || fail "the package does not say how to go on: $(<"$work/said")"
-	says 'Upgrade in single steps' 'unibusctl deploy stage' docs/operate/rollouts.md
+	says 'Upgrade step by step' 'unibusctl deploy stage'
 	desk "$line"
 	cp "$work/said" "$work/staged"
-	says 'Upgrade in single steps' 'unibusctl cluster rollout' docs/operate/rollouts.md
+	says 'Upgrade step by step' 'unibusctl cluster rollout'
 	desk "${line/cluster rollout upgrade/$verb}"
 	if ctl cluster status 2>&1 | grep 'cluster rollout finish' >/dev/null; then
 		raises_level || fail "the status asks to finish an upgrade within one level"
@@ -99,26 +99,26 @@ forward_at_once() {
 	step "every node runs this release: cluster apply"
 }
 
-# back PACKAGE: the section "Go back".
+# back PACKAGE: the section "Roll back".
 back() {
 	local from n
 	if ! grep -q 'nothing differs' "$work/staged"; then
 		from=$(grep -o 'backup [0-9TZ.]*' "$work/staged" | head -n 1) || fail "the stage names no backup: $(<"$work/staged")"
-		says 'Go back' 'unibusctl deploy rollback'
+		says 'Roll back' 'unibusctl deploy rollback'
 		desk "${line/--to ID/--to ${from#backup }}"
 	fi
-	says 'Go back' apt-get
+	says 'Roll back' apt-get
 	for n in 1 2 3; do node "$n" "${line/unibus_OLDER.deb/$1}"; done
 	desk "${line/unibus_OLDER.deb/$1}"
-	says 'Go back' 'unibusctl cluster rollout'
+	says 'Roll back' 'unibusctl cluster rollout'
 	desk "$line"
 	step "every node runs the older release again"
 }
 
-# remove: as docs/operate/uninstall.md says.
+# remove: as docs/operate/install.md says.
 remove() {
 	local n
-	says 'From a node' '' docs/operate/uninstall.md
+	says 'Uninstall from a node' '' docs/operate/install.md
 	for n in 1 2 3; do
 		node "$n" 'rm ./*.deb'
 		node "$n" "$line"
@@ -156,17 +156,17 @@ upgrade() {
 	step "three nodes and the operator's machine have the package of commit $FLEET_FROM"
 	checking=$was/bin load_begins
 
-	says Before ''
+	says Prepare ''
 	desk "$line"
 	desk 'unibusctl cluster gate'
 	give "$package"
 	forward
 	back "${old##*/}"
 	forward_at_once
-	says Finish 'unibusctl cluster rollout finish --yes'
+	says 'Finish the upgrade' 'unibusctl cluster rollout finish --yes'
 	desk "$line"
 	cp "$work/said" "$work/seen"
-	says Before 'unibusctl --direct backup create'
+	says Prepare 'unibusctl --direct backup create'
 	desk "$line"
 	ctl cluster wait >/dev/null
 	for n in 1 2 3; do within 30 alice_talks "$n"; done

@@ -227,7 +227,7 @@ func alertRules(t testing.TB) (rules []alertRule) {
 }
 
 // isHeading reports whether a page has the heading that a link names, such as
-// docs/operate/restoring.md.
+// docs/operate/recover.md.
 func isHeading(t *testing.T, link string) bool {
 	page, anchor, _ := strings.Cut(link, "#")
 	for line := range strings.Lines(cluster.ReadRepositoryFile(t, page)) {

@@ -76,7 +76,7 @@ func TestOldSnapshotOfOneNode(t *testing.T) {
 }
 
 // All machines return to old snapshots. The cluster serves without an operator, with all that it had then. Programs that kept
-// running go on, and so do cursors. The rest is lost as docs/operate/backups.md says: revoked users are back, deleted messages
+// running go on, and so do cursors. The rest is lost as docs/operate/backup-errors.md says: revoked users are back, deleted messages
 // too, and finished jobs run again.
 func TestOldSnapshotsOfAllNodes(t *testing.T) {
 	tier.Long(t)
