@@ -38,7 +38,7 @@ func TestBrowser(t *testing.T) {
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_BROWSER_ORIGINS": origin}}})
 	ann := w.addWriter("ann")
 
-	script := regexp.MustCompile("(?s)```js\n(.*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/access/networks.md"))[1]
+	script := regexp.MustCompile("(?s)```js\n(.*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"))[1]
 	script = strings.Replace(script, "export async function", "globalThis.follow = async function", 1)
 	build := exec.CommandContext(t.Context(), filepath.Join(modules, ".bin", "esbuild"), "--bundle", "--external:crypto", "--log-level=error")
 	build.Env, build.Stderr = append(os.Environ(), "NODE_PATH="+modules), t.Output()
