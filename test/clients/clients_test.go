@@ -25,7 +25,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// library is a stock NATS library, with the program in docs/rooms/core-clients.md that uses it.
+// library is a stock NATS library, with the program in docs/rooms/clients.md that uses it.
 type library struct {
 	name     string
 	language string // language of its code block in the page
@@ -93,16 +93,18 @@ func libraries(t *testing.T, tools string) []library {
 
 var codeBlocks = regexp.MustCompile("(?ms)^```([a-z]+)\n(.*?)^```$")
 
-// documentedPrograms returns the programs in docs/rooms/core-clients.md by language. It removes the lines
+// documentedPrograms returns the core NATS programs in docs/rooms/clients.md by language. It removes the lines
 // marked with a star, so that each program uses the default options of its library.
 func documentedPrograms(t *testing.T) map[string]string {
-	page, err := os.ReadFile("../../docs/rooms/core-clients.md")
-	if err != nil {
-		t.Fatal(err)
+	const heading = "## Subscribe without JetStream\n"
+	_, section, found := strings.Cut(cluster.ReadRepositoryFile(t, clientsPage), heading)
+	if !found {
+		t.Fatalf("%s has no heading %q", clientsPage, heading)
 	}
+	section, _, _ = strings.Cut(section, "\n## ")
 	star := regexp.MustCompile(`(?m)^.*(//|#)\*$\n`)
 	out := map[string]string{}
-	for _, m := range codeBlocks.FindAllStringSubmatch(string(page), -1) {
+	for _, m := range codeBlocks.FindAllStringSubmatch(section, -1) {
 		out[m[1]] = star.ReplaceAllString(m[2], "")
 	}
 	return out
@@ -203,7 +205,7 @@ const copiesPerProgram = 2
 // has ended.
 const recoveryTimeout = 45 * time.Second
 
-// TestClients runs the programs of docs/rooms/core-clients.md through every situation that a
+// TestClients runs the core NATS programs of docs/rooms/clients.md through every situation that a
 // cluster causes for its clients. Each program must keep running, and receive messages
 // again afterwards.
 func TestClients(t *testing.T) {

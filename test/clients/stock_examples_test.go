@@ -23,21 +23,22 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The pages of the manual are the only copy of the example programs. This file takes them from there, and runs them.
+// clientsPage contains the only copy of the example programs. The tests extract them from it and run them.
+const clientsPage = "docs/rooms/clients.md"
 
 // exampleClient is a stock client, and the place of its examples.
 type exampleClient struct {
 	name, room string
-	page, lang string
+	lang       string
 	block      int // which code block of a section is its own; the last one if the section has fewer
 }
 
 var exampleClients = []exampleClient{
-	{"nats.go", "go", "clients-go.md", "go", 0},
-	{"nats.go, older API", "go-old", "clients-go.md", "go", 1},
-	{"nats.js", "js", "clients-javascript.md", "js", 0},
-	{"nats.py", "py", "clients.md", "python", 0},
-	{"nats", "cli", "clients.md", "sh", 0},
+	{"nats.go", "go", "go", 0},
+	{"nats.go, older API", "go-old", "go", 1},
+	{"nats.js", "js", "js", 0},
+	{"nats.py", "py", "python", 0},
+	{"nats", "cli", "sh", 0},
 }
 
 var (
@@ -47,7 +48,7 @@ var (
 
 // snippet returns the client's code block under a heading, or "".
 func (c exampleClient) snippet(t *testing.T, heading string) (code string) {
-	for _, section := range headingPattern.Split(cluster.ReadRepositoryFile(t, "docs/rooms/"+c.page), -1) {
+	for _, section := range headingPattern.Split(cluster.ReadRepositoryFile(t, clientsPage), -1) {
 		if !strings.HasPrefix(section, heading+"\n") {
 			continue
 		}
@@ -83,12 +84,12 @@ func (c exampleClient) withConnection(t *testing.T, code string) string {
 func TestStockExamplesAreShort(t *testing.T) {
 	t.Parallel()
 	for _, c := range exampleClients {
-		for _, heading := range []string{"Listener", "Worker", "Requester", "Responder"} {
+		for _, heading := range []string{"Receive stored messages", "Process jobs", "Send a request", "Answer requests"} {
 			if c.snippet(t, heading) == "" {
-				t.Errorf("%s has no %s", c.name, heading)
+				t.Errorf("%s has no example under %q", c.name, heading)
 			}
 		}
-		listener := c.snippet(t, "Listener")
+		listener := c.snippet(t, "Receive stored messages")
 		if c.lang != "go" {
 			listener = c.withConnection(t, listener)
 		}
@@ -298,7 +299,7 @@ func (e *exampleTeam) wantEverything(t *testing.T, when string) {
 	cluster.WaitFor(t, time.Minute, e.name+" to get an answer "+when, func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		out, err := e.helper.command(ctx, e.commands["Requester"]).CombinedOutput()
+		out, err := e.helper.command(ctx, e.commands["Send a request"]).CombinedOutput()
 		if err != nil || strings.TrimSpace(string(out)) != "pong" {
 			return fmt.Errorf("%s: %w", out, err)
 		}
@@ -309,10 +310,10 @@ func (e *exampleTeam) wantEverything(t *testing.T, when string) {
 // wantPublished runs the client's publisher, if it has one, and waits until the listener has printed the message.
 func (e *exampleTeam) wantPublished(t *testing.T) {
 	t.Helper()
-	if e.commands["Publisher"] == nil {
+	if e.commands["Publish"] == nil {
 		return
 	}
-	if out, err := e.helper.command(t.Context(), e.commands["Publisher"]).CombinedOutput(); err != nil {
+	if out, err := e.helper.command(t.Context(), e.commands["Publish"]).CombinedOutput(); err != nil {
 		t.Fatalf("%s: the publisher has failed: %v: %s", e.name, err, out)
 	}
 	cluster.WaitFor(t, time.Minute, e.name+" to get what its publisher has sent", func() error {
@@ -334,12 +335,12 @@ func TestStockExamples(t *testing.T) {
 	var teams []*exampleTeam
 	for _, c := range installedClients(t, tools) {
 		e := &exampleTeam{exampleClient: c, commands: map[string][]string{}, stop: map[string]func(){}}
-		for _, heading := range []string{"Publisher", "Listener", "Worker", "Requester", "Responder"} {
+		for _, heading := range []string{"Publish", "Receive stored messages", "Process jobs", "Send a request", "Answer requests"} {
 			code := strings.NewReplacer(".ops.", "."+c.room+".", "ROOM_ops", "ROOM_"+c.room).Replace(c.snippet(t, heading))
 			if code != "" {
 				e.commands[heading] = c.command(t, tools, code)
-			} else if heading != "Publisher" || c.lang == "go" || c.lang == "js" { // only these two have a publisher
-				t.Fatalf("%s has no %s", c.name, heading)
+			} else if heading != "Publish" || c.lang != "sh" { // the CLI has no example under this heading
+				t.Fatalf("%s has no example under %q", c.name, heading)
 			}
 		}
 		e.main, e.helper = addStockUser(t, w, c.room+"-main"), addStockUser(t, w, c.room+"-helper")
@@ -360,10 +361,10 @@ func TestStockExamples(t *testing.T) {
 	var producers sync.WaitGroup
 	t.Cleanup(producers.Wait)
 	for _, e := range teams {
-		e.start(t, "Listener", e.main, &e.events)
-		e.start(t, "Worker", e.main, &e.jobs)
-		e.start(t, "Worker", e.helper, &e.jobs)
-		e.start(t, "Responder", e.main, new(stringSet))
+		e.start(t, "Receive stored messages", e.main, &e.events)
+		e.start(t, "Process jobs", e.main, &e.jobs)
+		e.start(t, "Process jobs", e.helper, &e.jobs)
+		e.start(t, "Answer requests", e.main, new(stringSet))
 		room := w.OpenRoom(t, w.Admin, bus.RoomID(e.room))
 		producers.Go(func() { e.produce(t.Context(), room) })
 	}
@@ -416,8 +417,8 @@ func TestStockExamples(t *testing.T) {
 			}
 			return nil
 		})
-		e.start(t, "Listener", e.main, &e.events)
-		e.start(t, "Worker", e.main, &e.jobs)
+		e.start(t, "Receive stored messages", e.main, &e.events)
+		e.start(t, "Process jobs", e.main, &e.jobs)
 	}
 	check("after the programs were killed")
 	for _, e := range teams {
