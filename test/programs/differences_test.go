@@ -17,7 +17,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// These tests check what docs/programs/differences.md says about each library.
+// These tests check what docs/programs/client-errors.md says about each library.
 
 // persistent ends the name of a program that has the page's options for reconnecting for ever.
 const persistent = "+options"

@@ -112,11 +112,11 @@ func isViolation(text string) bool {
 // listedCalls returns the calls of a client that fail according to the manual.
 func listedCalls(t *testing.T, client string) (calls []string) {
 	t.Helper()
-	page, err := os.ReadFile(cluster.RepositoryFile("docs/programs/account-rights.md"))
+	page, err := os.ReadFile(cluster.RepositoryFile("docs/reference/access-rules.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(page), "\n### Calls that presets refuse\n")
+	_, section, _ := strings.Cut(string(page), "\n### Calls that presets don't allow\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	code := regexp.MustCompile("`([^`]+)`")
 	for line := range strings.Lines(section) {

@@ -7,7 +7,7 @@
 //	NATS_PASSWORD  the password of the user app, or
 //	NATS_NKEY      the file of a seed, whose public key is NATS_NKEY_PUBLIC, or
 //	NATS_CREDS     a creds file
-//	NATS_PERSIST   if set, adds the options with which docs/programs/differences.md makes the library reconnect for ever
+//	NATS_PERSIST   if set, adds the options with which docs/programs/client-errors.md makes the library reconnect for ever
 package main
 
 import (
