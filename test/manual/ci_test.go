@@ -15,7 +15,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-const ciPage = "docs/access/ci.md"
+const ciPage = "docs/access/access-as-a-file.md"
 
 // ciJobPattern matches a job of the page's workflow: its name, its command and its secret.
 var ciJobPattern = regexp.MustCompile(`(?s)\n  (\w+):\n    if: .*?- run: ([^\n]*)\n.*?UNIBUS_CREDENTIAL: \$\{\{ secrets\.(\w+) \}\}`)
@@ -54,8 +54,9 @@ func TestCIWorkflow(t *testing.T) {
 	text := cluster.ReadRepositoryFile(t, ciPage)
 	p := parsePage(ciPage, text)
 	s := startSession(t, p)
+	first := slices.IndexFunc(p.steps, func(st *step) bool { return strings.Contains(st.text, "room create access-changes") })
 	last := slices.IndexFunc(p.steps, func(st *step) bool { return strings.Contains(st.text, "access export") })
-	for _, st := range p.steps[:last+1] {
+	for _, st := range p.steps[first : last+1] {
 		s.perform(st)
 	}
 	read := func(name string) string { return s.want(s.runLine("admin", "cat "+name), 0, "") }
