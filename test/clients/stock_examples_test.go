@@ -250,10 +250,10 @@ func (e *exampleTeam) start(t *testing.T, heading string, u stockUser, output *s
 			output.add(lines.Text())
 		}
 		if err := cmd.Wait(); ctx.Err() == nil {
-			t.Errorf("%s: the %s of %s has ended: %v", e.name, heading, u.Name, err)
+			t.Errorf("%s: the example %q of %s has ended: %v", e.name, heading, u.Name, err)
 		}
 		if text := stderr.String(); t.Failed() && text != "" {
-			t.Logf("%s: the %s of %s has said: %s", e.name, heading, u.Name, text[max(0, len(text)-1500):])
+			t.Logf("%s: the example %q of %s has said: %s", e.name, heading, u.Name, text[max(0, len(text)-1500):])
 		}
 	}()
 	e.stop[heading+" "+u.Name] = func() { cancel(); <-ended }
@@ -400,14 +400,14 @@ func TestStockExamples(t *testing.T) {
 	each(func(e *exampleTeam) []string { return []string{"user", "resume", e.main.Name} })
 	for _, e := range teams {
 		w.MustRun(t, "room", "remove", e.room, e.helper.Name, "--yes")
-		e.stop["Worker "+e.helper.Name]()
+		e.stop["Process jobs "+e.helper.Name]()
 	}
 	each(addHelper)
 	check("after lost rights")
 
 	for _, e := range teams {
-		e.stop["Listener "+e.main.Name]()
-		e.stop["Worker "+e.main.Name]()
+		e.stop["Receive stored messages "+e.main.Name]()
+		e.stop["Process jobs "+e.main.Name]()
 	}
 	for _, e := range teams {
 		want := len(e.confirmedSoFar()) + 4
