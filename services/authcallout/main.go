@@ -83,31 +83,42 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	}
 	var leaseText, ttl, perUser, services, backups, restores string
 	fs.StringVar(&c.node, "node", env("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
-	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "this node's nats-server ($UNIBUS_NATS_URL)")
-	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "client CA ($UNIBUS_CA)")
+	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "URL of this node's nats-server ($UNIBUS_NATS_URL)")
+	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "CA certificate used to verify nats-server ($UNIBUS_CA)")
 	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
-		"directory of the seeds ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
 	fs.StringVar(&c.adminListen, "admin-listen", env("UNIBUS_ADMIN_LISTEN", "127.0.0.1:9480"),
-		"metrics and profiles, loopback only ($UNIBUS_ADMIN_LISTEN)")
-	fs.StringVar(&c.issuer, "issuer", env("UNIBUS_ISSUER", ""), "public key that issuer.nk must have ($UNIBUS_ISSUER)")
+		"loopback address for metrics and profiling. Scraping through the API port requires 127.0.0.1 and the port set in "+
+			"nodes.env ($UNIBUS_ADMIN_LISTEN)")
+	fs.StringVar(&c.issuer, "issuer", env("UNIBUS_ISSUER", ""), "expected public key of issuer.nk, the key that signs login approvals ($UNIBUS_ISSUER)")
 	fs.StringVar(&services, "service-keys", env("UNIBUS_SERVICE_KEYS", ""),
-		"public keys of the services in account BUS, separated by commas; their connections are never closed ($UNIBUS_SERVICE_KEYS)")
+		"comma-separated public keys of authcallout-bus.nk, membership-bus.nk and membership-gateway.nk. The auth service "+
+			"disconnects any other key that does not belong to a user. If unset, only its own key is exempt ($UNIBUS_SERVICE_KEYS)")
 	fs.StringVar(&backups, "backup-keys", env("UNIBUS_BACKUP_KEYS", ""),
-		"public keys that may take snapshots of the streams of application accounts, separated by commas ($UNIBUS_BACKUP_KEYS)")
+		"comma-separated public keys that may back up the streams in application accounts ($UNIBUS_BACKUP_KEYS)")
 	fs.StringVar(&restores, "restore-keys", env("UNIBUS_RESTORE_KEYS", ""),
-		"public keys that may also restore those streams, separated by commas ($UNIBUS_RESTORE_KEYS)")
-	fs.StringVar(&leaseText, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
-	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"), "longest time of a session ($UNIBUS_USER_TTL)")
+		"comma-separated public keys that may back up and restore the streams in application accounts ($UNIBUS_RESTORE_KEYS)")
+	fs.StringVar(&leaseText, "lease", env("UNIBUS_LEASE", "10s"),
+		"how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s ($UNIBUS_LEASE)")
+	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"),
+		"maximum session length, from 1m to 720h, after which clients reconnect automatically. A node that cannot reach a quorum "+
+			"for this long closes all its client connections ($UNIBUS_USER_TTL)")
 	machineSessions := fs.String("machine-sessions", env("UNIBUS_MACHINE_SESSIONS", ""),
-		"on or off: whether that time also limits machines in application accounts; by default on if it is below 12h ($UNIBUS_MACHINE_SESSIONS)")
+		"on or off. If on, machine users' connections to application accounts also expire after UNIBUS_USER_TTL, even if no auth "+
+			"service is running. Defaults to on if that time is below 12h. Use the same value everywhere, because one service set to "+
+			"on closes old connections on all nodes ($UNIBUS_MACHINE_SESSIONS)")
 	fs.StringVar(&c.stateDir, "state-dir", env("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
-		"directory in which the time of the last lease outlasts a restart ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
+		"directory where the service records when it last reached a quorum, so that this survives a restart. Defaults to "+
+			"systemd's runtime directory ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
 	fs.StringVar(&perUser, "user-connections",
 		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
-		"connections a user may hold; beyond it the oldest are closed ($UNIBUS_USER_CONNECTIONS)")
+		"maximum connections per user, not counting application accounts. Above the limit, the user's oldest connections are "+
+			"closed ($UNIBUS_USER_CONNECTIONS)")
 	connectRate := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
-		"how often one user may connect, for this service alone, PER_SECOND:BURST ($UNIBUS_USER_CONNECTS)")
-	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "text or json ($UNIBUS_LOG_FORMAT)")
+		"login rate limit per user or token on this node, as PER_SECOND:BURST, to slow down reconnect loops. You need not raise "+
+			"it for an application with many instances: the burst grows by 4 for each additional simultaneous connection to "+
+			"application accounts in the last ten minutes ($UNIBUS_USER_CONNECTS)")
+	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err

@@ -70,7 +70,7 @@ func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 	}
 	p.setStatus("starting")
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "unibus_build_info", Help: "The running build.",
+		Name: "unibus_build_info", Help: "Always 1. The labels identify the service, its version and its Go version.",
 		ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version(), "service": "authcallout"},
 	})
 	info.Set(1)
@@ -200,20 +200,23 @@ func (p *process) connect() (err error) {
 	})
 	p.reg.MustRegister(
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "unibus_audit_dropped_total", Help: "Audit entries lost, because there were too many at once or no quorum for too long.",
+			Name: "unibus_audit_dropped_total",
+			Help: "Audit log entries lost because too many arrived at once or the cluster had no quorum for too long.",
 		}, func() float64 { return float64(p.audit.Dropped()) }),
-		newGaugeFunc("unibus_lease_held", "1 while the service has a lease and may decide.", func() float64 {
-			_, held := p.view.Lease()
-			return boolToFloat(held)
-		}),
-		newGaugeFunc("unibus_kv_broken_records", "Records that cannot be decoded. Each denies access to its own key.", func() float64 {
+		newGaugeFunc("unibus_lease_held",
+			"1 if a quorum has recently confirmed that this service's access data is current. Otherwise the service cannot accept "+
+				"logins.", func() float64 {
+				_, held := p.view.Lease()
+				return boolToFloat(held)
+			}),
+		newGaugeFunc("unibus_kv_broken_records", "Stored access records that cannot be decoded. unibus denies the access that such a record describes.", func() float64 {
 			return float64(len(p.view.State().UnreadableRecords()))
 		}),
-		newGaugeFunc("unibus_enforce_connections", "Open connections of users, on all servers that answer.", func() float64 {
+		newGaugeFunc("unibus_enforce_connections", "Open user connections on all reachable NATS servers.", func() float64 {
 			return float64(p.enforcer.NumConnections())
 		}),
 		newGaugeFunc("unibus_enforce_connections_closing",
-			"Connections that must close and that no server has reported closed.", func() float64 {
+			"Connections that unibus is trying to close, and that nats-server has not yet reported as closed.", func() float64 {
 				return float64(p.enforcer.NumClosing())
 			}),
 	)

@@ -62,63 +62,72 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		parsers = append(parsers, func() error { return parse(*value) })
 	}
 	text(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
-	text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "this node's nats-server")
-	text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "client CA")
+	text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "URL of this node's nats-server")
+	text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "CA certificate used to verify nats-server")
 	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
-		"directory of membership-ctrl.nk, membership-bus.nk and membership-gateway.nk ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
-	text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "HTTPS address")
-	text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "certificate")
-	text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "its key file")
-	text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "text or json")
+		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+	text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "listen address of the HTTPS API")
+	text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "TLS certificate file for the HTTPS API")
+	text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "TLS private key file for the HTTPS API")
+	text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "log format: text or json")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
-	parsed("lease", "UNIBUS_LEASE", "10s", "how long a barrier allows decisions, 1s to 10s",
+	parsed("lease", "UNIBUS_LEASE", "10s", "how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s",
 		parseInRange(&c.lease, time.ParseDuration, lease.MinLease, lease.MaxLease, "lease %q is not a duration from 1s to 10s"))
-	parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long to say 503 before stopping",
+	parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long the node reports 503 before it shuts down, so that load balancers can stop using it",
 		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
 	parsed("authorities", "UNIBUS_AUTHORITIES", "",
-		"comma list of host:port under which clients reach this node, load balancers included; default: loopback", func(s string) (err error) {
+		"comma-separated host:port addresses that clients use for the API, including load balancers. Set it with API_AUTHORITIES "+
+			"in nodes.env. If unset, only loopback addresses are accepted", func(s string) (err error) {
 			c.authorities, err = parseAuthorities(s, c.listen)
 			return err
 		})
 	parsed("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
-		"comma list of addresses or networks whose X-Forwarded-For is believed for rate limits and audit", parseInto(&c.proxies,
+		"comma-separated addresses or networks of proxies whose X-Forwarded-For header is trusted for rate limits and the audit log", parseInto(&c.proxies,
 			parseProxies))
-	parsed("rate-key", "UNIBUS_RATE_KEY", "50:200", "requests of one user, PER_SECOND:BURST", parseInto(&c.keyRate, api.ParseRate))
-	parsed("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "requests of one address, PER_SECOND:BURST",
+	parsed("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, api.ParseRate))
+	parsed("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
 		parseInto(&c.addressRate, api.ParseRate))
 	parsed("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
-		"messages that this node records of one durable room, PER_SECOND:BURST", parseInto(&c.roomRate, api.ParseRate))
-	parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "signed requests in flight at most",
+		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, api.ParseRate))
+	parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
 		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
 	parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
-		"connections to the API at most; 0: three quarters of the files that this process may have open",
+		"maximum number of API connections. 0 means three quarters of the open file limit, up to 16384",
 		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is not a number"))
-	parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "NATS connections over WebSocket at most; 0 turns WebSocket off",
+	parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "maximum number of NATS connections over WebSocket on the API port. 0 disables WebSocket",
 		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is not a number"))
 	parsed("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
-		"comma list of https://HOST[:PORT] whose pages may use WebSocket and /read", parseInto(&c.browserOrigins, parseOrigins))
+		"comma-separated origins, as https://HOST[:PORT], of web pages that may use WebSocket and /read. If unset, all web pages are rejected", parseInto(&c.browserOrigins, parseOrigins))
 	parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
-		"KiB that this node records of one sender, in all durable rooms, PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
+		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
 	parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
-		"what one member may cause, the same on every node: ROOMS that are not purged, CHANGES a day at one node, bytes that their durable rooms RESERVE, and bytes that their rooms have STORED as files", parseInto(&c.memberLimits,
+		"quota for each non-admin user, as ROOMS:CHANGES:RESERVE:STORED. These are the number of rooms (until purged), changes "+
+			"per day on each node, space reserved by the user's durable rooms, and total file size in the user's rooms. Use the same "+
+			"value on every node. To multiply all four for one user, run unibusctl user set USER --quota N", parseInto(&c.memberLimits,
 			bus.ParseMemberLimits))
 	parsed("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
-		"JetStream consumers, the same on every node: of one OWNER in a room, of one USER, of one ROOM, and of the CLUSTER",
+		"four limits on JetStream consumers in rooms: per user in one room, per user in all rooms, per room, and for the whole "+
+			"cluster. Use the same value on every node",
 		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
 	var stop string
 	text(&stop, "stop-server", "UNIBUS_STOP_SERVER", "",
-		"command that stops this node's nats-server while its disk or clock is faulty; gets the argument stop or start; default: none")
+		"command that stops and starts this node's nats-server. It is run with the argument stop when the disk or clock is faulty "+
+			"or corrupt files must be moved aside, and with start afterwards")
 	parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
-		"monitor listener of this node's nats-server, for metrics", parseInto(&c.monitor, sys.NewMonitor))
+		"URL of the monitoring port of this node's nats-server, used for metrics", parseInto(&c.monitor, sys.NewMonitor))
 	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
-		"how much one room may store, SIZE:FILES; the same on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
+		"maximum total size and number of files per room, as SIZE:FILES. Use the same value on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
 	parsed("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
-		"how much all files together may store, in MiB or GiB; the same on every node", parseInto(&c.fileStorage, parseFileStorage))
+		"maximum total size of files in all rooms, in MiB or GiB. Files and durable rooms share the space set by STORAGE_GB in "+
+			"nodes.env. Use the same value on every node", parseInto(&c.fileStorage, parseFileStorage))
 	text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
-		"directory for this node's checkpoint, with which it detects a rollback; it must not be that of nats-server")
+		"directory where the node records the latest access change, so that it can detect a rollback to old data. Defaults to "+
+			"systemd's state directory. Never use nats-server's data directory")
 	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
-		"file in which \"unibus-membership store watch\" reports damaged replicas; default: nobody checks the store")
-	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "metrics and profiles, loopback only")
+		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
+	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470",
+		"loopback address for metrics and profiling. Scraping through the API port requires 127.0.0.1 and the port set in "+
+			"nodes.env")
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
 	}

@@ -304,7 +304,7 @@ func startupFailure(log *slog.Logger, code int, err error) int {
 func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "unibus_build_info", Help: "The running build.",
+		Name: "unibus_build_info", Help: "Always 1. The labels identify the service, its version and its Go version.",
 		ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version(), "service": "membership"},
 	})
 	info.Set(1)

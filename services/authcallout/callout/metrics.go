@@ -24,31 +24,33 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_auth_requests_total",
-			Help: "Authorization requests, by result (allow, deny, error if not answered, or probe for those of unibus itself) and reason.",
+			Help: "NATS login requests. The result is allow, deny, error (not answered) or probe (a self-test by unibus, which is not " +
+				"logged). The audit log uses the same reason codes.",
 		}, []string{"result", "reason"}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "unibus_auth_duration_seconds", Help: "Time from the receipt of a request to its answer.",
+			Name: "unibus_auth_duration_seconds", Help: "Time taken to answer a NATS login request.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 1.5},
 		}),
 		queueDepth: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "unibus_auth_queue_depth",
-			Help: "Authorization requests that wait for a worker.",
+			Help: "Login requests waiting to be processed.",
 		}),
 		shed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "unibus_auth_shed_total",
-			Help: "Authorization requests dropped without an answer, because there were too many or they were too old.",
+			Help: "Login requests dropped without an answer because the queue was full or they had waited too long.",
 		}),
 		takeovers: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "unibus_auth_takeovers_total",
-			Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
+			Help: "Login requests that this auth service handled because the preferred auth service did not pick them up in time.",
 		}),
 		closedLogins: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_auth_closed_total",
-			Help: "Logins closed without an answer, so that their clients try again, by reason.",
+			Help: "Login attempts that were disconnected rather than rejected, so that the client retries. While the service cannot confirm " +
+				"that its access data is current, this is the only metric that counts logins.",
 		}, []string{"reason"}),
 		unusedResponses: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "unibus_auth_unused_total",
-			Help: "Admissions that expired before their server reported a connection, because it had stalled or died.",
+			Help: "Approved logins that never became a connection because nats-server stalled or crashed.",
 		}),
 	}
 	m.startAtZero()
@@ -96,21 +98,28 @@ type EnforceMetrics struct {
 func NewEnforceMetrics(reg prometheus.Registerer) *EnforceMetrics {
 	m := &EnforceMetrics{
 		kicks: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unibus_enforce_kicks_total", Help: "Requests to close a connection, by reason.",
+			Name: "unibus_enforce_kicks_total",
+			Help: "Requests to disconnect a client. The cause is narrowed (permissions reduced), expired (access expired), connect " +
+				"(connected during an access change), cap (too many connections), sweep (found by the periodic connection check) or " +
+				"lease_overdue (no contact with a quorum for UNIBUS_USER_TTL). Three causes only force a reconnect: session (the session " +
+				"expires soon), widened (the client has not picked up new permissions) and resumed (a suspension was lifted).",
 		}, []string{"why"}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "unibus_enforce_kick_duration_seconds", Help: "Time from the request to close a connection to the server's answer.",
+			Name: "unibus_enforce_kick_duration_seconds", Help: "Time that nats-server takes to answer a request to disconnect a client.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1},
 		}),
 		sweepFindings: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "unibus_enforce_sweep_findings_total", Help: "Forbidden connections that only a sweep found. Should be 0.",
+			Name: "unibus_enforce_sweep_findings_total",
+			Help: "Unauthorised connections that went unnoticed until the periodic check of all connections. Should be 0, except after all " +
+				"auth services have restarted.",
 		}),
 		unconfirmed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_enforce_unproven_total",
-			Help: "Changes and closings acknowledged without proof that the connection is closed, by reason.",
+			Help: "Access changes and disconnects for which the service could not confirm that the connection was closed. Either a " +
+				"nats-server was silent or unreachable, it refused the request, or the service had not loaded its access data (no_view).",
 		}, []string{"why"}),
 		unresponsiveServers: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "unibus_enforce_servers_silent", Help: "Servers that did not list their connections at the last sweep.",
+			Name: "unibus_enforce_servers_silent", Help: "NATS servers that did not respond to the latest periodic check of all connections.",
 		}),
 	}
 	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed", "lease_overdue"} {

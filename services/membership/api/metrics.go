@@ -48,18 +48,18 @@ func (c collectorFunc) Collect(to chan<- prometheus.Metric) { c(to) }
 
 func (h *Health) collect(to metricSink) {
 	ready, _ := h.Ready()
-	to.gauge(boolToFloat(ready), "unibus_ready", "1 if this node serves, as in /healthz.")
+	to.gauge(boolToFloat(ready), "unibus_ready", "1 if this node is ready to serve requests, as reported by /healthz.")
 	for _, k := range h.checks() {
-		to.gauge(boolToFloat(k.failure == ""), "unibus_ready_check", "1 if this check of /healthz passes.", "check", k.name)
+		to.gauge(boolToFloat(k.failure == ""), "unibus_ready_check", "1 if this readiness check passes. /readyz lists the same checks.", "check", k.name)
 	}
 	until, held := h.cfg.View.Lease()
 	to.gauge(max(0, until.Sub(h.cfg.Now()).Seconds())*boolToFloat(held), "unibus_lease_remaining_seconds",
-		"Time for which this node may still decide about access. 0 without a lease.")
+		"How much longer this node may authorise requests without hearing from a quorum. At 0, it stops serving the API.")
 	to.gauge(float64(h.cfg.Certs.NotAfter().Unix()), "unibus_tls_certificate_not_after_timestamp_seconds",
-		"Expiry of the API's certificate.", "role", "api")
+		"When the HTTPS API's certificate expires.", "role", "api")
 	state := h.cfg.View.State()
 	to.gauge(float64(len(state.UnreadableRecords())), "unibus_kv_broken_records",
-		"Records that cannot be decoded. Each denies access to its own key.")
+		"Stored access records that cannot be decoded. unibus denies the access that such a record describes.")
 	users := map[[2]string]int{}
 	rooms := map[[3]string]int{}
 	for _, u := range state.Users() {
@@ -73,10 +73,10 @@ func (h *Health) collect(to metricSink) {
 		rooms[[3]string{string(r.Status), strconv.FormatBool(r.Durable), strconv.FormatBool(r.Encrypted)}]++
 	}
 	for k, n := range users {
-		to.gauge(float64(n), "unibus_users", "Users by role and status.", "role", k[0], "status", k[1])
+		to.gauge(float64(n), "unibus_users", "Number of users, by role and status (active, expired, suspended or revoked).", "role", k[0], "status", k[1])
 	}
 	for k, n := range rooms {
-		to.gauge(float64(n), "unibus_rooms", "Rooms by status, durable and encrypted.", "status", k[0], "durable", k[1],
+		to.gauge(float64(n), "unibus_rooms", "Number of rooms, by status and by whether they are durable or encrypted.", "status", k[0], "durable", k[1],
 			"encrypted", k[2])
 	}
 	collectSSOAccounts(to, state)
@@ -84,25 +84,26 @@ func (h *Health) collect(to metricSink) {
 	reports := h.reports
 	h.mu.Unlock()
 	for _, r := range reports {
-		to.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of a stream.", "stream", r.Stream)
+		to.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of one of unibus's internal streams. Should be 3.", "stream", r.Stream)
 		if r.Leader == h.cfg.Node { // only the leader knows about its followers
 			to.gauge(float64(r.FollowersCurrent), "unibus_kv_followers_current",
-				"Followers of a stream that are up to date.", "stream", r.Stream)
+				"Up-to-date followers of an internal stream. Should be 2. Only the stream's leader reports this.", "stream", r.Stream)
 			to.gauge(float64(r.MaxLag), "unibus_kv_max_follower_lag",
-				"Operations that the slowest follower of a stream still lacks.", "stream", r.Stream)
+				"How many operations the slowest follower of an internal stream is behind. Only the stream's leader reports this.", "stream", r.Stream)
 		}
-		to.gauge(float64(r.Messages), "unibus_kv_messages", "Messages in a stream, including barriers and history.",
+		to.gauge(float64(r.Messages), "unibus_kv_messages",
+			"Messages in an internal stream, including old revisions and the markers that services write to check for a quorum.",
 			"stream", r.Stream)
-		to.gauge(float64(r.Bytes), "unibus_kv_bytes", "Size of a stream in bytes.", "stream", r.Stream)
+		to.gauge(float64(r.Bytes), "unibus_kv_bytes", "Size of an internal stream.", "stream", r.Stream)
 		if r.Stream == stream.Audit || r.Stream == stream.Access {
 			to.gauge(r.Missing.Seconds(), "unibus_audit_missing_seconds",
-				"How much too early the audit has dropped entries. Should be 0.", "stream", r.Stream)
+				"How much of the audit log's retention period is missing because entries were dropped early. Should be 0.", "stream", r.Stream)
 		}
 		if r.LimitBytes > 0 {
 			to.gauge(float64(r.LimitBytes), "unibus_kv_limit_bytes",
-				"Size at which a stream refuses writes. Missing if the stream drops its oldest messages instead.", "stream", r.Stream)
+				"Size at which an internal stream rejects writes. Absent if the stream drops its oldest messages instead.", "stream", r.Stream)
 			to.gauge(r.UsedFraction(), "unibus_kv_filled_ratio",
-				"Used part of a stream's limits. From 0.8 on members can change nothing.", "stream", r.Stream)
+				"How full an internal stream is, from 0 to 1. At 0.8, changes by non-admin users are rejected.", "stream", r.Stream)
 		}
 	}
 }
@@ -135,12 +136,14 @@ func collectSSOAccounts(to metricSink, state access.State) {
 	}
 	for is, n := range count {
 		to.gauge(float64(n), "unibus_accounts",
-			"Users with a company account: current, lacking (the newest token names no group that opens rooms, or no groups at all) or expired.", "is", is)
+			"Single sign-on users, by state: current, expired, or lacking (their latest token lists no group that gives access to a "+
+				"room). Absent without single sign-on.", "is", is)
 	}
 	if sso.NeedsRefresh() && !newest.IsZero() {
-		to.gauge(float64(newest.Unix()), "unibus_account_newest_timestamp_seconds", "When the provider last vouched for anybody.")
+		to.gauge(float64(newest.Unix()), "unibus_account_newest_timestamp_seconds",
+			"When the single sign-on provider last confirmed any user's identity. Absent unless sign-ins must be renewed.")
 		to.gauge(float64(sso.Lasts)/3, "unibus_account_renewal_seconds",
-			"How often clients have the provider vouch for their users.")
+			"Interval at which clients renew their single sign-on. Absent unless sign-ins must be renewed.")
 	}
 }
 
@@ -197,29 +200,35 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 		requests: made.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_http_requests_total", Help: "API requests, by route (none if no route matched), method and status.",
 		}, []string{"route", "method", "code"}),
-		duration: times("unibus_http_request_duration_seconds", "Time from the headers of a request to its answer.",
+		duration: times("unibus_http_request_duration_seconds", "Time from receiving an API request's headers to sending the response.",
 			"route", "method"),
-		authRejected: counters("unibus_auth_refused_total", "Requests answered 401, by reason.", "reason",
+		authRejected: counters("unibus_auth_refused_total",
+			"API requests that failed authentication. Reasons about the request are body, signature, skew (wrong clock), replay, run "+
+				"(signed for another service process), enroll, account (invalid single sign-on token) and hook (invalid webhook secret, "+
+				"answered with 404). Reasons about the user are unknown, revoked, suspended, expired and broken_record.", "reason",
 			"body", "signature", "skew", "replay", "run", "enroll", "unknown", keyStatusRevoked, "suspended", "expired",
 			"broken_record", "hook", "account"),
 		noncesRejected: counters("unibus_nonce_rejected_total",
-			"Refused nonces: used before (replay), or not stored (unavailable).", "reason", "replay", "unavailable"),
+			"Signed API requests rejected because their nonce was already used (replay) or could not be stored (unavailable).", "reason", "replay", "unavailable"),
 		rateLimited: counters("unibus_rate_limited_total",
-			"Requests refused by a limit: the rate of an address or a key, the requests in flight (concurrency), or the members' share of nonces.",
+			"API requests rejected by a limit: the rate per IP address (address) or user (key), simultaneous requests (concurrency), "+
+				"or the replay protection storage available to non-admin users (nonces).",
 			"by",
 			"address", "key", "concurrency", "nonces"),
 		auditFailed: counter("unibus_audit_failed_total",
-			"Changes whose audit entry could not be stored. Only those that take access away were made."),
+			"Changes whose audit log entry could not be stored. Such a change is rejected unless it removes access."),
 		auditDropped: counter("unibus_audit_suppressed_total",
-			"Refusals left out of the audit because one key caused too many."),
+			"Rejected requests left out of the audit log because the same user key caused too many."),
 		confirmDuration: times("unibus_proof_duration_seconds",
-			"Time from the write of a change to its proof. For changes that take access away (narrows) this includes asking all servers.",
+			"Time from storing an access change until the cluster confirms that it is in effect. For changes that remove access "+
+				"(narrows), this includes checking the connections on every server.",
 			"change"),
 		unconfirmed: counters("unibus_unproven_total",
-			"Changes answered 202, because a server did not answer (server) or a lease had not ended (lease).", "why",
+			"Access changes that were stored but not confirmed (HTTP 202), because a nats-server did not respond (server) or a "+
+				"service could still be using older access data (lease).", "why",
 			reasonServer, reasonLease),
 		connsClosed: counter("unibus_connections_closed_total",
-			"Connections closed for the changes and kicks that this node handled."),
+			"Client connections closed by access changes and disconnect requests that this node handled."),
 		transferredBytes: counters("unibus_blob_bytes_total", "Bytes of files received (in) and sent (out).",
 			"direction", transferIn, transferOut),
 		selfRotations: counter("unibus_self_rotations_total", "Keys that users replaced themselves."),
@@ -229,10 +238,12 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 		}, []string{"direction", "result"}),
 		fullAt: made.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "unibus_full_timestamp_seconds",
-			Help: "When the first limit of a kind is reached, at the pace of the last weeks. +Inf: never, or not known yet.",
+			Help: "When a capacity limit will be reached if usage keeps growing as in recent weeks. +Inf means never, or not enough data yet.",
 		}, []string{"limit"}),
 		forwards: made.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "unibus_forwards", Help: "Forwards by state: works, stuck (the target refuses), unheld (no machine works on it).",
+			Name: "unibus_forwards",
+			Help: "Forwarders, which deliver a room's messages to another system, by state: works, stuck (the destination rejects messages) " +
+				"or unheld (not running on any host).",
 		}, []string{"is"}),
 	}
 	for _, way := range []string{transferIn, transferOut} {
@@ -246,7 +257,7 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 	m.confirmDuration.WithLabelValues(changeOther)
 	made.NewCounterFunc(prometheus.CounterOpts{
 		Name: "unibus_audit_dropped_total",
-		Help: "Audit entries lost, because there were too many at once or no quorum for too long.",
+		Help: "Audit log entries lost because too many arrived at once or the cluster had no quorum for too long.",
 	}, func() float64 { return float64(dropped()) })
 	return m
 }

@@ -47,7 +47,7 @@ func collectMonitor(m *sys.Monitor, health *Health, to metricSink) {
 		for _, route := range r.Routes {
 			others[route.RemoteID] = true
 		}
-		to.gauge(float64(len(others)), "unibus_nats_routes", "Servers to which the node's nats-server is connected.")
+		to.gauge(float64(len(others)), "unibus_nats_routes", "Other NATS servers that this node has a route to. Should be 2.")
 	}
 	if jErr == nil {
 		collectJsz(&j, to, v.Name)
@@ -58,8 +58,8 @@ func collectMonitor(m *sys.Monitor, health *Health, to metricSink) {
 }
 
 func collectVarz(v *sys.Varz, health *Health, to metricSink) {
-	to.gauge(1, "unibus_nats_info", "The running nats-server.", "version", v.Version)
-	to.gauge(float64(v.Start.Unix()), "unibus_nats_start_timestamp_seconds", "Start of the node's nats-server.")
+	to.gauge(1, "unibus_nats_info", "Always 1. The label contains the nats-server version.", "version", v.Version)
+	to.gauge(float64(v.Start.Unix()), "unibus_nats_start_timestamp_seconds", "When this node's nats-server started.")
 	to.gauge(float64(v.ConfigLoadTime.Unix()), "unibus_nats_config_load_timestamp_seconds",
 		"Time at which the node's nats-server last applied its configuration.")
 	for role, at := range map[string]time.Time{"server": v.CertNotAfter, "route": v.Cluster.CertNotAfter} {
@@ -71,12 +71,12 @@ func collectVarz(v *sys.Varz, health *Health, to metricSink) {
 	for _, l := range v.ForeignListeners() {
 		isForeign := l.Open || (l.Kind == leafListener && health.hasForeignLeafListener(v))
 		to.gauge(boolToFloat(isForeign), "unibus_nats_foreign_listener",
-			"1 if the node's nats-server has a listener of this kind, which bypasses access control.", "kind", l.Kind)
+			"1 if nats-server has a gateway, leafnode, mqtt or websocket listener that bypasses unibus's access control. Should be 0.", "kind", l.Kind)
 	}
 	to.gauge(float64(v.Connections), "unibus_nats_connections", "Open connections to the node's nats-server, including services.")
 	to.gauge(float64(v.Subscriptions), "unibus_nats_subscriptions", "Subscriptions on the node's nats-server.")
-	to.gauge(float64(v.Mem), "unibus_nats_resident_memory_bytes", "Memory of the node's nats-server.")
-	to.gauge(v.CPU/100, "unibus_nats_cpu_cores", "Processor cores that the node's nats-server keeps busy.")
+	to.gauge(float64(v.Mem), "unibus_nats_resident_memory_bytes", "Resident memory used by this node's nats-server.")
+	to.gauge(v.CPU/100, "unibus_nats_cpu_cores", "CPU usage of this node's nats-server, in cores.")
 	to.counter(float64(v.TotalConnections), "unibus_nats_connections_accepted_total",
 		"Connections to the node's nats-server so far, including refused ones.")
 	to.counter(float64(v.SlowConsumers), "unibus_nats_slow_consumers_total",
@@ -94,12 +94,13 @@ func collectJsz(j *sys.Jsz, to metricSink, own string) {
 	if j.Meta != nil {
 		leader = j.Meta.Leader
 		to.gauge(float64(max(0, j.Meta.Size-1)), "unibus_nats_routes_wanted",
-			"Other servers in the cluster, as JetStream on this node counts them.")
+			"Other NATS servers that this node expects to have a route to. Should be 2.")
 	}
-	to.gauge(boolToFloat(leader != ""), "unibus_nats_meta_leader_known", "1 if the node's nats-server knows a leader of JetStream.")
-	to.gauge(boolToFloat(leader != "" && leader == own), "unibus_nats_meta_leader", "1 on the node that leads JetStream.")
+	to.gauge(boolToFloat(leader != ""), "unibus_nats_meta_leader_known",
+		"1 if this node's nats-server knows which server is the JetStream meta leader.")
+	to.gauge(boolToFloat(leader != "" && leader == own), "unibus_nats_meta_leader", "1 if this node is the JetStream meta leader.")
 	to.gauge(float64(j.ReservedStorage), "unibus_nats_storage_reserved_bytes", "Space that the streams on this node reserve.")
-	to.gauge(float64(j.Config.MaxStorage), "unibus_nats_storage_limit_bytes", "Limit for the data of JetStream on this node.")
+	to.gauge(float64(j.Config.MaxStorage), "unibus_nats_storage_limit_bytes", "JetStream storage limit on this node.")
 	to.counter(float64(j.API.Errors), "unibus_nats_jetstream_api_errors_total",
 		"JetStream requests that the node's nats-server answered with an error.")
 	for _, a := range j.Accounts {

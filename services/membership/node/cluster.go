@@ -258,14 +258,14 @@ func (s *nodeStats) copyTo(c *bus.ClusterNode) {
 }
 
 var (
-	servingDesc = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.",
+	servingDesc = prometheus.NewDesc("unibus_node_serves", "1 if the peer last reported that it is in service. 0 if it is not, or has not reported.",
 		[]string{"peer"}, nil)
 	faultsDesc          = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
-	warningsDesc        = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
+	warningsDesc        = prometheus.NewDesc("unibus_node_warnings", "Warnings on the peer: low disk space, an expiring certificate, a differing or lagging replica, or unchecked storage. Copying replicas is not counted.", []string{"peer"}, nil)
 	damagedReplicasDesc = prometheus.NewDesc("unibus_node_damaged_replicas",
 		"Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
 	clockOffsetDesc = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
-		"Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
+		"How far the peer's clock is ahead of this node's, beyond what network delay can explain.", []string{"peer"}, nil)
 	freeSpaceDesc = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
 		[]string{"peer"}, nil)
 )

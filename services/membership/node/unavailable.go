@@ -19,7 +19,7 @@ import (
 const minIdleReplicas = stream.Replicas/2 + 1
 
 var unavailableStreamsDesc = prometheus.NewDesc("unibus_unavailable_streams",
-	"Streams of rooms and files that work on too few nodes to store a message.", nil, nil)
+	"Room and file streams that have too few working replicas to store messages. Should be 0.", nil, nil)
 
 // idleReplicas returns the streams of rooms and files whose local replica has taken no part in its stream for
 // missingStreamTimeout: it has failed, or knows no leader. A replica that merely follows slowly is not idle.

@@ -28,18 +28,22 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	m := &metrics{
-		rooms: gauge("unibus_recorder_rooms", "Durable rooms that this node knows."),
+		rooms: gauge("unibus_recorder_rooms", "Durable rooms (rooms that store their messages) known to this node."),
 		unrecorded: gauge("unibus_recorder_unrecorded_rooms",
-			"Durable rooms that this node cannot record. It tries again every 10 s; the other nodes record them meanwhile."),
-		reserved:       gauge("unibus_recorder_reserved_bytes", "Space that durable rooms and files reserve on each node."),
-		reservable:     gauge("unibus_recorder_reserved_limit_bytes", "Limit of that space. Members can use 0.8 of it."),
-		recorded:       counter("unibus_recorder_messages_total", "Messages that this node has stored."),
-		duplicates:     counter("unibus_recorder_duplicates_total", "Repeated messages that were stored already."),
+			"Durable rooms whose messages this node cannot store. It retries every 10 seconds, and the other nodes store them meanwhile."),
+		reserved: gauge("unibus_recorder_reserved_bytes", "Space that durable rooms and files reserve on each node."),
+		reservable: gauge("unibus_recorder_reserved_limit_bytes",
+			"Maximum space that durable rooms and files can reserve on each node. Non-admin users can use 80% of it."),
+		recorded:       counter("unibus_recorder_messages_total", "Messages that this node has stored in durable rooms."),
+		duplicates:     counter("unibus_recorder_duplicates_total", "Messages to durable rooms that were ignored as duplicates."),
 		streamErrors:   counter("unibus_recorder_stream_errors_total", "Failed attempts to open the stream of a durable room."),
-		publishStreams: gauge("unibus_recorder_lines", "Open lines: connections over which clients store many messages."),
+		publishStreams: gauge("unibus_recorder_lines", "Dedicated connections that clients have opened to publish to durable rooms at a high rate."),
 		rejected: made.NewCounterVec(prometheus.CounterOpts{
 			Name: "unibus_recorder_refused_total",
-			Help: "Messages that were not stored, by reason. unknown: there was no answer in time.",
+			Help: "Messages that a durable room did not accept. Client errors are malformed, forbidden, clear_text (the room requires " +
+				"encryption) and condition (wrong expected sequence number). Limits are rate, quota, full (no message is old enough to " +
+				"delete) and share (the sender's share of the room is full). Cluster problems are unavailable (no quorum, or a member is " +
+				"still being removed), not_sent, no_leader, not_stored, lost (the stream is gone) and unknown (timed out).",
 		}, []string{"why"}),
 		storeDuration: made.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_recorder_duration_seconds", Help: "Time from the arrival of a message until a quorum has stored it.",

@@ -37,17 +37,19 @@ func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservation
 	return &Collector{
 		view: view, reservations: reservations, mostConsumers: mostConsumers,
 		reserved: prometheus.NewDesc("unibus_app_account_reserved_bytes",
-			"What the max_bytes of its streams take of an application account's limit of disk or memory, even while they are empty.",
+			"Disk or memory reserved by the max_bytes settings of an account's streams. It counts towards the account limit even if "+
+				"the streams are empty.",
 			[]string{"app_account", "resource"}, nil),
 		usage: prometheus.NewDesc("unibus_app_account_usage",
-			"What an application account uses of a limit: bytes of disk or memory, streams, consumers of its busiest stream, or connections.",
+			"An account's current usage of a resource: disk or memory (in bytes), streams, connections, or consumers (on the stream "+
+				"that has the most).",
 			[]string{"app_account", "resource"}, nil),
-		limit: prometheus.NewDesc("unibus_app_account_limit", "A limit of an application account, in the unit of unibus_app_account_usage.",
+		limit: prometheus.NewDesc("unibus_app_account_limit", "An account's limit for a resource, in the same unit as unibus_app_account_usage.",
 			[]string{"app_account", "resource"}, nil),
 		singles: prometheus.NewDesc("unibus_app_account_single_replica_streams",
 			"Streams of an application account that have only one replica.", []string{"app_account"}, nil),
 		bounded: prometheus.NewDesc("unibus_app_account_bounded",
-			"1 if the max_bytes of its streams keep an application account below its limit of disk or memory.",
+			"1 if an account cannot reach its disk or memory limit because max_bytes caps its streams. Absent until every node has reported.",
 			[]string{"app_account", "resource"}, nil),
 	}
 }

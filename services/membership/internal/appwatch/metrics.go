@@ -27,22 +27,30 @@ var (
 	bytesDesc      = streamDesc("unibus_app_stream_bytes", "Size of one replica of a stream.")
 	storedDesc     = streamDesc("unibus_app_stream_stored_total", "Messages that a stream has ever stored: its last sequence number.")
 	fillDesc       = streamDesc("unibus_app_stream_fill_ratio", "How full a stream is, by max_bytes or max_msgs; 0 without these limits.")
-	maxPendingDesc = streamDesc("unibus_app_stream_max_pending", "Pending messages of that durable consumer of a stream that has the most.")
-	conditionDesc  = streamDesc("unibus_app_stream_condition", "1 if a stream has this fault. Only full, nearly_full and unavailable are 0 otherwise.", "condition")
-	faultyDesc     = streamDesc("unibus_app_stream_faulty_consumers", "Durable consumers of a stream that are losing, stalled or behind.", "condition")
+	maxPendingDesc = streamDesc("unibus_app_stream_max_pending", "Largest backlog of undelivered messages among a stream's durable consumers.")
+	conditionDesc  = streamDesc("unibus_app_stream_condition",
+		"1 if a stream has this problem. The conditions full, nearly_full and unavailable are always exported. The others appear "+
+			"only while they apply: losing, unmatched, silent, diverged, behind, consumer_vanished, restoring and overloaded.", "condition")
+	faultyDesc = streamDesc("unibus_app_stream_faulty_consumers",
+		"Number of a stream's durable consumers that are losing messages, stalled or behind. Includes consumers that are not "+
+			"exported individually.", "condition")
 
-	pendingDesc           = streamDesc("unibus_app_consumer_pending", "Messages that a durable consumer has not delivered yet.", "consumer")
-	unackedDesc           = streamDesc("unibus_app_consumer_unacked", "Delivered messages that are not acknowledged.", "consumer")
-	redeliveredDesc       = streamDesc("unibus_app_consumer_redelivered", "Unacknowledged messages that were delivered more than once.", "consumer")
-	lostDesc              = streamDesc("unibus_app_consumer_lost_total", "At least so many messages were given up, or removed by retention unfinished.", "consumer")
-	consumerConditionDesc = streamDesc("unibus_app_consumer_condition", "1 while a durable consumer has this fault, and absent otherwise.", "consumer", "condition")
+	pendingDesc     = streamDesc("unibus_app_consumer_pending", "Messages that a durable consumer has not delivered yet.", "consumer")
+	unackedDesc     = streamDesc("unibus_app_consumer_unacked", "Delivered messages that are not acknowledged.", "consumer")
+	redeliveredDesc = streamDesc("unibus_app_consumer_redelivered", "Unacknowledged messages that were delivered more than once.", "consumer")
+	lostDesc        = streamDesc("unibus_app_consumer_lost_total",
+		"Minimum number of messages that a consumer never finished, because it gave up on them or the stream's retention limits "+
+			"deleted them.", "consumer")
+	consumerConditionDesc = streamDesc("unibus_app_consumer_condition",
+		"1 while a durable consumer has this problem, and absent otherwise. The conditions are losing, stalled, behind, "+
+			"repeating, unavailable and vanished.", "consumer", "condition")
 
 	omittedDesc = prometheus.NewDesc("unibus_app_account_omitted",
-		"Streams or durable consumers of an application account that have no series, because it has too many.", []string{"app_account", "kind"}, nil)
+		"Number of streams or consumers left out of the metrics because the account has too many.", []string{"app_account", "kind"}, nil)
 	ageDesc = prometheus.NewDesc("unibus_app_account_figures_age_seconds",
-		"Age of the oldest figures of an account's streams and consumers.", []string{"app_account"}, nil)
+		"Age of the oldest cached stream and consumer statistics for an account.", []string{"app_account"}, nil)
 	incompleteDesc = prometheus.NewDesc("unibus_app_account_figures_incomplete",
-		"1 if a node has not reported an account's streams and consumers, or they are too large to read.", []string{"app_account"}, nil)
+		"1 if an account's stream and consumer statistics are incomplete, because a node has not reported them or they are too large to read.", []string{"app_account"}, nil)
 )
 
 // Describe implements prometheus.Collector.

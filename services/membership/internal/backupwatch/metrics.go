@@ -8,13 +8,14 @@ import (
 
 var (
 	stateLagDesc = prometheus.NewDesc("unibus_backup_uncopied_change_age_seconds",
-		"Age of the oldest change of control-plane state that no state backup has copied; 0 if there is none. Missing unless state backups are set up.", nil, nil)
+		"How long the oldest access change has been waiting to be backed up, or 0 if none is waiting. Absent unless state backups "+
+			"(backups of users and permissions after each change) are set up.", nil, nil)
 	ageDesc = prometheus.NewDesc("unibus_backup_age_seconds",
 		"Age of the newest complete backup. Missing if there is none.", nil, nil)
 	offsiteAgeDesc = prometheus.NewDesc("unibus_backup_offsite_age_seconds",
-		"Age of the newest complete backup that the inventory's command has copied off the site. Missing if there is none.", nil, nil)
+		"Age of the newest complete backup that was uploaded off-site. Absent if there is none.", nil, nil)
 	problemDesc = prometheus.NewDesc("unibus_backup_problem",
-		"1 if full backups are late, have failed or are not copied. Missing unless they are declared or scheduled.", []string{"kind"}, nil)
+		"1 if full backups are overdue (late), have failed (failed) or were not uploaded off-site (not_copied). Absent unless backups are scheduled.", []string{"kind"}, nil)
 )
 
 // Describe implements prometheus.Collector.

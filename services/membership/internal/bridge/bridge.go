@@ -86,7 +86,9 @@ func New(cfg Config) *Bridge {
 	b := &Bridge{cfg: cfg, loginTimeout: loginTimeout, sessions: map[*session]struct{}{}}
 	metrics := promauto.With(cfg.Metrics)
 	b.refused = metrics.NewCounterVec(prometheus.CounterOpts{
-		Name: "unibus_websocket_refused_total", Help: "WebSocket connections that were refused or cut off.",
+		Name: "unibus_websocket_refused_total",
+		Help: "WebSocket connections rejected or closed. The reason is full (connection limit), evicted (too many pending logins), " +
+			"timeout, size, protocol, login, no_user (an operator or service key was used) or server.",
 	}, []string{"reason"})
 	for _, reason := range []string{
 		refusedFull, refusedServer, refusedEvicted, refusedTimeout, refusedSize, refusedProtocol, refusedLogin, refusedNoUser,
@@ -100,9 +102,9 @@ func New(cfg Config) *Bridge {
 			return float64(count())
 		})
 	}
-	gauge("unibus_websocket_connections", "WebSocket connections of users.", func() int { return len(b.sessions) - len(b.logins) })
+	gauge("unibus_websocket_connections", "Authenticated WebSocket connections. All WebSocket metrics are absent if WebSocket is disabled.", func() int { return len(b.sessions) - len(b.logins) })
 	gauge("unibus_websocket_logins", "WebSocket connections that have not logged in yet.", func() int { return len(b.logins) })
-	gauge("unibus_websocket_max_connections", "WebSocket connections that this node accepts.", func() int { return cfg.MaxConnections })
+	gauge("unibus_websocket_max_connections", "Maximum number of WebSocket connections on this node.", func() int { return cfg.MaxConnections })
 	return b
 }
 

@@ -119,11 +119,12 @@ func (t *Tracker) Collector() prometheus.Collector {
 	return refusedCollector{
 		tracker: t,
 		seconds: prometheus.NewDesc("unibus_machine_refused_seconds",
-			"For how long the logins of a machine have been refused again and again; only the 50 longest.",
+			"Time between the first and the latest rejection of a machine user whose logins keep failing. Only the 50 longest are exported.",
 			[]string{"user", "app_account", "reason"}, nil),
-		number: prometheus.NewDesc("unibus_machines_refused", "Machines whose logins are being refused again and again.", nil, nil),
+		number: prometheus.NewDesc("unibus_machines_refused",
+			"Number of machine users whose logins keep being rejected. All nodes report the same values for rejected machine users.", nil, nil),
 		lockedOut: prometheus.NewDesc("unibus_machine_locked_out_seconds",
-			"Time since the last refusal of a machine that has not connected since; for a day, and only the 50 newest.",
+			"Time since a machine user's last rejected login, if it has not connected since. The 50 most recent are exported, for one day.",
 			[]string{"user", "app_account", "reason"}, nil),
 	}
 }

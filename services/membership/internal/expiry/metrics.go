@@ -10,11 +10,12 @@ import (
 
 var (
 	expiringDesc = prometheus.NewDesc("unibus_expiring",
-		"Things in use that expire soon, and were not given for a short time.", []string{"kind", "holder"}, nil)
+		"Credentials and permissions that are in use and expire soon, excluding short-lived ones. The kind is token, user, grant, "+
+			"membership, hook, invite or certificate. The holder is program, person or node.", []string{"kind", "holder"}, nil)
 	tokensDesc = prometheus.NewDesc("unibus_login_tokens_expiring",
-		"Login tokens of machines that expire within a week, and were made for two weeks or more.", nil, nil)
+		"Machine users' login tokens that expire within a week. Tokens issued for less than two weeks are not counted.", nil, nil)
 	machinesDesc = prometheus.NewDesc("unibus_machines_expiring",
-		"Machines that expire within a week, or lose a grant, after having had it for two weeks or more.", nil, nil)
+		"Machine users that expire or lose access to an account within a week. Access given for less than two weeks is not counted.", nil, nil)
 )
 
 // holdersByKind has the labels of all series of unibus_expiring.

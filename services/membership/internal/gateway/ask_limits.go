@@ -112,9 +112,12 @@ func newLiveMetrics(reg prometheus.Registerer) (m liveMetrics) {
 	counters := func(name, help, label string) *prometheus.CounterVec {
 		return promauto.With(reg).NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
 	}
-	requests := counters("unibus_gateway_live_requests_total", "Live requests of users, by result. Only ok ones were passed on.", "result")
+	requests := counters("unibus_gateway_live_requests_total",
+		"Request-reply requests in rooms. The result is ok (forwarded), invalid, forbidden, limited (rate limit) or unavailable "+
+			"(the node cannot confirm that its access data is current).", "result")
 	responses := counters("unibus_gateway_live_responses_total",
-		"Responses to live requests, by result. Only ok ones were passed on. no_responders: nobody subscribed to the request.", "result")
+		"Replies to requests in rooms. The results are the same as for requests, plus expired (the reply came after a minute or a "+
+			"restart) and no_responders (nobody was subscribed).", "result")
 	for result, label := range [numLiveResults]string{"ok", "invalid", "forbidden", "limited", "unavailable", "expired", "no_responders"} {
 		m.responses[result] = responses.WithLabelValues(label)
 		if liveResult(result) < liveExpired {

@@ -33,22 +33,29 @@ func newMetrics(g *Gateway) *metrics {
 		return made.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
 	}
 	m := &metrics{
-		consumers:   gauge("unibus_gateway_consumers", "Consumers of all rooms, as counted within the last minute."),
-		servedNodes: gauge("unibus_gateway_served_nodes", "Nodes whose clients this gateway serves: 1, and more while another is silent."),
+		consumers: gauge("unibus_gateway_consumers", "JetStream consumers in all rooms, counted within the last minute."),
+		servedNodes: gauge("unibus_gateway_served_nodes",
+			"Number of nodes for which this service handles JetStream requests in rooms. Normally 1, and higher while it covers for "+
+				"an unresponsive node."),
 		fenceFailures: made.NewCounter(prometheus.CounterOpts{
-			Name: "unibus_gateway_fence_failures_total", Help: "Attempts to fence a room that have failed, and are repeated.",
+			Name: "unibus_gateway_fence_failures_total",
+			Help: "Failed attempts to stop JetStream deliveries to a user who was removed from a room. They are retried automatically.",
 		}),
 		fenceDuration: made.NewHistogram(prometheus.HistogramOpts{
-			Name: "unibus_gateway_fence_duration_seconds", Help: "Time from a removal until this node has ended the user's deliveries.",
+			Name:    "unibus_gateway_fence_duration_seconds",
+			Help:    "Time from removing a user from a room until this node has stopped JetStream deliveries to them.",
 			Buckets: []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}),
 	}
-	gauge("unibus_gateway_consumers_limit", "The quota of consumers for the whole cluster.").Set(float64(g.cfg.Limits.PerCluster))
+	gauge("unibus_gateway_consumers_limit", "Maximum number of JetStream consumers in all rooms together.").Set(float64(g.cfg.Limits.PerCluster))
 	made.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "unibus_gateway_unfenced_rooms", Help: "Rooms in which this node stores no messages until it has fenced them.",
+		Name: "unibus_gateway_unfenced_rooms",
+		Help: "Rooms in which this node has paused storing messages until deliveries to a removed user have stopped. Should be 0.",
 	}, func() float64 { return float64(g.fences.countBlocked(g.cfg.Now())) })
 	requests := made.NewCounterVec(prometheus.CounterOpts{
-		Name: "unibus_gateway_requests_total", Help: "JetStream requests, pulls and acks of users, by operation and result.",
+		Name: "unibus_gateway_requests_total",
+		Help: "JetStream API requests, pulls and acks in rooms. The result is ok, refused, limited (quota or rate limit) or failed (no " +
+			"quorum or stream leader).",
 	}, []string{"operation", "result"})
 	for op := range numOperations {
 		for result, label := range [numResults]string{"ok", "refused", "limited", "failed"} {

@@ -57,9 +57,11 @@ func New(cfg Config) *Fetcher {
 	f := &Fetcher{
 		cfg: cfg, statuses: map[bus.IssuerName]status{}, unknownKeyAt: map[bus.IssuerName]time.Time{}, isRunning: map[bus.IssuerName]bool{},
 		fetches: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unibus_issuer_fetches_total", Help: "Fetches of an issuer's keys by this node, by result (ok or failed).",
+			Name: "unibus_issuer_fetches_total",
+			Help: "Attempts to download the signing keys of a token issuer such as Kubernetes, by result (ok or failed). One node downloads " +
+				"them for the cluster.",
 		}, []string{"result"}),
-		failing: prometheus.NewDesc("unibus_issuers_failing", "Issuers whose keys the last fetch could not get or store.", nil, nil),
+		failing: prometheus.NewDesc("unibus_issuers_failing", "Token issuers whose signing keys could not be downloaded or stored at the last attempt.", nil, nil),
 	}
 	f.fetches.WithLabelValues("ok")
 	f.fetches.WithLabelValues("failed")

@@ -21,14 +21,15 @@ func newMetrics(reg prometheus.Registerer) metrics {
 		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	return metrics{
-		queues:      gauge("unibus_queues", "Work queues in all rooms."),
-		waiting:     gauge("unibus_queue_waiting_jobs", "Jobs that wait for a worker, in all queues."),
-		oldest:      gauge("unibus_queue_oldest_job_seconds", "Age of the oldest job that waits for a worker."),
-		delayed:     gauge("unibus_queue_delayed_dead_letters", "Failed jobs whose dead letter this node could not store yet."),
-		open:        gauge("unibus_queue_open_dead_letters", "Dead letters that nobody has retried or discarded."),
-		unserved:    gauge("unibus_queue_unserved_queues", "Queues in which jobs wait, and on which no worker works."),
-		removed:     counter("unibus_queue_removed_jobs_total", "Finished jobs that this node has removed from job rooms."),
-		deadLetters: counter("unibus_queue_dead_letters_total", "Dead letters that this node has stored."),
-		lost:        counter("unibus_queue_lost_jobs_total", "Unfinished jobs that the retention of a room has removed."),
+		queues:  gauge("unibus_queues", "Work queues in all rooms. Every node reports the same value."),
+		waiting: gauge("unibus_queue_waiting_jobs", "Jobs waiting for a worker, in all queues. Every node reports the same value."),
+		oldest:  gauge("unibus_queue_oldest_job_seconds", "Age of the oldest job waiting for a worker. Every node reports the same value."),
+		delayed: gauge("unibus_queue_delayed_dead_letters",
+			"Failed jobs that this node has not yet been able to record as dead letters. Sum over all nodes."),
+		open:        gauge("unibus_queue_open_dead_letters", "Failed jobs that nobody has retried or discarded. Every node reports the same value."),
+		unserved:    gauge("unibus_queue_unserved_queues", "Queues that have waiting jobs but no workers. Every node reports the same value."),
+		removed:     counter("unibus_queue_removed_jobs_total", "Finished jobs that this node has deleted from job rooms. Sum over all nodes."),
+		deadLetters: counter("unibus_queue_dead_letters_total", "Failed jobs that this node has recorded as dead letters. Sum over all nodes."),
+		lost:        counter("unibus_queue_lost_jobs_total", "Unfinished jobs deleted by a room's retention limits. Sum over all nodes."),
 	}
 }

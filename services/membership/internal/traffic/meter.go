@@ -196,10 +196,11 @@ func (m *Meter) Total() int64 {
 
 var (
 	roomsDesc = prometheus.NewDesc("unibus_room_messages_total",
-		"Messages that the durable rooms led by this node have stored, and, on one node, those of all plain rooms.",
+		"Messages that users published to rooms, updated every 10 seconds. Sum over all nodes. The kind is durable (counted by "+
+			"the room's stream leader) or plain (counted by one node for the cluster, 10 to 20 seconds later).",
 		[]string{"kind"}, nil)
 	accountsDesc = prometheus.NewDesc("unibus_app_account_messages_total",
-		"Messages that the programs of an application account have sent to this node.", []string{"app_account"}, nil)
+		"Messages that an account's applications sent to this node, updated every 10 seconds. Sum over all nodes.", []string{"app_account"}, nil)
 )
 
 // Collect sends the totals. No label names a room.
