@@ -105,6 +105,12 @@ func (s schemas) outlineFields(text string) (names []string) {
 func (s schemas) fields(page string) facts {
 	f := newFacts()
 	for heading, text := range sections(page) {
+		switch heading { // earlier releases had these sections on the same page
+		case "Commands":
+			continue // lists command names, which TestCommands checks
+		case "Terminals and pipes":
+			heading = "version" // the only command whose JSON it describes
+		}
 		command, _, _ := strings.Cut(heading, " | ")
 		command, _, _ = strings.Cut(command, ", ")
 		for _, m := range fieldPattern.FindAllStringSubmatch(text, -1) {

@@ -71,7 +71,7 @@ func TestSettingsAreDocumented(t *testing.T) {
 			help, text = run(t, cluster.Binaries(t), program, "-h"), section(t, page, "Both services")+text
 		}
 		var has []string
-		for _, usage := range matches(`(\(\$[A-Z].*)`, help) {
+		for _, usage := range matches(`(.*\(\$[A-Z].*)`, help) {
 			variables := matches(`\$((?:UNIBUS|NATS)_\w+)`, usage)
 			if d := defaultPattern.FindStringSubmatch(usage); d != nil {
 				variables[0] += "=" + d[1]

@@ -43,7 +43,7 @@ func addSetting(settings []item, flag, usage string) []item {
 		return settings
 	}
 	text := strings.TrimSuffix(defaultPattern.ReplaceAllString(strings.Replace(usage, variables[0], "", 1), ""), ".")
-	setting := item{variables[1], fmt.Sprintf("%s. Flag: %s.", text, flag)}
+	setting := item{variables[1], fmt.Sprintf("%s. Flag: %s.", text, strings.Fields(flag)[0])}
 	if d := defaultPattern.FindStringSubmatch(usage); d != nil {
 		setting.name += "=" + d[1]
 	}
