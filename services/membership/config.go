@@ -125,9 +125,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 			"systemd's state directory. Never use nats-server's data directory")
 	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
-	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470",
-		"loopback address for metrics and profiling. Scraping through the API port requires 127.0.0.1 and the port set in "+
-			"nodes.env")
+	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
 	}

@@ -43,7 +43,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Messages that a durable room did not accept. Client errors are malformed, forbidden, clear_text (the room requires " +
 				"encryption) and condition (wrong expected sequence number). Limits are rate, quota, full (no message is old enough to " +
 				"delete) and share (the sender's share of the room is full). Cluster problems are unavailable (no quorum, or a member is " +
-				"still being removed), not_sent, no_leader, not_stored, lost (the stream is gone) and unknown (timed out).",
+				"still being removed), not_sent, no_leader, not_stored, lost (the stream is gone) and unknown (timed out, so it may " +
+				"have been stored).",
 		}, []string{"why"}),
 		storeDuration: made.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_recorder_duration_seconds", Help: "Time from the arrival of a message until a quorum has stored it.",

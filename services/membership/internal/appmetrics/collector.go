@@ -49,7 +49,8 @@ func New(view *lease.View, reservations func(bus.AppAccount) *bus.AppReservation
 		singles: prometheus.NewDesc("unibus_app_account_single_replica_streams",
 			"Streams of an application account that have only one replica.", []string{"app_account"}, nil),
 		bounded: prometheus.NewDesc("unibus_app_account_bounded",
-			"1 if an account cannot reach its disk or memory limit because max_bytes caps its streams. Absent until every node has reported.",
+			"1 if high disk or memory usage in an account is harmless, because max_bytes caps its streams below the limit. Any "+
+				"streams without max_bytes must use at most 80% of the remaining space. Absent until every node has reported.",
 			[]string{"app_account", "resource"}, nil),
 	}
 }
