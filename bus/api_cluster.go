@@ -121,6 +121,9 @@ type ClusterNode struct {
 	Notice    *NodeFault `json:"notice,omitempty"`     // the problem that its /healthz names although it serves
 	RoutePort int        `json:"route_port,omitempty"` // on which its server listens for the other nodes
 
+	// Notices lists the problems that the node's services report in its /healthz, including Notice. Older nodes omit it.
+	Notices []NodeFault `json:"notices,omitempty"`
+
 	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.
 	Copying *CopyProgress `json:"copying,omitempty"`
 	// Starting says that the node has not yet seen what its server lacks after a start. A node tells this only of itself.

@@ -89,6 +89,8 @@ type Recorded struct {
 	Detail    string `json:"detail,omitempty"`
 	// Leader is the node that leads the room's stream. A publish stream to that node has the lowest latency.
 	Leader string `json:"leader,omitempty"`
+	// Reason tells rejections with the same Code apart inside a node. It is not sent to clients.
+	Reason ErrorReason `json:"-"`
 }
 
 // StreamHead announces that a durable room's stream has reached at least sequence Seq. It is published on

@@ -36,11 +36,11 @@ type NodeFault struct {
 	What string `json:"what"`
 	Next string `json:"next"`
 
-	Code   FaultCode `json:"code,omitempty"`   // for programs, because What may be reworded; not every fault has one
+	Code   FaultCode `json:"code,omitempty"`   // for programs, because What may be reworded; older nodes may omit it
 	Stream string    `json:"stream,omitempty"` // with a Code that is about one stream
 }
 
-// FaultCode is the kind of a NodeFault. Codes never change, and there are more than this package names.
+// FaultCode is the kind of a NodeFault. Codes never change, and `unibusctl help conditions` lists them all.
 type FaultCode string
 
 // The codes of warnings about a node's configuration.

@@ -1,26 +1,20 @@
 // Package healthz has those parts of /healthz by which unibusctl judges the whole cluster.
 //
-// /healthz needs neither a key nor a quorum, so it answers when nothing else does. But it is public: it has states and counts, and
+// /healthz needs neither a key nor a quorum, so it answers when nothing else does. But it is public: it has states, codes and counts, and
 // no name of a room or an account.
 package healthz
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 )
 
 // ReasonNoServer is the check that fails while a node is not connected to its nats-server.
 const ReasonNoServer = "nats"
-
-// AcceptDiskCommand, with the name of a node, is what that node advises while it refuses its store.
-const AcceptDiskCommand = "unibusctl cluster accept-disk"
-
-// FaultClock is the fault of a node whose clock differs from those of the others.
-const FaultClock bus.FaultCode = "clock"
 
 // Overview is the public part of what one node knows about all nodes.
 type Overview struct {
@@ -37,7 +31,9 @@ type Node struct {
 	Problems int            `json:"problems,omitempty"` // the number of its faults and warnings
 	Notice   *bus.NodeFault `json:"notice,omitempty"`   // which its own /healthz tells anybody
 
-	WrongClock bool `json:"wrong_clock,omitempty"` // it has FaultClock
+	Conditions []condition.Active `json:"conditions,omitempty"` // its notices, faults and warnings; older releases omit it
+
+	WrongClock bool `json:"wrong_clock,omitempty"` // it has condition.ClockWrong
 
 	// Unrelated is how many of the Problems are about no replica. Earlier releases do not tell, so each of theirs may be.
 	Unrelated int               `json:"unrelated,omitempty"`
@@ -51,9 +47,10 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 	for _, n := range c.Nodes {
 		o.Nodes = append(o.Nodes, Node{
 			Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice,
-			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == FaultClock }),
+			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == condition.ClockWrong }),
 			Unrelated:  len(slices.DeleteFunc(slices.Concat(n.Faults, n.Warnings), isAboutReplica)),
 			Copying:    n.Copying, Starting: n.Starting,
+			Conditions: condition.ListPublic(n.Notices, slices.Concat(n.Faults, n.Warnings)),
 		})
 	}
 	for _, l := range c.Limits {
@@ -64,12 +61,7 @@ func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 	return o
 }
 
-// replicaWordsPattern matches the texts of the problems of replicas. Few of them have a code, and nodes of earlier releases send none.
-var replicaWordsPattern = regexp.MustCompile(`\b(replica|replicas (of|are)|has no leader|store lacks|interest streams?|streams of accounts|copy)\b`)
-
-func isAboutReplica(f bus.NodeFault) bool {
-	return f.Stream != "" || f.Code == bus.FaultCopying || replicaWordsPattern.MatchString(f.What)
-}
+func isAboutReplica(f bus.NodeFault) bool { return condition.Of(f).Is(condition.AboutReplica) }
 
 // SplitFix separates a node's error from the command of unibusctl with which it may end.
 func SplitFix(text string) bus.NodeFault {
@@ -79,4 +71,15 @@ func SplitFix(text string) bus.NodeFault {
 		return bus.NodeFault{What: text}
 	}
 	return bus.NodeFault{What: what, Next: program + arguments}
+}
+
+// FirstNotice returns the notice for the fields that hold only one, or nil. It skips advisory conditions, because clients derive
+// their exit code from these fields.
+func FirstNotice(notices []bus.NodeFault) *bus.NodeFault {
+	for _, f := range notices {
+		if !condition.Of(f).Is(condition.Advisory) {
+			return &f
+		}
+	}
+	return nil
 }

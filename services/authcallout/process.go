@@ -254,6 +254,7 @@ func (p *process) serve(ctx context.Context) int {
 	state.Go(func() { p.view.Run(deciding) })
 	state.Go(func() { p.audit.Run(deciding) })
 	state.Go(func() { p.enforcer.Run(deciding) })
+	state.Go(func() { p.relayConditions(deciding) })
 	state.Go(func() { p.reports.Run(deciding, p.ctrlConn.Publish) })
 	state.Go(func() {
 		lastlease.Watch(deciding, lastlease.Config{

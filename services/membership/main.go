@@ -46,6 +46,7 @@ import (
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/scrape"
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
@@ -196,13 +197,18 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		ExtraChunks: 32, // its server is on the same machine
 	})
 	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
+	var authConditions condition.Relay
+	if _, err := nc.Subscribe(condition.RelaySubject(c.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
+		return startupFailure(log, exitUnavailable, err)
+	}
 	var health *api.Health
 	var workQueues *queues.Service
 	self := node.New(node.Config{
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
 		ServerCommand: c.stopServer, APIAddress: c.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
 		NATSAddress:   c.publicServerAddress(),
-		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.ReadyWithWarning() },
+		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
+		Notices: func() []bus.NodeFault { return health.Notices() },
 		IsArchived: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
 			return known && room.Status == bus.RoomArchived
@@ -222,7 +228,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		SeedFile:           control.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
 		Doubts:          self.Doubts,
-		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
+		DamagedReplicas: self.DamagedReplicas, CauseCode: self.CauseCode, AuditDropped: auditWriter.Dropped,
+		Notices:            func() []bus.NodeFault { return append(rec.Conditions(), authConditions.Current(time.Now())...) },
 		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.Blocker()) },
 		UnavailableStreams: self.UnavailableStreams,
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,

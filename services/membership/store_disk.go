@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
 // acceptDiskHint is for the log, where the name of the node is not known.
-const acceptDiskHint = healthz.AcceptDiskCommand + " NODE"
+const acceptDiskHint = condition.AcceptDiskCommand + " NODE"
 
 // diskCommands are the verbs of "unibus-membership store" that are about the store's disk. Each returns its exit code.
 type diskCommands struct {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -72,6 +73,7 @@ type Enforcer struct {
 	wake        chan struct{}
 	lister      connLister
 	unswept     sync.Map // names of the nodes that admit nobody: see IsSwept
+	closedLate  atomic.Uint64
 
 	mu                 sync.Mutex
 	table              *connTable

@@ -107,6 +107,7 @@ func (e *Enforcer) reportMissedEvent(c *connection) {
 	}
 	delete(e.awaitingEvent, c.id)
 	e.cfg.Metrics.sweepFindings.Inc()
+	e.closedLate.Add(1)
 	e.cfg.Log.Error("a sweep found a forbidden connection", "key", truncateForLog(c.owner.nkey), "server",
 		c.id.server.node, "client", c.id.cid, "host", c.host)
 }
@@ -139,3 +140,6 @@ func (e *Enforcer) beginListing() []string {
 	}
 	return e.knownNodes()
 }
+
+// NumClosedLate returns how many forbidden connections only a sweep has found.
+func (e *Enforcer) NumClosedLate() uint64 { return e.closedLate.Load() }

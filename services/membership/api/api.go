@@ -144,7 +144,11 @@ func NewServer(cfg Config) *Server {
 		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
-			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store}, Unrecorded: denials.onAuditFailure,
+			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store},
+			Unrecorded: func(e bus.AuditEntry, proceeds bool, err error) {
+				cfg.Health.auditFailures.Add(1)
+				denials.onAuditFailure(e, proceeds, err)
+			},
 			Changed: m.observeChange,
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,

@@ -53,7 +53,8 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 		Health: NewHealth(HealthConfig{
 			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
 			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
-			MessageLoss: func() string { return "" }, OnMeasured: store.SetStreamHealth,
+			Notices: func() []bus.NodeFault { return nil }, CauseCode: func() bus.FaultCode { return "" },
+			AuditDropped: func() uint64 { return 0 }, OnMeasured: store.SetStreamHealth,
 		}),
 		Log:  log,
 		View: view, Store: store, Audit: audit.NewWriter(audit.Config{

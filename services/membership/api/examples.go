@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/internal/condition"
 )
 
 // These are the examples in the documentation. They have the types of real responses, so they always match
@@ -73,6 +74,7 @@ var (
 		{
 			Node: "n3", Status: bus.NodeOutOfService, Why: "its store takes no writes: read-only file system",
 			Faults: []bus.NodeFault{{
+				Code: condition.WriteFailed,
 				What: "its store takes no writes: read-only file system",
 				Next: "df -h /var/lib/unibus; dmesg | tail, on n3",
 			}},

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 	"unibus.internal/services/membership/internal/doubt"
 )
@@ -53,12 +54,14 @@ type HealthConfig struct {
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
 	SeedFile           string                         // the seed of membership-ctrl, with which the probe proves that it is a probe
 	Certs              *Certificates
-	OutOfServiceReason func() string        // the reason why the node has left service; "": it has not
-	DegradedReason     func() string        // a fault with which the node still serves; "": none
-	MessageLoss        func() string        // describes lost room messages; "": none
-	Blocker            func() bus.NodeFault // why the node cannot serve until an operator steps in, or the zero value; may be nil
-	DamagedReplicas    func() int           // the number of this node's replicas that are damaged and not repaired; may be nil
-	UnavailableStreams func() int           // the number of streams of rooms and files that work on too few nodes; may be nil
+	OutOfServiceReason func() string          // the reason why the node has left service; "": it has not
+	DegradedReason     func() string          // a fault with which the node still serves; "": none
+	CauseCode          func() bus.FaultCode   // the condition behind either reason; "": unknown
+	Notices            func() []bus.NodeFault // problems found by the recorder and the auth service; their messages are public
+	Blocker            func() bus.NodeFault   // why the node cannot serve until an operator steps in, or the zero value; may be nil
+	DamagedReplicas    func() int             // the number of this node's replicas that are damaged and not repaired; may be nil
+	UnavailableStreams func() int             // the number of streams of rooms and files that work on too few nodes; may be nil
+	AuditDropped       func() uint64          // the number of entries that the audit writer has dropped
 	// Doubts says why replicas of this node may lack messages, and whether it has yet to compare them. It may be nil.
 	Doubts func() (status *doubt.Status, isComparing bool)
 	// OnMeasured is called with the health of all streams after each probe.
@@ -76,6 +79,9 @@ type Health struct {
 	permissions permissionsProof // only Run uses it
 	refusal     refusalProof     // likewise
 
+	auditFailures atomic.Uint64 // changes whose audit entry could not be stored
+	auditTrouble  condition.Recent
+
 	mu             sync.Mutex
 	probedAt       time.Time // time of the last finished measurement
 	streams        map[string]streamObservation
@@ -90,6 +96,8 @@ type Health struct {
 	connected     bool   // whether it is connected to the node's own nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
+
+	unreadableRecords int // at the last probe
 }
 
 // streamObservation records when a stream was last seen with a leader and the expected configuration. During an
@@ -214,6 +222,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, local)
 	cancel()
 	h.cfg.OnMeasured(began, reports)
+	unreadable := len(h.cfg.View.State().UnreadableRecords())
 	now := h.cfg.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -235,6 +244,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 	}
 	h.probedAt = now
 	h.reports = reports
+	h.unreadableRecords = unreadable
 }
 
 func (h *Health) probePosture(ctx context.Context) {
@@ -333,6 +343,9 @@ type Report struct {
 	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
 	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
 
+	Code       bus.FaultCode      `json:"code,omitempty"`       // the condition that Error describes
+	Conditions []condition.Active `json:"conditions,omitempty"` // every current problem of this node
+
 	Overview *healthz.Overview `json:"overview,omitempty"` // absent while the node has no server, and so hears nobody
 }
 
@@ -344,26 +357,14 @@ type readinessCheck struct {
 
 // Ready reports whether this node is currently fit to serve clients. If it is not, Ready also returns the reason.
 func (h *Health) Ready() (bool, string) {
-	failure := h.firstFailure().failure
-	return failure == "", failure
+	if failed := h.failedChecks(); len(failed) > 0 {
+		return false, failed[0].failure
+	}
+	return true, ""
 }
 
-// ReadyWithWarning is like Ready, but for a node that is ready it returns the warning of /healthz, if any.
-func (h *Health) ReadyWithWarning() (bool, string) {
-	if ok, why := h.Ready(); !ok {
-		return false, why
-	}
-	return true, h.warning()
-}
-
-// firstFailure returns the first check that fails, or the zero value.
-func (h *Health) firstFailure() readinessCheck {
-	for _, c := range h.checks() {
-		if c.failure != "" {
-			return c
-		}
-	}
-	return readinessCheck{}
+func (h *Health) failedChecks() []readinessCheck {
+	return slices.DeleteFunc(h.checks(), func(c readinessCheck) bool { return c.failure == "" })
 }
 
 func (h *Health) checks() []readinessCheck {
@@ -384,8 +385,8 @@ func (h *Health) checks() []readinessCheck {
 	return []readinessCheck{
 		{"start", starting},
 		{"drain", failureReasonIf(h.draining, "draining")},
-		{"node", failureReasonIf(away != "", "this node has left service: "+away)},
-		{healthz.ReasonNoServer, failureReasonIf(!h.connected, "not connected to the own nats-server")},
+		{nodeCheck, failureReasonIf(away != "", "this node has left service: "+away)},
+		{healthz.ReasonNoServer, failureReasonIf(!h.connected, condition.NoServerText)},
 		{"lease", failureReasonIf(!hasLease, "no lease: "+fault)},
 		{"buckets", h.bucketProblem(now)},
 		{"users", h.usersProblem(users)},
@@ -454,34 +455,6 @@ func (h *Health) lacksAuthService(node string) bool {
 	})
 }
 
-// warning returns a problem that does not keep the node from serving, or "".
-func (h *Health) warning() string {
-	if n := h.unavailableStreams(); n > 0 {
-		return fmt.Sprintf("too few replicas work in %d of the streams of rooms and files: unibusctl cluster status", n)
-	}
-	if n := h.damagedReplicas(); n > 0 { // without their names, because /healthz is public
-		return fmt.Sprintf("damage was found in %d of its replicas: unibusctl cluster status", n)
-	}
-	if h.lacksAuthService(h.cfg.Node) {
-		return "its auth service holds no lease: systemctl status unibus-authcallout"
-	}
-	if doubts, _ := h.doubts(); doubts != nil && doubts.IsWarning {
-		return doubts.What + ": " + doubts.Next
-	}
-	if lost := h.cfg.MessageLoss(); lost != "" {
-		return lost
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, r := range h.reports {
-		if r.UsedFraction() >= stream.UsageWarningThreshold {
-			return fmt.Sprintf("stream %s is filled to %.0f %%; at 80 %% members can change nothing in it", r.Stream,
-				100*r.UsedFraction())
-		}
-	}
-	return ""
-}
-
 func (h *Health) damagedReplicas() int {
 	if h.cfg.DamagedReplicas == nil {
 		return 0
@@ -508,27 +481,32 @@ func (h *Health) report() (Report, bool) {
 	damaged := h.damagedReplicas()
 	doubts, isComparing := h.doubts()
 	noAuthService := h.lacksAuthService(anyNode)
-	failed := h.firstFailure()
-	reason, why := failed.name, failed.failure
-	ok := why == ""
-	status := "ok"
-	switch degraded := h.cfg.DegradedReason(); {
+	failed := h.failedChecks()
+	ok := len(failed) == 0
+	faults := h.faults(failed)
+	notices := h.Notices()
+	status, reason := "ok", ""
+	var first bus.NodeFault // for the fields that hold only one problem
+	switch notice := healthz.FirstNotice(notices); {
 	case !ok:
-		status = "unavailable"
-	case degraded != "":
-		status = "faulty"
-		reason = "fault"
-		why = degraded
-	default:
-		why = h.warning()
-		reason = failureReasonIf(why != "", "warning")
+		status, reason = "unavailable", failed[0].name
+		first = faults[0]
+	case len(faults) > 0:
+		status, reason = "faulty", "fault"
+		first = faults[0]
+	case notice != nil:
+		reason = "warning"
+		first = *notice
 	}
+	why := joinFix(first)
 	next := ""
 	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" {
 		next = lease.AcceptCommand
 	}
 	if h.cfg.Blocker != nil && !ok {
 		if blocker := h.cfg.Blocker(); blocker.What != "" {
+			first = blocker
+			faults = slices.Insert(faults, 0, blocker)
 			why = blocker.What
 			next = blocker.Next
 		}
@@ -539,7 +517,7 @@ func (h *Health) report() (Report, bool) {
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
 		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
 		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: doubts, IsComparing: isComparing,
-		Reason: reason, Fix: healthz.SplitFix(why).Next,
+		Reason: reason, Fix: healthz.SplitFix(why).Next, Code: first.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {
@@ -557,6 +535,7 @@ func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
 		if h.isConnected() {
 			overview.expireOnChange(r.Reason, r.Doubts != nil)
 			r.Overview = overview.get(cluster, h.cfg.Now())
+			r.addMeasuredConditions(overview.own(r.Node))
 		}
 		writeJSON(w, healthStatusCode(ok), r)
 	}
@@ -580,8 +559,10 @@ func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 		}
 	}
 	response := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": parts}
-	if fault := cmp.Or(h.cfg.DegradedReason(), h.warning()); fault != "" {
+	if fault := h.cfg.DegradedReason(); fault != "" {
 		response["fault"] = fault
+	} else if notice := healthz.FirstNotice(h.Notices()); notice != nil {
+		response["fault"] = joinFix(*notice)
 	}
 	writeJSON(w, healthStatusCode(ok), response)
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -15,7 +16,8 @@ const overviewTTL = 500 * time.Millisecond
 type overviewCache struct {
 	mu        sync.Mutex
 	overview  *healthz.Overview
-	reason    string // see expireOnChange
+	nodes     []bus.ClusterNode // from which overview was made
+	reason    string            // see expireOnChange
 	hasDoubts bool
 	madeAt    time.Time
 }
@@ -24,10 +26,24 @@ func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.O
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now.Sub(c.madeAt).Abs() >= overviewTTL {
-		c.overview = healthz.OverviewOf(report(), now)
+		cluster := report()
+		c.nodes = cluster.Nodes
+		c.overview = healthz.OverviewOf(cluster, now)
 		c.madeAt = now
 	}
 	return c.overview
+}
+
+// own returns the faults and warnings of a node, as of the last call of get.
+func (c *overviewCache) own(node string) []bus.NodeFault {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.nodes {
+		if n.Node == node {
+			return slices.Concat(n.Faults, n.Warnings)
+		}
+	}
+	return nil
 }
 
 // expireOnChange drops the overview when the node's own report has a new reason, or when its doubts about replicas begin or end, so

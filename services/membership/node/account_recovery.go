@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -72,6 +73,7 @@ func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Acti
 func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
 	if !plan.isRoutine && action != storecheck.Preserve { // otherwise the warning about the notice names the command
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+			Code: condition.RestartNeeded,
 			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
 			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 		})
@@ -209,7 +211,7 @@ func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
 		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What)
 		restore += " --replace-empty, or if it has new messages"
 	}
-	return bus.NodeFault{What: what, Next: backup + restore + " --as NAME" + accept}
+	return bus.NodeFault{Code: condition.ReplicaDamaged, What: what, Next: backup + restore + " --as NAME" + accept}
 }
 
 // unrepaired returns what the store check has found in the replicas that cannot be repaired, by stream.

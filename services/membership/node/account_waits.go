@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -93,6 +94,7 @@ func (n *Node) warnOfStuckStartLocked() {
 	for _, id := range r.waits.streams() {
 		if r.waits.byStream[id].isStuck {
 			r.warnings = append(r.warnings, bus.NodeFault{
+				Code: condition.RestartNeeded,
 				What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" + n.describeRestartLossLocked(),
 				Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
 			})

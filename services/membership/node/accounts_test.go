@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -125,7 +126,7 @@ func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
 	for action, stays := range map[storecheck.Action]bool{storecheck.PutBack: true, storecheck.Replace: false} {
 		n := New(Config{Node: "n1", Now: time.Now})
 		n.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
-		n.outOfService = restartToRecoverText
+		n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
 		if orders := n.planOrders([]string{"ROOM_ops"}, nil); (len(orders.Streams) == 1) != stays {
 			t.Errorf("%s: %+v", action, orders)
 		}
@@ -139,7 +140,7 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
 		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.PutBack}}
 		if isStopping {
-			n.outOfService = restartToRecoverText
+			n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
 		}
 		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); (len(orders.Streams) == 1) != isStopping {
 			t.Errorf("%s: %+v", name, orders)

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/condition"
 )
 
 // appFaultsInterval is how often a node that holds nothing of application accounts looks for their faults. The check covers the
@@ -109,7 +111,7 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (out 
 	isLeaderless := map[string]bool{}
 	for _, s := range leaderless {
 		isLeaderless[s.FullName()] = true
-		out = append(out, bus.NodeFault{What: s.FullName() + " has no leader, and stores nothing", Next: accountsHelpCommand})
+		out = append(out, bus.NodeFault{Code: condition.AccountStreamLeaderless, What: s.FullName() + " has no leader, and stores nothing", Next: accountsHelpCommand})
 	}
 	since := map[string]time.Time{}
 	for _, f := range c.faults {
@@ -120,28 +122,34 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (out 
 		switch {
 		case f.Kind == sys.FaultUnknownAccount:
 			out = slices.Insert(out, 0, bus.NodeFault{
+				Code: condition.AccountMissing,
 				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
 			})
 		case now.Sub(since[f.Stream]) >= missingStreamTimeout && !isLeaderless[f.Stream]:
-			out = append(out, bus.NodeFault{
-				What: "its replica of " + f.Stream + " does not work: " + shortCause(f.Detail), Next: accountsHelpCommand,
-			})
+			out = append(out, replicaFailure(f.Stream, shortCause(f.Detail), accountsHelpCommand))
 		}
 	}
 	c.faultySince = since
 	return out
 }
 
-// limitWarnings returns the first maxReportedStreams warnings about application accounts, and a further
-// warning that counts the rest.
+// limitWarnings returns the first maxReportedStreams warnings about application accounts. It counts the rest in one further warning
+// per code, so that a frequent condition cannot hide another.
 func limitWarnings(all []bus.NodeFault) []bus.NodeFault {
-	more := len(all) - maxReportedStreams
-	if more <= 0 {
+	if len(all) <= maxReportedStreams {
 		return all
 	}
-	return append(all[:maxReportedStreams], bus.NodeFault{
-		What: fmt.Sprintf("it has %d more warnings about streams of accounts", more), Next: deepCheckCommand,
-	})
+	omitted := map[bus.FaultCode]int{}
+	for _, w := range all[maxReportedStreams:] {
+		omitted[w.Code]++
+	}
+	out := all[:maxReportedStreams]
+	for _, code := range slices.Sorted(maps.Keys(omitted)) {
+		out = append(out, bus.NodeFault{
+			Code: code, What: fmt.Sprintf("it has %d more warnings about streams of accounts", omitted[code]), Next: deepCheckCommand,
+		})
+	}
+	return out
 }
 
 // measureAccounts adds the application accounts to this node's stats, and tells the other nodes its counts.

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/condition"
 )
 
 // updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
@@ -58,8 +58,8 @@ func (i healthInput) clockFault() (bool, fault) {
 		direction = "behind"
 	}
 	return true, fault{bus.NodeFault{
-		Code: healthz.FaultClock,
-		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
+		Code: condition.ClockWrong,
+		What: fmt.Sprintf(condition.ClockWrongPrefix+"%s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
 		Next: bus.Command(clockCommand, i.node),
 	}, true}
 }

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 	"unibus.internal/services/membership/internal/links"
 	"unibus.internal/services/membership/internal/loadedconf"
@@ -70,9 +71,9 @@ func (n *Node) publishStats(ctx context.Context) {
 			}
 			out.Warnings = append(out.Warnings, out.Config.CheckMemory(out.Memory.Limit)...)
 			out.Warnings = append(out.Warnings, out.Config.CheckAccounts()...)
-			if isReady, problem := n.cfg.Ready(); isReady && problem != "" {
-				notice := healthz.SplitFix(problem)
-				out.Notice = &notice
+			out.Notices = n.cfg.Notices()
+			if isReady, _ := n.cfg.Ready(); isReady {
+				out.Notice = healthz.FirstNotice(out.Notices)
 			}
 			n.mu.Lock()
 			out.IsRepairing = wasRepairing || n.doubtsLocked().warnsOfRepair()
@@ -204,12 +205,16 @@ func (n *Node) Cluster() bus.Cluster {
 		}
 		if stats := n.stats[p.Node]; stats != nil {
 			stats.copyTo(&c)
+			if stats.isFresh(now) { // a dead node must not keep reporting a room that has since been restored
+				c.Notices = slices.Clone(stats.Notices)
+			}
 		}
 		n.addCopyLocked(&c, server, now)
 		n.warnOfUnavailableLocked(&c, unavailable)
 		c.Warnings = append(c.Warnings, loadedconf.Compare(p.Node, configs)...)
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
 			c.Warnings = append(c.Warnings, bus.NodeFault{
+				Code: condition.ClockSkew,
 				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node,
 					p.clockOffset.Abs().Round(100*time.Millisecond)),
 				Next: bus.Command(clockCommand, p.Node),

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/storecheck"
 )
@@ -47,14 +48,16 @@ func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 			out = append(out, unrepairedWarning(node, d))
 			continue
 		}
-		out = append(out, bus.NodeFault{What: describeNotice(d), Next: refillCommand(node, d.Stream)})
+		out = append(out, bus.NodeFault{Code: condition.ReplicaDamaged, What: describeNotice(d), Next: refillCommand(node, d.Stream)})
 		if d.Rewound != "" {
 			out = append(out, bus.NodeFault{
+				Code: condition.ConsumerRewound,
 				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", d.Stream, d.Rewound), Next: accountsHelpCommand,
 			})
 		}
 		if d.Skipped != "" {
 			out = append(out, bus.NodeFault{
+				Code: condition.ConsumerSkipped,
 				What: fmt.Sprintf("in %s, %s", d.Stream, d.Skipped),
 				Next: bus.Command("unibusctl history %s", strings.TrimPrefix(d.Stream, bus.RoomStream(""))),
 			})
@@ -62,12 +65,14 @@ func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 	}
 	if more := len(r.Notices) - maxNotices; more > 0 {
 		out = append(out, bus.NodeFault{
+			Code: condition.ReplicaDamaged,
 			What: fmt.Sprintf("%d more of its replicas are damaged", more),
 			Next: bus.Command("unibusctl cluster refill %s --anyway", node),
 		})
 	}
 	if r.Problem != "" {
 		out = append(out, bus.NodeFault{
+			Code: condition.StoreUnchecked,
 			What: "its store is not checked for damage: " + r.Problem,
 			Next: "systemctl status unibus-store unibus-nats, on " + node,
 		})
@@ -160,16 +165,22 @@ func affectsNode(d replica.Difference, node string) bool {
 
 // differenceWarning returns the warning of a node for a difference that concerns it.
 func differenceWarning(d replica.Difference) bus.NodeFault {
+	code := condition.ReplicaLags
+	if provesDamage(d) {
+		code = condition.ReplicaDamaged
+	}
 	switch {
 	case d.Node == "":
-		return bus.NodeFault{What: "the replicas of " + d.Stream + " differ: " + d.Found, Next: "unibusctl cluster check --deep"}
+		return bus.NodeFault{Code: code, What: "the replicas of " + d.Stream + " differ: " + d.Found, Next: "unibusctl cluster check --deep"}
 	case d.Lags:
 		return bus.NodeFault{
+			Code: code,
 			What: "its replica of " + d.Stream + " lags behind the others: " + d.Found,
 			Next: "unibusctl cluster check --deep",
 		}
 	}
 	return bus.NodeFault{
+		Code: code,
 		What: "its replica of " + d.Stream + " differs from the others: " + d.Found,
 		Next: refillCommand(d.Node, d.Stream),
 	}

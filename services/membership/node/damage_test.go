@@ -8,12 +8,13 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
 func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 	now := time.Now()
-	asks := []bus.NodeFault{{What: restartForDamageText}}
+	asks := []bus.NodeFault{{What: condition.RestartForDamageText}}
 	for name, c := range map[string]struct {
 		other bus.NodeReport
 		heard time.Duration

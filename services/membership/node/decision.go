@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 )
 
 const (
@@ -119,7 +120,9 @@ func (i healthInput) isExpired(p peer) bool { return i.now.Sub(p.lastSeen) > pee
 // nextPermit decides which faulty peer, if any, this node now permits to leave service. It renews or keeps the current
 // permit until permitCooldown has passed. It grants a new one only if this node is healthy and operational.
 func (i healthInput) nextPermit(healthy bool) drainPermit {
-	needsPermit := func(p peer) bool { return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, restartToRecoverText) }
+	needsPermit := func(p peer) bool {
+		return i.isFresh(p) && len(p.Faults) > 0 && !hasFault(p, condition.RestartToRecover)
+	}
 	permit := i.permit
 	mayGrant := healthy && i.operational
 	// A node that fails again need not wait for the cooldown, because no other node has had a permit since.

@@ -2,7 +2,7 @@ package node
 
 import (
 	"unibus.internal/bus"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -17,6 +17,6 @@ func (n *Node) DiskFault() bus.NodeFault {
 	if refusal == nil {
 		return bus.NodeFault{}
 	}
-	next := bus.Command(healthz.AcceptDiskCommand+" %s", n.cfg.Node)
-	return bus.NodeFault{What: refusal.Summary() + ": " + next, Next: next}
+	next := bus.Command(condition.AcceptDiskCommand+" %s", n.cfg.Node)
+	return bus.NodeFault{Code: condition.DiskRefused, What: refusal.Summary() + ": " + next, Next: next}
 }

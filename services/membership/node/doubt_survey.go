@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/doubt"
 )
 
@@ -65,6 +66,7 @@ func (n *Node) surveyLocked(run *doubtRun, now time.Time) (found doubtFindings) 
 			n.markShort(run, s, standing, now)
 		case standing.HasSurplus() && !run.explainsSurplus(s, standing):
 			found.warnings = append(found.warnings, bus.NodeFault{
+				Code: condition.ReplicaSurplus,
 				What: "its replica of " + id + " has messages that both others lack: " + standing.String(), Next: deepCheckCommand,
 			})
 		}

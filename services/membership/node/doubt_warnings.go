@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/storecheck"
 )
@@ -19,7 +20,7 @@ import (
 func (n *Node) doubtWarningsLocked() (warnings []bus.NodeFault) {
 	result := n.doubtsLocked()
 	if s := result.Status; s != nil && s.IsWarning {
-		warnings = append(warnings, bus.NodeFault{What: s.What, Next: s.Next})
+		warnings = append(warnings, bus.NodeFault{Code: condition.ReplicaIncomplete, What: s.What, Next: s.Next})
 	}
 	return append(warnings, result.warnings...)
 }
@@ -32,9 +33,12 @@ func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]doubt.Sta
 		if !s.IsShort() || len(standings[id].Peers) == 0 || hasWarning {
 			continue
 		}
-		w := bus.NodeFault{What: "its replica of " + id + " differs from the others: " + standings[id].String(), Next: status.Next}
+		w := bus.NodeFault{
+			Code: condition.ReplicaIncomplete, What: "its replica of " + id + " differs from the others: " + standings[id].String(), Next: status.Next,
+		}
 		if s.Config.Replicas < stream.Replicas {
-			w = bus.NodeFault{What: "its replica of " + id + " differs from the other: " + standings[id].String(), Next: accountsHelpCommand}
+			w.What = "its replica of " + id + " differs from the other: " + standings[id].String()
+			w.Next = accountsHelpCommand
 		}
 		warnings = append(warnings, w)
 	}
@@ -44,6 +48,7 @@ func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]doubt.Sta
 func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFault) {
 	for _, s := range skips {
 		warnings = append(warnings, bus.NodeFault{
+			Code: condition.ConsumerSkipped,
 			What: fmt.Sprintf("consumer %s of %s may have skipped messages from %d to %d, because a short replica led it",
 				s.Consumer, s.Stream, s.First, s.Last),
 			Next: "to get them again: " + accountsHelpCommand + "; then, to end this warning: " + doubt.RefillCommand(node),

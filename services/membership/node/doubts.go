@@ -4,11 +4,11 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/storecheck"
 )
@@ -193,7 +193,7 @@ func (n *Node) decideDoubts(run *doubtRun) {
 	n.noteSkips(run, now)
 	f, hasNewerPeer := n.gatherFactsLocked(run, now)
 	f.CanRestart = f.CanRestart && isKnownServer
-	isStopping := f.IsRequested || strings.HasSuffix(n.outOfService, restartForDoubtsText)
+	isStopping := f.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
 	if n.doubts.Replaces && isStopping && f.PeersServe && run.IsListed && n.doubts.order.Answers(&run.store) {
 		return // a server that stops closes its streams, which would change the order
 	}

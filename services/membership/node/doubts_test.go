@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/storecheck"
 )
@@ -73,10 +74,10 @@ func TestWhichSurplusIsExplained(t *testing.T) {
 
 // A server that was stopped for an order starts again at once. A start that does not help is soon repeated less often.
 func TestRestartedServerStartsAtOnce(t *testing.T) {
-	for _, text := range []string{restartForDamageText, restartForDoubtsText, restartToRecoverText} {
+	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy, condition.RestartToRecover} {
 		now := testStart
 		s := newSupervisor(Config{ServerCommand: []string{"true"}, Now: func() time.Time { return now }})
-		s.decide(decision{faults: restartRequest(text), outOfService: true}, &serverHealth{})
+		s.decide(decision{faults: restartRequest(code), outOfService: true}, &serverHealth{})
 		<-s.actions
 		down := &serverHealth{unreachableSince: now.Add(2 * time.Second)}
 		var starts []int
@@ -87,7 +88,7 @@ func TestRestartedServerStartsAtOnce(t *testing.T) {
 			}
 		}
 		if len(starts) < 2 || starts[0] != 2 || starts[len(starts)-1]-starts[len(starts)-2] != 10 {
-			t.Errorf("%s: starts after %v seconds", text, starts)
+			t.Errorf("%s: starts after %v seconds", code, starts)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 )
 
 const (
@@ -79,7 +80,7 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 		case sys.FaultWriteFailed:
 			h.writeFailedAt = now
 			h.writeError = shortCause(f.Detail)
-			h.jetStreamDisabled = h.jetStreamDisabled || h.writeError == jetStreamDisabledText
+			h.jetStreamDisabled = h.jetStreamDisabled || isJetStreamDisabled(f.Detail)
 		case sys.FaultMissingStream:
 			missing = append(missing, f.Stream)
 		}
@@ -89,11 +90,14 @@ func (h *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	trackSince(&h.missingSince, len(missing) > 0)
 }
 
+// isJetStreamDisabled recognises an error of nats-server's health check, which has no codes.
+func isJetStreamDisabled(detail string) bool { return strings.Contains(detail, "not enabled") }
+
 // shortCause reduces the error text of a failed write to its final cause. The rest contains file paths, which must not
 // appear in the public /healthz. The "not enabled" error becomes jetStreamDisabledText, because a server disables
 // JetStream after its disk fills up.
 func shortCause(detail string) string {
-	if strings.Contains(detail, "not enabled") {
+	if isJetStreamDisabled(detail) {
 		return jetStreamDisabledText
 	}
 	return strings.TrimSpace(detail[strings.LastIndex(detail, ": ")+1:])
@@ -101,30 +105,29 @@ func shortCause(detail string) string {
 
 // faults returns the current faults of the server.
 func (h *serverHealth) faults(now time.Time) (out []fault) {
-	add := func(mustStop bool, next, format string, args ...any) {
-		out = append(out, fault{bus.NodeFault{What: fmt.Sprintf(format, args...), Next: next}, mustStop})
+	add := func(code bus.FaultCode, mustStop bool, next, format string, args ...any) {
+		out = append(out, fault{bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next}, mustStop})
 	}
 	if !h.writeFailedAt.IsZero() && now.Sub(h.writeFailedAt) < recoveryTime {
 		next := diskCommand
 		if h.jetStreamDisabled {
 			next = "df -h /var/lib/unibus; systemctl restart unibus-nats"
 		}
-		add(true, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
+		add(condition.WriteFailed, true, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
 	}
 	if !h.hangingSince.IsZero() && now.Sub(h.hangingSince) >= hangTimeout {
-		add(true, diskCommand+", on "+h.node, "its nats-server has not answered a health check for %s",
+		add(condition.ServerHangs, true, diskCommand+", on "+h.node, "its nats-server has not answered a health check for %s",
 			now.Sub(h.hangingSince).Round(time.Second))
 	}
+	refill := bus.Command("unibusctl cluster refill %s", h.node)
 	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
-		add(false, bus.Command("unibusctl cluster refill %s", h.node), lacksStreamsText+"%s", h.missingStreams)
+		add(condition.LacksStreams, false, refill, condition.LacksStreamsPrefix+"%s", h.missingStreams)
 	}
 	if len(h.unknownStreams) > 0 && h.missingSince.IsZero() {
-		add(false, bus.Command("unibusctl cluster refill %s", h.node), lacksStreamsText+"%s", strings.Join(h.unknownStreams, ", "))
+		add(condition.LacksStreams, false, refill, condition.LacksStreamsPrefix+"%s", strings.Join(h.unknownStreams, ", "))
 	}
 	return out
 }
-
-const lacksStreamsText = "its store lacks "
 
 const jetStreamDisabledText = "JetStream is disabled, as happens after a full disk"
 

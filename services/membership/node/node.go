@@ -43,7 +43,8 @@ type Config struct {
 	NATSAddress   string                         // host:port under which clients reach the nats-server of this node
 	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
 	IsOperational func() bool                    // reports whether the services of this node run and are connected
-	Ready         func() (bool, string)          // reports whether the node may serve, with its warning, or else the reason
+	Ready         func() (bool, string)          // reports whether the node may serve, or else the reason
+	Notices       func() []bus.NodeFault         // returns the problems that the other parts of this node have found
 	CertExpiry    func() time.Time               // returns the expiry of the API certificate
 	// IsArchived reports whether a stream belongs to an archived room. Such a stream always looks full, because its
 	// size limit is set to its size.
@@ -96,10 +97,11 @@ type Node struct {
 	recoveryRequestedAt time.Time // since when this node wants to restart without a permit
 
 	mu           sync.Mutex
-	outOfService string // why the node has left service; "" while it serves
-	degraded     string // the node's fault, and why it serves in spite of it
-	addresses    string // see Addresses
-	allNodes     []peer // all nodes, this one included
+	outOfService string        // why the node has left service; "" while it serves
+	degraded     string        // the node's fault, and why it serves in spite of it
+	causeCode    bus.FaultCode // the code of outOfService or degraded
+	addresses    string        // see Addresses
+	allNodes     []peer        // all nodes, this one included
 	links        links.Watcher
 	stats        map[string]*peerStats
 	members      []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
@@ -155,6 +157,13 @@ func (n *Node) DegradedReason() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.degraded
+}
+
+// CauseCode returns the condition behind OutOfServiceReason or DegradedReason, or "" if both are empty.
+func (n *Node) CauseCode() bus.FaultCode {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.causeCode
 }
 
 // PeersAreServing reports whether two other nodes say over HTTPS that they serve. It knows those that have reported since Run began.
@@ -353,7 +362,6 @@ func (n *Node) newReport(in healthInput, d decision) bus.NodeReport {
 		r.Why = why
 	}
 	for _, fault := range d.faults {
-		fault.Code = codeOf(fault.NodeFault)
 		r.Faults = append(r.Faults, fault.NodeFault)
 	}
 	return r
@@ -364,8 +372,10 @@ func (n *Node) newReport(in healthInput, d decision) bus.NodeReport {
 func (n *Node) applyDecision(now time.Time, d decision) {
 	n.decision = d
 	outOfService := n.supervisor.decide(d, &n.health)
+	code := n.supervisor.stopCode
 	if d.outOfService {
 		outOfService = d.faults[0].What
+		code = d.faults[0].Code
 	}
 	degraded := ""
 	switch {
@@ -375,12 +385,14 @@ func (n *Node) applyDecision(now time.Time, d decision) {
 		n.blockedSince = now
 	case now.Sub(n.blockedSince) >= reportTTL: // the others need this time to agree
 		degraded = d.faults[0].What + "; it stays in service: " + d.stayReason
+		code = d.faults[0].Code
 	}
 	n.mu.Lock()
 	wasOutOfService := n.outOfService != ""
 	wasDegraded := n.degraded != ""
 	n.outOfService = outOfService
 	n.degraded = degraded
+	n.causeCode = code
 	n.mu.Unlock()
 	if degraded != "" && !wasDegraded {
 		n.cfg.Log.Error("this node is faulty but stays in service", "fault", d.faults[0].What, "because", d.stayReason)

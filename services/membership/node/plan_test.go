@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -115,7 +116,7 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 
 func TestNodesRestartToRecoverInTurn(t *testing.T) {
 	now := time.Now()
-	requests := []bus.NodeFault{{What: restartToRecoverText}}
+	requests := []bus.NodeFault{{What: condition.RestartToRecoverText}}
 	for name, c := range map[string]struct {
 		other      bus.NodeReport
 		heard      time.Duration
@@ -128,7 +129,7 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 		"it requests, and comes first":  {other: bus.NodeReport{Node: "n1", Faults: requests}},
 		"it requests, and comes second": {other: bus.NodeReport{Node: "n3", Faults: requests}, want: true},
 		"it leaves for its clock":       {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}, Away: true}},
-		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: lacksStreamsText}}, Away: true}, want: true},
+		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: condition.LacksStreamsPrefix}}, Away: true}, want: true},
 		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
 	} {
 		f := healthInput{now: now, node: "n2", peers: []peer{

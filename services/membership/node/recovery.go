@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -145,6 +146,7 @@ func (n *Node) cancelRestarts(err error) {
 	if len(n.recovery.needs) > 0 {
 		n.recovery.needs = nil
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+			Code: condition.RepairFailed,
 			What: "it cannot repair its store: " + shortCause(err.Error()), Next: "df -h /run, on " + n.cfg.Node,
 		})
 	}
@@ -344,7 +346,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 // replace a chosen replica with a worse one.
 func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	r := &n.recovery
-	if isRestartReason(n.outOfService) {
+	if n.outOfService != "" && condition.IsRepairRestart(n.causeCode) {
 		r.stoppingAt = now
 	}
 	if now.Sub(r.stoppingAt) > commandTimeout {
@@ -400,17 +402,22 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 	var w bus.NodeFault
 	switch {
 	case s.isLost:
-		w = bus.NodeFault{What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong"}
+		w = bus.NodeFault{
+			Code: condition.StreamUnrecoverable,
+			What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong",
+		}
 	case s.waits && n.hasOlderPeerLocked():
-		w = bus.NodeFault{What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
+		w = bus.NodeFault{Code: condition.RecoveryBlocked, What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
 	case s.waits && len(all) >= stream.Replicas:
 		w = bus.NodeFault{
+			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits until the store check of %s has kept its files; repair that, or go on without them", name,
 				strings.Join(all.in(copyGood), " and ")),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}
 	case s.waits:
 		w = bus.NodeFault{
+			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name, n.silentNodesLocked(all)),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}

@@ -2,27 +2,14 @@ package node
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
 // This file decides when the local server restarts, so that the check of its store carries out an order.
-
-// A node requests a restart with one of these faults. Nodes up to level 10 recognize it by its text, and later ones by its code.
-const (
-	// restartForDamageText needs the permit of both other nodes.
-	restartForDamageText = "its nats-server must restart to set damaged files aside"
-	// restartForDoubtsText needs that permit too: see package doubt. Its code is the released one of restartAfterEmptyStartText.
-	restartForDoubtsText = "its nats-server must restart to copy streams again"
-	// Earlier releases ask for the permit with these texts.
-	restartAfterWaitText       = "its nats-server must restart to finish the start of a replica"
-	restartAfterEmptyStartText = "its nats-server must restart to copy its interest streams again"
-	// restartToRecoverText needs no permit, because it may be that no node can serve until the restart has happened.
-	restartToRecoverText = "its nats-server must restart to recover a stream"
-)
 
 const (
 	// announceTime is how long the other nodes have to see a request for a restart without their permit.
@@ -51,28 +38,23 @@ type restartNeed struct {
 	overridden  bool // the operator allows the restart even if a node is silent
 }
 
-// text returns the fault with which a node requests this restart.
-func (need restartNeed) text() string {
+// code returns the fault with which a node requests this restart.
+func (need restartNeed) code() bus.FaultCode {
 	switch {
 	case need.stream == storecheck.StreamsInDoubt:
-		return restartForDoubtsText
+		return condition.RestartToCopy
 	case need.needsPermit:
-		return restartForDamageText
+		return condition.RestartForDamage
 	default:
-		return restartToRecoverText
+		return condition.RestartToRecover
 	}
 }
 
-// isRestartReason reports whether a server that stops for this reason does so only to carry out an order.
-func isRestartReason(reason string) bool {
-	isSuffix := func(text string) bool { return strings.HasSuffix(reason, text) }
-	return slices.ContainsFunc([]string{restartToRecoverText, restartForDamageText, restartForDoubtsText}, isSuffix)
-}
-
-// isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes.
+// isPermitRequest reports whether a fault is the request for a restart that needs the permit of the other nodes. A recovery
+// needs none, because it may be that no node can serve until it has happened.
 func isPermitRequest(f bus.NodeFault) bool {
 	code := codeOf(f)
-	return code == codeRestartForDamage || code == codeRestartAfterWait || code == codeRestartAfterEmptyStart
+	return condition.IsRepairRestart(code) && code != condition.RestartToRecover
 }
 
 // restartFaults returns the fault with which this node requests a restart of its server, if one is needed and is safe now. A
@@ -81,42 +63,47 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 {
 		return nil
 	}
-	if needs := n.restartNeeds(restartToRecoverText); len(needs) > 0 {
+	if needs := n.restartNeeds(condition.RestartToRecover); len(needs) > 0 {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
 		}
 		overridden := slices.ContainsFunc(needs, func(need restartNeed) bool { return need.overridden })
 		isAnnounced := in.now.Sub(n.recoveryRequestedAt) >= announceTime
 		mayStop := isAnnounced && in.isTurnToRecover(overridden)
-		in.restartsToRecover = mayStop || n.isStoppingFor(restartToRecoverText)
-		return restartRequest(restartToRecoverText)
+		in.restartsToRecover = mayStop || n.isStoppingFor(condition.RestartToRecover)
+		return restartRequest(condition.RestartToRecover)
 	}
 	n.recoveryRequestedAt = time.Time{}
-	for _, text := range []string{restartForDamageText, restartForDoubtsText} {
-		if len(n.restartNeeds(text)) == 0 {
+	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy} {
+		if len(n.restartNeeds(code)) == 0 {
 			continue
 		}
 		isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
-		if isSafe || n.isStoppingFor(text) {
-			return restartRequest(text)
+		if isSafe || n.isStoppingFor(code) {
+			return restartRequest(code)
 		}
 	}
 	return nil
 }
 
-func restartRequest(text string) []fault {
-	return []fault{{NodeFault: bus.NodeFault{Code: restartCode(text), What: text, Next: "unibusctl cluster wait"}, mustStop: true}}
+func restartRequest(code bus.FaultCode) []fault {
+	what := map[bus.FaultCode]string{
+		condition.RestartForDamage: condition.RestartForDamageText,
+		condition.RestartToCopy:    condition.RestartToCopyText,
+		condition.RestartToRecover: condition.RestartToRecoverText,
+	}[code]
+	return []fault{{NodeFault: bus.NodeFault{Code: code, What: what, Next: "unibusctl cluster wait"}, mustStop: true}}
 }
 
-// isStoppingFor reports whether this node has already left service for the restart with this text.
-func (n *Node) isStoppingFor(text string) bool {
-	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == text })
+// isStoppingFor reports whether this node has already left service for the restart with this code.
+func (n *Node) isStoppingFor(code bus.FaultCode) bool {
+	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
 }
 
-// restartNeeds returns the untried orders that need the restart with this text. If the server has stopped for that restart, it
+// restartNeeds returns the untried orders that need the restart with this code. If the server has stopped for that restart, it
 // marks all orders as tried.
-func (n *Node) restartNeeds(text string) (needs []restartNeed) {
-	hasStopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, text)
+func (n *Node) restartNeeds(code bus.FaultCode) (needs []restartNeed) {
+	hasStopped := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -127,7 +114,7 @@ func (n *Node) restartNeeds(text string) (needs []restartNeed) {
 		triedAt, wasTried := n.restartedFor[need.restartReason]
 		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
 		isTried := wasTried && !mayRepeat
-		if need.text() == text && !isTried {
+		if need.code() == code && !isTried {
 			needs = append(needs, need)
 		}
 	}
@@ -146,15 +133,15 @@ func (n *Node) isPeerCatchingUp() bool {
 	return false
 }
 
-// hasFault reports whether a peer requests the restart that this release describes with text.
-func hasFault(p peer, text string) bool {
-	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return codeOf(f) == restartCode(text) })
+// hasFault reports whether a peer reports a fault with this code.
+func hasFault(p peer, code bus.FaultCode) bool {
+	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return codeOf(f) == code })
 }
 
 // keepsServerRunning reports whether a faulty peer's server runs on when it leaves service. That is so only if all its faults
 // are missing streams.
 func keepsServerRunning(p peer) bool {
-	stopsServer := func(f bus.NodeFault) bool { return codeOf(f) != codeLacksStreams }
+	stopsServer := func(f bus.NodeFault) bool { return codeOf(f) != condition.LacksStreams }
 	return len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, stopsServer)
 }
 
@@ -163,7 +150,7 @@ func keepsServerRunning(p peer) bool {
 func (i healthInput) isTurnToRecover(overridden bool) bool {
 	running := 0
 	for _, p := range i.peers {
-		goesFirst := hasFault(p, restartToRecoverText) && p.Node < i.node && i.isFresh(p)
+		goesFirst := hasFault(p, condition.RestartToRecover) && p.Node < i.node && i.isFresh(p)
 		isStopped := p.Away && !keepsServerRunning(p)
 		isStarting := i.now.Sub(p.returnedAt) < startTime
 		switch {

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/expiry"
 	"unibus.internal/services/membership/internal/loadedconf"
 	"unibus.internal/services/membership/internal/storecheck"
@@ -62,6 +63,8 @@ type nodeStats struct {
 
 	Config loadedconf.Config `json:"config,omitzero"`  // zero in the same cases
 	Notice *bus.NodeFault    `json:"notice,omitempty"` // see bus.ClusterNode
+
+	Notices []bus.NodeFault `json:"notices,omitempty"` // see bus.ClusterNode
 }
 
 // statsCollector collects the stats of the local nats-server.
@@ -213,12 +216,14 @@ func resourceWarnings(node string, stats nodeStats, diskSize uint64, now time.Ti
 	out := []bus.NodeFault{}
 	if float64(stats.Space.Free) < lowSpaceRatio*float64(diskSize) {
 		out = append(out, bus.NodeFault{
+			Code: condition.DiskLow,
 			What: fmt.Sprintf("its disk has %d MiB of %d MiB left", stats.Space.Free>>20, diskSize>>20),
 			Next: "df -h /var/lib/unibus, on " + node,
 		})
 	}
 	if stats.Space.Limit > 0 && float64(stats.Space.Used) > (1-lowSpaceRatio)*float64(stats.Space.Limit) {
 		out = append(out, bus.NodeFault{
+			Code: condition.StoreNearLimit,
 			What: "its streams have nearly reached the limit of JetStream",
 			Next: "unibusctl room list",
 		})
@@ -226,6 +231,7 @@ func resourceWarnings(node string, stats nodeStats, diskSize uint64, now time.Ti
 	for _, c := range stats.Certificates {
 		if c.NotAfter.Sub(now) < expiry.CertificateNotice {
 			out = append(out, bus.NodeFault{
+				Code: condition.CertificateExpiring,
 				What: fmt.Sprintf("its %s certificate ends on %s", c.Role, c.NotAfter.Format(time.DateOnly)),
 				Next: "unibusctl pki renew --dir pki --inventory nodes.env",
 			})

@@ -11,7 +11,9 @@ import (
 	"sync"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 )
 
 const (
@@ -44,8 +46,10 @@ type supervisor struct {
 	isConnected func() bool // this process has a connection to the server
 	actions     chan string // the next argument for the command: "start" or "stop"
 
-	stopReason  string // why the server was stopped; "" once it answers again
-	requestedAt time.Time
+	stopReason     string        // why the server was stopped; "" once it answers again
+	stopCode       bus.FaultCode // the code of stopReason
+	restartsAtOnce bool          // see isStoppedToRestart
+	requestedAt    time.Time
 
 	mu       sync.Mutex
 	peerAPIs map[string]string // host:port by node
@@ -86,40 +90,46 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
-	case d.outOfService && d.stopReason() != "":
-		s.stopReason = "its nats-server was stopped: " + d.stopReason()
+	case d.outOfService && d.stopFault().mustStop:
+		f := d.stopFault()
+		s.noteStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
 		// Restart without the peers' consent: if all disks were full, none can give it. This server runs no
 		// streams, so the restart harms nothing, and nothing else enables JetStream again.
-		s.stopReason = enableJetStreamText
+		s.noteStop(condition.WriteFailed, enableJetStreamText, true)
 		request("stop", stopRetryInterval)
 	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():
 		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
-		case hasTriedStop && s.stopReason == frozenText:
+		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsAtOnce:
 			// A firewall that drops packets looks like a frozen server, but a stop does not
 			// help. The server may be down now, or somebody has started it.
 			request("start", startRetryInterval)
 		case !hasTriedStop && health.peersServing:
 			// Stop without the peers' consent, which cannot arrive through a frozen server. They already
 			// serve without it, and its clients move to them only when their connections close.
-			s.stopReason = frozenText
+			s.noteStop(condition.ServerHangs, frozenText, true)
 			request("stop", stopRetryInterval)
 		}
 	case health.hangingSince.IsZero():
 		// The server responds again, so a later fault need not wait for a retry interval.
-		s.stopReason = ""
+		s.noteStop("", "", false)
 		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
+}
+
+func (s *supervisor) noteStop(code bus.FaultCode, reason string, restartsAtOnce bool) {
+	s.stopCode = code
+	s.stopReason = reason
+	s.restartsAtOnce = restartsAtOnce
 }
 
 // isStoppedToRestart reports whether this node has stopped its server only to start it again, and not for a fault of the disk or
 // the clock that takes time to pass. Until the server is back, its streams with one replica are away, and a second failure costs
 // the quorum. A start that does not help is repeated at the usual pace.
 func (s *supervisor) isStoppedToRestart(downtime time.Duration) bool {
-	isRestart := isRestartReason(s.stopReason) || s.stopReason == frozenText || s.stopReason == enableJetStreamText
-	return isRestart && downtime < stopRetryInterval
+	return s.restartsAtOnce && downtime < stopRetryInterval
 }
 
 // enoughFreeBytes is the free space that suffices for a restart on a disk of any size.
@@ -131,14 +141,14 @@ func hasSpace(dir string) bool {
 	return free > min(size/10, enoughFreeBytes)
 }
 
-// stopReason returns the fault for which the server must be stopped, or "".
-func (d decision) stopReason() string {
+// stopFault returns the fault for which the server must be stopped, or the zero value.
+func (d decision) stopFault() fault {
 	for _, f := range d.faults {
 		if f.mustStop {
-			return f.What
+			return f
 		}
 	}
-	return ""
+	return fault{}
 }
 
 func (s *supervisor) run(ctx context.Context) {

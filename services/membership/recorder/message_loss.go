@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 )
 
 // This file detects that a room has lost its stored messages. A deleted stream must not be recreated empty
@@ -15,6 +16,9 @@ import (
 
 // lossReportPeriod is how long /healthz reports a loss in a room that still accepts messages.
 const lossReportPeriod = time.Hour
+
+// unrecordedGrace is how long a room may go unrecorded, as during an election, before the node reports it.
+const unrecordedGrace = 2 * time.Minute
 
 // messageLoss describes the data loss of a room.
 type messageLoss struct {
@@ -155,9 +159,9 @@ func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
 	return fewer
 }
 
-// MessageLoss returns a health warning with the number of rooms that have lost stored messages, or "" if none has. It
-// does not name the rooms, because /healthz is public.
-func (r *Recorder) MessageLoss() string {
+// Conditions reports the rooms that have lost messages or cannot be recorded. It counts the rooms without naming them, because
+// /healthz is public.
+func (r *Recorder) Conditions() (out []bus.NodeFault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	closed, reset := 0, 0
@@ -168,12 +172,26 @@ func (r *Recorder) MessageLoss() string {
 			reset++
 		}
 	}
-	switch {
-	case closed > 0:
-		return fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones: unibusctl cluster check --deep",
-			closed)
-	case reset > 0:
-		return fmt.Sprintf("%d durable rooms have lost stored messages: journalctl -u unibus-membership | grep lost", reset)
+	if closed > 0 {
+		out = append(out, bus.NodeFault{
+			Code: condition.RoomLost,
+			What: fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones", closed),
+			Next: "unibusctl cluster check --deep",
+		})
 	}
-	return ""
+	if reset > 0 {
+		out = append(out, bus.NodeFault{
+			Code: condition.RoomReset,
+			What: fmt.Sprintf("%d durable rooms have lost stored messages", reset),
+			Next: "journalctl -u unibus-membership | grep lost",
+		})
+	}
+	if others := int(r.unrecorded.Load()) - closed; r.unrecordedFor.Observe(others > 0, r.cfg.Now()) >= unrecordedGrace {
+		out = append(out, bus.NodeFault{
+			Code: condition.RoomsUnrecorded,
+			What: fmt.Sprintf("it cannot store messages for %d of the durable rooms", others),
+			Next: "journalctl -u unibus-membership",
+		})
+	}
+	return out
 }

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 )
 
 const (
@@ -92,10 +93,13 @@ type Recorder struct {
 	pendingMsgs    int                           // number of messages in pending
 	pendingBytes   int
 	otherStreams   int // number of streams of the account that belong to no room
-	contention     contentionTracker
-	fileBytes      int64         // bytes that the files reserve on a node
-	storageLimit   int64         // bytes that all streams of the account may reserve on a node; 0: unknown
-	slotFreed      chan struct{} // closed when a message leaves pending; nil if nobody waits for that
+
+	unrecorded    atomic.Int64 // rooms that the last sync could not record, including lost ones
+	unrecordedFor condition.Lasting
+	contention    contentionTracker
+	fileBytes     int64         // bytes that the files reserve on a node
+	storageLimit  int64         // bytes that all streams of the account may reserve on a node; 0: unknown
+	slotFreed     chan struct{} // closed when a message leaves pending; nil if nobody waits for that
 }
 
 // room is a durable room that this node records.
@@ -243,6 +247,7 @@ func (r *Recorder) syncRooms(parent context.Context) {
 		unrecorded = r.recordAll(ctx, want)
 	}
 	r.metrics.rooms.Set(float64(len(want)))
+	r.unrecorded.Store(unrecorded)
 	r.metrics.unrecorded.Set(float64(unrecorded))
 	r.cleanUpRooms(parent)
 }

@@ -1,6 +1,7 @@
 package recorder
 
 import (
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -148,23 +149,23 @@ func TestSequenceResetIsReportedOnce(t *testing.T) {
 	n := &room{id: "ops", lastSeq: 1300}
 	r.rooms[n.id] = n
 	r.detectSequenceReset(&pendingMessage{room: n, lastSeqAtSend: 1298}, 1299) // a response that was overtaken
-	if r.MessageLoss() != "" {
-		t.Errorf("a whole room: %s", r.MessageLoss())
+	if len(r.Conditions()) > 0 {
+		t.Errorf("a whole room: %s", r.Conditions())
 	}
 	first := &pendingMessage{room: n, lastSeqAtSend: 1300}
 	second := &pendingMessage{room: n, lastSeqAtSend: 1300}
 	r.detectSequenceReset(first, 1)
 	r.detectSequenceReset(second, 2)
-	if !strings.Contains(r.MessageLoss(), "1 durable rooms have lost stored messages") ||
+	if !strings.Contains(fmt.Sprint(r.Conditions()), "1 durable rooms have lost stored messages") ||
 		strings.Count(said.String(), "room=ops") != 1 || n.lastSeq != 1 {
-		t.Errorf("%q, last %d, log:\n%s", r.MessageLoss(), n.lastSeq, said)
+		t.Errorf("%q, last %d, log:\n%s", r.Conditions(), n.lastSeq, said)
 	}
 	r.setStreamLostLocked(n, true)
-	if got := r.MessageLoss(); !strings.Contains(got, "take no new ones") || strings.Contains(got, "ops") {
+	if got := fmt.Sprint(r.Conditions()); !strings.Contains(got, "take no new ones") || strings.Contains(got, "ops") {
 		t.Errorf("a closed room, in public: %q", got)
 	}
 	r.setStreamLostLocked(n, false)
-	if now = now.Add(2 * lossReportPeriod); r.MessageLoss() != "" {
-		t.Errorf("later: %s", r.MessageLoss())
+	if now = now.Add(2 * lossReportPeriod); len(r.Conditions()) > 0 {
+		t.Errorf("later: %s", r.Conditions())
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 )
 
 // accountz lists the accounts that a server really has. Its metadata only declares them, in another file.
@@ -40,5 +41,5 @@ func (c Config) CheckAccounts() []bus.NodeFault {
 		return nil
 	}
 	what := "its server has other accounts than it declares: it " + strings.Join(limitDifferences(c.mismatches), ", ")
-	return []bus.NodeFault{{Code: bus.FaultConfigDiffers, What: what, Next: applyCommand + "; if the warning stays: unibusctl cluster reload"}}
+	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: what, Next: applyCommand + "; if the warning stays: unibusctl cluster reload"}}
 }

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/monitoring"
 )
 
@@ -97,7 +98,7 @@ func (r *Reader) update(v varz, now time.Time) {
 
 // CheckDisk warns if the accounts may store more than the bytes that the node's disk has for them.
 func (c Config) CheckDisk(available int64) []bus.NodeFault {
-	return checkSpace(bus.FaultDiskOvercommitted, "disk", c.AccountsDisk, available)
+	return checkSpace(condition.DiskOvercommitted, "disk", c.AccountsDisk, available)
 }
 
 // CheckMemory is like CheckDisk, for memory streams and the server's limit of memory, which is 0 if it has none.
@@ -105,7 +106,7 @@ func (c Config) CheckMemory(limit int64) []bus.NodeFault {
 	if limit <= 0 {
 		return nil
 	}
-	return checkSpace("memory_overcommitted", "memory", c.AccountsMemory, limit)
+	return checkSpace(condition.MemoryOvercommitted, "memory", c.AccountsMemory, limit)
 }
 
 // checkSpace warns if limits do not fit even when every stream has three replicas. The worst case, in which all have one and are
@@ -164,7 +165,7 @@ func Compare(node string, all map[string]Config) []bus.NodeFault {
 	if len(differences) == 0 {
 		return nil
 	}
-	return []bus.NodeFault{{Code: bus.FaultConfigDiffers, What: what + strings.Join(differences, ", "), Next: applyCommand}}
+	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: what + strings.Join(differences, ", "), Next: applyCommand}}
 }
 
 func limitDifferences(all []string) []string {

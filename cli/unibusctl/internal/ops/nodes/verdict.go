@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -315,4 +316,4 @@ func outage(nodes []Health) string {
 }
 
 // IsRefusedDisk reports whether a node keeps its server stopped because of its disk, so that starting it does not help.
-func (p Problem) IsRefusedDisk() bool { return strings.HasPrefix(p.Next, healthz.AcceptDiskCommand) }
+func (p Problem) IsRefusedDisk() bool { return strings.HasPrefix(p.Next, condition.AcceptDiskCommand) }

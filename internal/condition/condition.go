@@ -1,0 +1,125 @@
+// Package condition defines the health problems that unibus reports. /healthz, the metrics, unibusctl and the web UI all read the
+// same table.
+//
+// To raise a condition, return a bus.NodeFault with one of this package's codes for as long as the problem lasts. Make decisions
+// by that code and never by the message, which may be reworded.
+package condition
+
+import (
+	"cmp"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// Severity says how soon an operator should act. It does not decide readiness or exit codes.
+type Severity string
+
+// The severities, as they appear in JSON and in metric labels.
+const (
+	Info     Severity = "info"     // clears without an operator
+	Warning  Severity = "warning"  // act within a day
+	Critical Severity = "critical" // act immediately
+)
+
+// The alerts that fire for any row that names them. A new row needs no new Prometheus rule.
+const (
+	RiskAlert  = "UnibusNodeAtRisk"
+	FaultAlert = "UnibusNodeFaulty" // for problems that take a node out of service
+)
+
+// Traits is a set of flags that say how reports treat a condition.
+type Traits uint8
+
+const (
+	// AboutReplica means that a replica may not be current. `cluster gate` says so when it opens.
+	AboutReplica Traits = 1 << iota
+	// ClusterWide means that several nodes report the same problem. Its metric names no node, so that it pages once.
+	ClusterWide
+	// Outage means that a stream is unusable although the nodes are ready. It causes the verdict streams_fail.
+	Outage
+	// Advisory conditions are listed, but change neither the verdict nor an exit code.
+	Advisory
+)
+
+// RunbookPage is the manual page that has a section for each code.
+const RunbookPage = "docs/operate/conditions.md"
+
+// Row describes one kind of problem.
+type Row struct {
+	Code     bus.FaultCode
+	Severity Severity
+	Alert    string // the Prometheus alert that covers it; empty for Info
+	Traits   Traits
+	Summary  string // shown to callers who may not see the node's own message
+}
+
+// Is reports whether the row has a trait.
+func (r Row) Is(trait Traits) bool { return r.Traits&trait != 0 }
+
+// Runbook returns the path and anchor of the row's section in the manual.
+func (r Row) Runbook() string { return RunbookPage + "#" + string(r.Code) }
+
+// All returns every row of the table.
+func All() []Row { return slices.Clone(table) }
+
+// Lookup returns the row for a code. An unknown code, as from a newer release, keeps its name and is treated like Unclassified.
+func Lookup(code bus.FaultCode) Row {
+	if i := slices.IndexFunc(table, func(r Row) bool { return r.Code == code }); i >= 0 {
+		return table[i]
+	}
+	row := Lookup(Unclassified)
+	row.Code = cmp.Or(code, Unclassified)
+	return row
+}
+
+// Of returns the row for a problem reported by a node of any release.
+func Of(f bus.NodeFault) Row {
+	if f.Code == "" {
+		return classifyReleased(f)
+	}
+	return Lookup(f.Code)
+}
+
+// IsRepairRestart reports whether a code means that the node restarts its server to carry out a repair.
+func IsRepairRestart(code bus.FaultCode) bool {
+	return code == RestartForDamage || code == RestartToCopy || code == RestartToRecover || code == RestartAfterWait
+}
+
+// Active is a current problem together with what the table says about it.
+type Active struct {
+	bus.NodeFault
+	Severity Severity `json:"severity"`
+	Runbook  string   `json:"runbook"`
+	// IsSummary says that What is the table's summary, and that admins can get the details from /v1/cluster.
+	IsSummary bool `json:"is_summary,omitempty"`
+}
+
+// Describe adds the code, severity and runbook to a problem.
+func Describe(f bus.NodeFault) Active {
+	row := Of(f)
+	f.Code = row.Code
+	return Active{NodeFault: f, Severity: row.Severity, Runbook: row.Runbook()}
+}
+
+// Has reports whether a list contains a code.
+func Has(list []Active, code bus.FaultCode) bool {
+	return slices.ContainsFunc(list, func(a Active) bool { return a.Code == code })
+}
+
+// ListPublic returns a list that anybody may read. It keeps the messages of public. Those of private may name rooms and accounts,
+// so each further code among them appears once, with the summary from the table.
+func ListPublic(public, private []bus.NodeFault) []Active {
+	list := []Active{}
+	for _, f := range public {
+		list = append(list, Describe(f))
+	}
+	for _, f := range private {
+		if row := Of(f); !Has(list, row.Code) {
+			summary := Describe(bus.NodeFault{Code: row.Code, What: row.Summary, Next: "unibusctl cluster status"})
+			summary.IsSummary = true
+			list = append(list, summary)
+		}
+	}
+	return list
+}

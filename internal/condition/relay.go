@@ -1,0 +1,46 @@
+package condition
+
+import (
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// RelayInterval is how often an auth service repeats its conditions. It sends nothing while it has none.
+const RelayInterval = 5 * time.Second
+
+// RelaySubject carries a JSON list of bus.NodeFault from a node's auth service to its membership service, which reports them. It
+// has the form unibus.ask.*.*, which the accounts.conf of every release allows.
+func RelaySubject(node string) string { return "unibus.ask.conditions." + node }
+
+// Relay keeps the last list received on RelaySubject until it expires. The zero value is ready, and safe for concurrent use.
+type Relay struct {
+	mu         sync.Mutex
+	faults     []bus.NodeFault
+	receivedAt time.Time
+}
+
+// Receive stores a message, unless it is malformed.
+func (r *Relay) Receive(data []byte, now time.Time) {
+	var faults []bus.NodeFault
+	if json.Unmarshal(data, &faults) != nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.faults = faults
+	r.receivedAt = now
+}
+
+// Current returns the conditions that the auth service is still repeating. It tolerates one lost message.
+func (r *Relay) Current(now time.Time) []bus.NodeFault {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if now.Sub(r.receivedAt) >= 3*RelayInterval {
+		return nil
+	}
+	return slices.Clone(r.faults)
+}

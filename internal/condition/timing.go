@@ -1,0 +1,43 @@
+package condition
+
+import (
+	"sync"
+	"time"
+)
+
+// eventPeriod is how long a past failure is reported. It matches the alerts on the same counters.
+const eventPeriod = time.Hour
+
+// Recent turns a failure counter into a condition that clears an hour after the last failure. The zero value is ready, and safe
+// for concurrent use.
+type Recent struct {
+	mu     sync.Mutex
+	count  uint64
+	roseAt time.Time
+}
+
+// Observe takes the counter's current value, and reports whether the condition holds.
+func (r *Recent) Observe(count uint64, now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if count > r.count {
+		r.count = count
+		r.roseAt = now
+	}
+	return r.count > 0 && now.Sub(r.roseAt) < eventPeriod
+}
+
+// Lasting measures how long a problem has been present, so that a brief one raises no condition. The zero value is ready.
+type Lasting struct{ since time.Time }
+
+// Observe returns for how long the problem has been present without a break.
+func (l *Lasting) Observe(isPresent bool, now time.Time) time.Duration {
+	if !isPresent {
+		l.since = time.Time{}
+		return 0
+	}
+	if l.since.IsZero() {
+		l.since = now
+	}
+	return now.Sub(l.since)
+}

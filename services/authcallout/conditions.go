@@ -1,0 +1,41 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
+)
+
+// closingGrace is how long connections may wait to be closed before that is reported. It matches the alert UnibusClosingUnproven.
+const closingGrace = 30 * time.Second
+
+// relayConditions sends this service's problems to the node's membership service until ctx ends. The messages become public.
+func (p *process) relayConditions(ctx context.Context) {
+	const logCommand = "journalctl -u unibus-authcallout"
+	var dropped, late condition.Recent
+	var closing condition.Lasting
+	for stream.Pause(ctx, condition.RelayInterval) == nil {
+		now := time.Now()
+		var faults []bus.NodeFault
+		add := func(code bus.FaultCode, what, next string) {
+			faults = append(faults, bus.NodeFault{Code: code, What: what, Next: next})
+		}
+		if closing.Observe(p.enforcer.NumClosing() > 0, now) >= closingGrace {
+			add(condition.DisconnectUnconfirmed, "connections that have lost access may still be open", logCommand)
+		}
+		if late.Observe(p.enforcer.NumClosedLate(), now) {
+			add(condition.DisconnectLate, "within the last hour, a connection stayed open after losing access", logCommand)
+		}
+		if dropped.Observe(p.audit.Dropped(), now) {
+			add(condition.AuditIncomplete, "its auth service failed to write to the audit log within the last hour", "unibusctl audit verify")
+		}
+		if len(faults) > 0 {
+			data, _ := json.Marshal(faults)                                  // strings never fail
+			_ = p.ctrlConn.Publish(condition.RelaySubject(p.cfg.node), data) // a lost message is repeated
+		}
+	}
+}

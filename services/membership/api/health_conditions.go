@@ -1,0 +1,100 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
+	"unibus.internal/internal/healthz"
+)
+
+// nodeCheck is the readiness check that fails while the node has taken itself out of service.
+const nodeCheck = "node"
+
+// Notices returns the problems that this node's services have found and that do not stop it from serving. Outages come first,
+// because older clients show only the first notice. The messages appear in the public /healthz, so they name no room or account.
+func (h *Health) Notices() (out []bus.NodeFault) {
+	const statusCommand = "unibusctl cluster status"
+	add := func(code bus.FaultCode, next, format string, args ...any) {
+		out = append(out, bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next})
+	}
+	if n := h.unavailableStreams(); n > 0 {
+		add(condition.StreamsUnavailable, statusCommand, "too few replicas work in %d of the streams of rooms and files", n)
+	}
+	var lesser []bus.NodeFault
+	for _, f := range h.cfg.Notices() {
+		if condition.Of(f).Is(condition.Outage) {
+			out = append(out, f)
+		} else {
+			lesser = append(lesser, f)
+		}
+	}
+	if n := h.damagedReplicas(); n > 0 {
+		add(condition.ReplicaDamaged, statusCommand, "damage was found in %d of its replicas", n)
+	}
+	if h.lacksAuthService(h.cfg.Node) {
+		add(condition.AuthServiceDown, "systemctl status unibus-authcallout", "its auth service holds no lease")
+	}
+	if doubts, _ := h.doubts(); doubts != nil && doubts.IsWarning {
+		add(condition.ReplicaIncomplete, doubts.Next, "%s", doubts.What)
+	}
+	out = append(out, lesser...)
+	if h.auditTrouble.Observe(h.auditFailures.Load()+h.cfg.AuditDropped(), h.cfg.Now()) {
+		add(condition.AuditIncomplete, "unibusctl audit verify", "its membership service failed to write to the audit log within the last hour")
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.unreadableRecords > 0 {
+		add(condition.RecordsUnreadable, "unibusctl doctor", "%d of the access records cannot be read", h.unreadableRecords)
+	}
+	for _, r := range h.reports {
+		if r.UsedFraction() >= stream.UsageWarningThreshold {
+			add(condition.BucketNearLimit, "", "stream %s is filled to %.0f %%; at 80 %% members can change nothing in it",
+				r.Stream, 100*r.UsedFraction())
+		}
+		if isAudit := r.Stream == stream.Audit || r.Stream == stream.Access; isAudit && r.Missing > 0 {
+			add(condition.AuditTruncated, "unibusctl audit list --since 1h", "audit stream %s is full and is dropping entries early", r.Stream)
+		}
+	}
+	return out
+}
+
+// faults returns one problem for each failed readiness check, followed by any fault in spite of which the node stays in service.
+func (h *Health) faults(failed []readinessCheck) (out []bus.NodeFault) {
+	add := func(code bus.FaultCode, text string) {
+		f := healthz.SplitFix(text)
+		f.Code = code
+		out = append(out, f)
+	}
+	cause := cmp.Or(h.cfg.CauseCode(), condition.NotReady)
+	for _, c := range failed {
+		if c.name == nodeCheck {
+			add(cause, c.failure)
+		} else {
+			add(condition.NotReady, c.failure)
+		}
+	}
+	if degraded := h.cfg.DegradedReason(); degraded != "" {
+		add(cause, degraded)
+	}
+	return out
+}
+
+// addMeasuredConditions adds the node's faults and warnings, without their private details.
+func (r *Report) addMeasuredConditions(measured []bus.NodeFault) {
+	for _, c := range condition.ListPublic(nil, measured) {
+		if !condition.Has(r.Conditions, c.Code) {
+			r.Conditions = append(r.Conditions, c)
+		}
+	}
+}
+
+// joinFix returns a problem and its command as one line.
+func joinFix(f bus.NodeFault) string {
+	if f.Next == "" {
+		return f.What
+	}
+	return f.What + ": " + f.Next
+}
