@@ -28,7 +28,7 @@ func TestSite(t *testing.T) {
 	phone := browser.Viewport{Width: 380, Height: 800}
 
 	for query, want := range map[string]string{
-		"acknowledge":           "rooms/alerts.html",
+		"acknowledge":           "rooms/paging.html",
 		"retention":             "rooms/rooms.html",
 		"OIDC":                  "operate/single-sign-on.html",
 		"work queue":            "rooms/queues.html",
@@ -36,7 +36,7 @@ func TestSite(t *testing.T) {
 		"audit log":             "access/users.html",
 		"end-to-end encryption": "rooms/encrypted-rooms.html",
 	} {
-		page := b.Open(root+"operate/web-ui.html", desktop)
+		page := b.Open(root+"operate/watch.html", desktop)
 		page.Wait(3*time.Minute, `document.querySelector(".md-search-result__meta").textContent.includes("Type to start")`)
 		page.Click(".md-search__input")
 		page.Type(query)

@@ -140,7 +140,7 @@ func TestFenceOfConsumers(t *testing.T) {
 // A consumer that begins with the last message of each subject tells its followers to skip ahead before it tells them of the last of
 // these deliveries, so they never count that message as pending. An interest stream may then remove it at any time, and so
 // TestRandomStreamsSurviveARestore leaves no such message unacknowledged. If this fails, remove its row from
-// docs/reference/message-loss.md.
+// docs/reference/known-limits.md.
 func TestFollowersForgetTheLastValueOfASubject(t *testing.T) {
 	tier.Long(t)
 	js := newEmptyRoom(t).js(0)

@@ -115,7 +115,7 @@ func TestInterestStreamWithItsSettingsIsFilledCompletely(t *testing.T) {
 }
 
 // The other replicas of a restored interest stream get its consumers one by one, and remove what those so far have acknowledged.
-// So unibusctl restores with limits retention, and docs/reference/message-loss.md warns of the nats CLI's restore.
+// So unibusctl restores with limits retention, and docs/reference/known-limits.md warns of the nats CLI's restore.
 func TestRestoredInterestStreamLosesMessages(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -7,7 +7,7 @@ import (
 	"os/exec"
 )
 
-// These fallbacks are untested on Windows. docs/operate/install-options.md lists their limitations.
+// These fallbacks are untested on Windows. docs/operate/install.md lists their limitations.
 
 func SetProcessGroup(*exec.Cmd) {}
 
