@@ -11,7 +11,7 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// A page shows a terminal session in its console blocks. CONTRIBUTING.md describes the notation.
+// A page shows a terminal session in its console blocks. docs/contributing/writing.md describes the notation.
 type page struct {
 	name       string
 	lines      []string

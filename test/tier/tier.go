@@ -106,7 +106,7 @@ func RequireDeclared(t testing.TB) {
 	name, _, _ := strings.Cut(t.Name(), "/")
 	if _, ok := declared.Load(name); !ok && strings.HasPrefix(name, "Test") {
 		t.Fatalf("%s starts a cluster, so its first statement must be tier.Quick(t), tier.Slow(t) or tier.Long(t): "+
-			"see Tiers in CONTRIBUTING.md", name)
+			"see docs/contributing/testing.md", name)
 	}
 }
 
