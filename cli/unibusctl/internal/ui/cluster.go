@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 )
 
 // States of a node.
@@ -58,6 +59,8 @@ type problem struct {
 	Impact   string   `json:"then"` // the consequence
 	RunOn    string   `json:"on"`   // the node on which to run the commands; empty: any machine
 	Commands []string `json:"next"`
+
+	Code bus.FaultCode `json:"code,omitempty"` // of its condition
 }
 
 type certificateExpiry struct {
@@ -122,7 +125,9 @@ func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time
 			case i == 0 && p.Kind != nodes.ProblemWarning:
 				view.Problems = append(view.Problems, showFailure(n, p))
 			default:
-				warnings = append(warnings, showWarning(n.Name, p))
+				shown := showWarning(n.Name, p)
+				shown.Warn = p.Severity != condition.Critical
+				warnings = append(warnings, shown)
 			}
 		}
 	}
@@ -170,10 +175,13 @@ func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
 	}}
 }
 
-// addClusterProblems adds the problems that are not those of one node.
+// addClusterProblems adds the problems that are not those of one node, and the advisories.
 func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
-	for _, p := range verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit) {
-		shown := problem{Nodes: p.Nodes, Warn: true, Title: beginSentence(p.What, verdict), Commands: []string{term.Printable(p.Next)}}
+	for _, p := range append(verdict.ProblemsOf(nodes.ProblemCut, nodes.ProblemCongested, nodes.ProblemLimit), verdict.Advisories...) {
+		shown := problem{
+			Nodes: p.Nodes, Code: p.Code, Warn: p.Severity != condition.Critical,
+			Title: beginSentence(p.String(), verdict), Commands: []string{term.Printable(p.Next)},
+		}
 		if len(p.Nodes) == 0 {
 			shown.Nodes = nodeNames(verdict.Nodes)
 		}
@@ -188,7 +196,7 @@ func (v *clusterView) addClusterProblems(verdict nodes.Verdict) {
 // beginSentence makes a text printable, and gives it a capital unless it begins with the name of a node.
 func beginSentence(text string, verdict nodes.Verdict) string {
 	text = term.Printable(text)
-	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), first) {
+	if first, _, _ := strings.Cut(text, " "); first == "" || slices.Contains(nodeNames(verdict.Nodes), strings.TrimSuffix(first, ":")) {
 		return text
 	}
 	return strings.ToUpper(text[:1]) + text[1:]
@@ -285,7 +293,8 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	onNode := func(title, impact, command string) problem {
 		return problem{
-			Nodes: []string{n.Name}, Warn: n.State != nodes.Down, Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
+			Nodes: []string{n.Name}, Code: p.Code, Warn: n.State != nodes.Down,
+			Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
 		}
 	}
 	shown := showWarning(n.Name, p)
@@ -313,13 +322,13 @@ func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 func showWarning(node string, p nodes.Problem) problem {
 	command, runOn, _ := strings.Cut(term.Printable(cmp.Or(p.Next, nodes.StatusCommand)), ", on ")
 	return problem{
-		Nodes: []string{node}, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
+		Nodes: []string{node}, Code: p.Code, Warn: true, Title: node + ": " + term.Printable(p.What), RunOn: runOn, Commands: []string{command},
 	}
 }
 
 func showCopy(p nodes.Problem) problem {
 	return problem{
-		Nodes: p.Nodes, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
+		Nodes: p.Nodes, Code: p.Code, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
 		Impact: "This ends by itself. Restart no other node until then.",
 	}
 }

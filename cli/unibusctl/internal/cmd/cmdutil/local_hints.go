@@ -43,13 +43,16 @@ func (rewrite hintRewriter) ApplyToHealth(health []nodes.Health) {
 		health[i].Error = rewrite(h.Node, h.Error)
 		health[i].Hint = rewrite(h.Node, h.Hint)
 		health[i].Fix = rewrite(h.Node, h.Fix)
+		for j, c := range h.Conditions {
+			h.Conditions[j].Next = rewrite(h.Node, c.Next)
+		}
 	}
 }
 
 func (rewrite hintRewriter) ApplyToReport(report *bus.Cluster) {
 	for i, n := range report.Nodes {
 		report.Nodes[i].Why = rewrite(n.Node, n.Why)
-		for _, problems := range [][]bus.NodeFault{n.Faults, n.Warnings} {
+		for _, problems := range [][]bus.NodeFault{n.Faults, n.Warnings, n.Notices} {
 			for j, p := range problems {
 				problems[j].Next = rewrite(n.Node, p.Next)
 			}

@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
@@ -45,8 +46,14 @@ func printOpenGate(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Duration)
 	doc := map[string]any{
 		"open": true, "nodes": gate.Nodes, "elapsed_ms": elapsed.Milliseconds(),
 		"current": isCurrent, "warnings": append([]string{}, gate.Warnings...),
+		"conditions": append([]nodes.Problem{}, gate.Conditions...),
+	}
+	if !a.JSON {
+		cmdutil.WarnOfProblems(a, gate.Conditions)
 	}
 	switch {
+	case a.IsPretty() && isCurrent && len(gate.Conditions) > 0:
+		return a.PrintWrapped("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
 	case a.IsPretty() && isCurrent:
 		return a.PrintWrapped("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
 	case a.IsPretty():

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 )
 
 // fetchStreamHealth returns the health of the streams. If the ops seed is not set, the error
@@ -68,7 +69,8 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	if o.deep {
 		deep := checkDeep(ctx, a, reach, o.busSeed, doc)
 		isWorse := result.Code < int(term.Critical) && deep.Code > result.Code
-		isMoreExact := verdict.State == nodes.HasWarnings && deep.Code == result.Code
+		namesLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
+		isMoreExact := (verdict.State == nodes.HasWarnings || namesLostRoom) && deep.Code == result.Code
 		if verdict.State == nodes.Healthy || isWorse || isMoreExact {
 			result = deep
 		}
@@ -76,6 +78,9 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	rewrite := cmdutil.NewHintRewriter(a)
 	result.Line = rewrite("", result.Line)
 	result.Reworded = rewrite("", result.Reworded)
+	if o.deep && !a.JSON { // its line replaces the one that lists them
+		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
+	}
 	doc["code"] = result.Code
 	doc["line"] = result.Line
 	return a.ReportCheckResult(doc, result)

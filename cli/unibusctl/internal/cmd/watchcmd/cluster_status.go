@@ -45,6 +45,9 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	closedPorts := verdict.ClosedAtServingNodes(e.ClosedPorts)
 	defer noteClosedPorts(a, closedPorts)
 	defer noteUnseen(a, verdict, attention)
+	if !a.JSON && !a.IsPretty() {
+		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
+	}
 	if a.Verbose && !a.JSON {
 		defer noteAllExpiries(a, attention)
 	}

@@ -105,9 +105,10 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		return reports.BackupStatus()
 	}
 	r := doctor.Run(ctx, o)
+	conditions := nodes.Assess(nodes.Evidence{Health: r.Health, Report: reports.Cluster}, a.Now()).Conditions()
 	if !a.JSON {
 		defer noteDoctorExpiries(a, reports.Attention)
-		defer noteNodeWarnings(a, reports.Cluster)
+		defer noteConditions(a, conditions, reports.Cluster)
 	}
 	rewrite := cmdutil.NewHintRewriter(a)
 	for i, c := range r.Checks {
@@ -120,7 +121,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 	took := a.Now().Sub(started)
 	if !a.IsBrief() {
-		return printDoctorReport(a, r, expiriesOf(reports.Attention), took)
+		return printDoctorReport(a, r, conditions, expiriesOf(reports.Attention), took)
 	}
 	var names map[string]string
 	if r.Worst() != term.OK {
@@ -144,7 +145,7 @@ func findOwnInventory(a *cmdutil.App) *inventory.Inventory {
 }
 
 // printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
-func printDoctorReport(a *cmdutil.App, r doctor.Report, expiries []bus.UpcomingExpiry, took time.Duration) error {
+func printDoctorReport(a *cmdutil.App, r doctor.Report, conditions []nodes.Problem, expiries []bus.UpcomingExpiry, took time.Duration) error {
 	worst := r.Worst()
 	bad := r.Failed()
 	if !a.JSON {
@@ -175,6 +176,6 @@ func printDoctorReport(a *cmdutil.App, r doctor.Report, expiries []bus.UpcomingE
 	}
 	return a.ReportCheck(map[string]any{
 		"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(),
-		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended, "expiries": expiries,
+		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended, "expiries": expiries, "conditions": conditions,
 	}, int(worst), line)
 }

@@ -111,6 +111,8 @@ func clusterSummary(v nodes.Verdict, attention *bus.Attention) string {
 		return fmt.Sprintf("WARNING: %s. %s, but none can be spared yet.", v.Headline(), serving)
 	case severity == term.OK && attention != nil && attention.Total > 0:
 		return fmt.Sprintf("WARNING: %s, but %s.", v.Headline(), attentionSummary(attention))
+	case severity == term.OK && len(v.Advisories) > 0:
+		return fmt.Sprintf("OK: all %d nodes are serving, but see %s below.", len(v.Nodes), term.Pluralize(len(v.Advisories), "problem"))
 	}
 	return fmt.Sprintf("%s: %s.", strings.ToUpper(severity.String()), v.Headline())
 }
@@ -130,10 +132,10 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return !s.IsCurrent() }) {
 		err = errors.Join(err, a.PrintWrapped("All %d streams have a leader, and followers_current=2/2.", len(streams)))
 	}
-	if len(v.Problems) > 0 {
+	if len(v.Conditions()) > 0 {
 		err = errors.Join(err, a.PrintText("\n"))
 	}
-	for _, p := range v.Problems {
+	for _, p := range v.Conditions() {
 		err = errors.Join(err, a.PrintWrapped("%s", p.String()))
 	}
 	for _, step := range nextSteps(a, v, health) {
@@ -159,7 +161,7 @@ func nextSteps(a *cmdutil.App, v nodes.Verdict, health []nodes.Health) (steps []
 		steps = append(steps, nodes.WaitCommand)
 	}
 	rewrite := cmdutil.NewHintRewriter(a)
-	for _, p := range v.Problems {
+	for _, p := range v.Conditions() {
 		p.Next = rewrite("", p.Next) // a certificate's hint is not from a node, and so is not rewritten yet
 		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.
 		if p.Next != "" && p.Next != nodes.StatusCommand && !slices.Contains(steps, p.Next) {

@@ -53,15 +53,10 @@ func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
 	}
 }
 
-// noteNodeWarnings prints the first warning of each node, which no check of doctor may cover. report may be nil.
-func noteNodeWarnings(a *cmdutil.App, report *bus.Cluster) {
+// noteConditions prints the problems of the cluster that doctor's own checks have not shown. report may be nil.
+func noteConditions(a *cmdutil.App, conditions []nodes.Problem, report *bus.Cluster) {
+	cmdutil.WarnOfProblems(a, slices.DeleteFunc(slices.Clone(conditions), func(p nodes.Problem) bool { return p.IsOwnAnswer }))
 	if report == nil {
-		a.Infof("Not checked: full backups, and the nodes' own warnings. That needs the profile of an admin or auditor, and a ready node.")
-		return
-	}
-	for _, n := range report.Nodes {
-		if n.Status == bus.NodeServing && len(n.Warnings) > 0 {
-			a.Infof("WARNING: %s: %s. For all its warnings: unibusctl status", n.Node, n.Warnings[0].What)
-		}
+		a.Infof("Not checked: full backups, and the details of node warnings. That needs the profile of an admin or auditor, and a ready node.")
 	}
 }

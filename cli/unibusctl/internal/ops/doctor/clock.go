@@ -5,12 +5,12 @@ import (
 	"math"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -105,8 +105,8 @@ func (c *checker) addClockOffset(node string, offset offsetRange) {
 
 // hasWrongClock reports whether a node says that the others disagree with its clock.
 func hasWrongClock(h nodes.Health) bool {
-	if h.Overview == nil { // a release up to level 10 sends only the text, and so does a node without its server
-		return strings.Contains(h.Error, "clock")
+	if h.Overview == nil { // a release up to level 10 sends no overview, and neither does a node without its server
+		return h.HasCondition(condition.ClockWrong)
 	}
 	return slices.ContainsFunc(h.Overview.Nodes, func(n healthz.Node) bool { return n.Node == h.Node && n.WrongClock })
 }

@@ -115,6 +115,8 @@ type Report struct {
 	Skipped []string // checks that were skipped, each with the option that it needs
 
 	Recommended []string // what a healthy cluster should also have; it does not affect Worst
+
+	Health []nodes.Health // the nodes' responses at /healthz
 }
 
 // Worst returns the worst severity of all checks.
@@ -146,7 +148,7 @@ func Run(ctx context.Context, o Options) Report {
 	})
 	skipped := slices.AppendSeq([]string{}, maps.Keys(c.skipped))
 	slices.Sort(skipped)
-	return Report{Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, Recommended: append([]string{}, c.recommendations...)}
+	return Report{Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, Health: c.health, Recommended: append([]string{}, c.recommendations...)}
 }
 
 // checker holds the state of one run of all checks. Its methods are safe for concurrent use.
@@ -159,6 +161,7 @@ type checker struct {
 	mu      sync.Mutex
 	checks  []Check
 	skipped map[string]bool
+	health  []nodes.Health
 
 	recommendations []string
 }

@@ -158,6 +158,9 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	if err != nil {
 		return false // checkServer has reported it
 	}
+	c.mu.Lock()
+	c.health = append(c.health, h)
+	c.mu.Unlock()
 	severity := term.Critical
 	next := "unibusctl cluster status"
 	var why term.Text

@@ -1,6 +1,6 @@
 package nodes
 
-import "strings"
+import "unibus.internal/internal/condition"
 
 // Doubts says why replicas of a node may lack messages: they are short, or the node has begun with an empty store.
 type Doubts struct {
@@ -17,10 +17,6 @@ func (h Health) DescribeDoubts() string {
 	return h.Node + ": " + h.Doubts.What + "; next: " + h.Doubts.Next
 }
 
-// restartForRepairText is in the error of a node that has left service for a repair. Nodes of different releases know each other's
-// requests by these words, so they never change.
-const restartForRepairText = "its nats-server must restart to "
-
 // IsRepairing reports whether the node is at a repair that needs no operator. Only its own response counts, because its last report
 // to the others would outlive it.
 func (n NodeVerdict) IsRepairing() bool {
@@ -29,7 +25,7 @@ func (n NodeVerdict) IsRepairing() bool {
 	case own == nil, own.Hint != "":
 		return false
 	case !own.Ready:
-		return strings.Contains(own.Error, restartForRepairText)
+		return condition.IsRepairRestart(condition.Of(own.fault()).Code)
 	}
 	return len(n.Problems) > 0 && own.Doubts != nil && own.Doubts.Waits && own.Doubts.Next == WaitCommand
 }

@@ -17,6 +17,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -58,6 +59,10 @@ type Health struct {
 	Fix      string            `json:"fix,omitempty"`    // the command with which Error ends
 	Overview *healthz.Overview `json:"overview,omitempty"`
 
+	// Older releases send neither of these.
+	Code       bus.FaultCode      `json:"code,omitempty"`       // the condition that Error describes
+	Conditions []condition.Active `json:"conditions,omitempty"` // every current problem of the node
+
 	HasTimedOut bool `json:"-"`
 }
 
@@ -66,7 +71,7 @@ func (h Health) Name() string { return cmp.Or(h.Node, strings.TrimPrefix(h.URL, 
 
 // fault returns the node's error, and apart from it the command that helps.
 func (h Health) fault() bus.NodeFault {
-	f := bus.NodeFault{What: strings.TrimSuffix(h.Error, ": "+h.Fix), Next: h.Fix}
+	f := bus.NodeFault{Code: h.Code, What: strings.TrimSuffix(h.Error, ": "+h.Fix), Next: h.Fix}
 	if h.Reason == "" {
 		f = healthz.SplitFix(h.Error)
 	}
@@ -74,9 +79,14 @@ func (h Health) fault() bus.NodeFault {
 	return f
 }
 
+// HasCondition reports whether the node's own response has a condition.
+func (h Health) HasCondition(code bus.FaultCode) bool {
+	return condition.Has(h.Conditions, code) || condition.Of(h.fault()).Code == code
+}
+
 func (h Health) lacksServer() bool {
-	if h.Reason == "" {
-		return h.Error == "not connected to the own nats-server"
+	if h.Reason == "" { // an older release
+		return h.Error == condition.NoServerText
 	}
 	return h.Reason == healthz.ReasonNoServer
 }
@@ -97,7 +107,9 @@ func (h Health) certificateWarning(now time.Time) bus.NodeFault {
 	if h.Until == nil || h.Until.Sub(now) >= renewThreshold {
 		return bus.NodeFault{}
 	}
-	return bus.NodeFault{What: "its certificate expires on " + h.Until.Format(time.DateOnly), Next: RenewCommand(h.Node)}
+	return bus.NodeFault{
+		Code: condition.CertificateExpiring, What: "its certificate expires on " + h.Until.Format(time.DateOnly), Next: RenewCommand(h.Node),
+	}
 }
 
 // RenewCommand returns the command that renews the certificates of a node.

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -74,7 +75,7 @@ func (s ClusterState) Severity() term.Severity {
 	}
 }
 
-// ProblemKind is the code of a Problem.
+// ProblemKind groups problems by their effect on the cluster.
 type ProblemKind string
 
 // The kinds of problems.
@@ -99,6 +100,10 @@ type Problem struct {
 	What  string      `json:"what"`
 	Next  string      `json:"next"`
 
+	Code     bus.FaultCode      `json:"code"`
+	Severity condition.Severity `json:"severity"`
+	Runbook  string             `json:"runbook"`
+
 	IsOwnAnswer bool `json:"-"` // it repeats Health.Problem
 
 	reworded string // if set, a terminal shows it in place of String in the line of a check
@@ -112,11 +117,22 @@ func (p Problem) String() string {
 	return p.What
 }
 
+// withRow fills in what the table of conditions says about the problem.
+func (p Problem) withRow() Problem {
+	row := condition.Lookup(p.Code)
+	p.Severity = row.Severity
+	p.Runbook = row.Runbook()
+	return p
+}
+
 // Verdict is the health of a cluster. `status`, `cluster check` and the web UI show it, and have no rules of their own.
 type Verdict struct {
 	State    ClusterState  `json:"state"`
 	Nodes    []NodeVerdict `json:"nodes"`
 	Problems []Problem     `json:"problems"` // those of links first, because they can explain the others
+
+	// Advisories are the problems that do not affect State: see condition.Advisory.
+	Advisories []Problem `json:"advisories,omitempty"`
 
 	// Outage says what does not work for users although nodes serve, or is empty.
 	Outage     string `json:"-"`
@@ -132,11 +148,40 @@ func Assess(e Evidence, now time.Time) Verdict {
 	}
 	for _, n := range v.Nodes {
 		v.Problems = append(v.Problems, n.Problems...)
+		v.addAdvisories(n.advisories)
 	}
 	v.Problems = append(v.Problems, v.streamProblems(e.Streams, e.Writes)...)
 	v.Problems = append(v.Problems, limitProblems(e.Report, seen, now)...)
+	for i, p := range v.Problems {
+		v.Problems[i] = p.withRow()
+		if row := condition.Lookup(p.Code); row.Is(condition.Outage) {
+			v.Outage = cmp.Or(v.Outage, row.Summary)
+		}
+	}
 	v.State = v.worstState()
 	return v
+}
+
+// addAdvisories adds a node's advisories. One that concerns the whole cluster is listed once, however many nodes report it.
+func (v *Verdict) addAdvisories(advisories []Problem) {
+	for _, p := range advisories {
+		if condition.Lookup(p.Code).Is(condition.ClusterWide) {
+			p.Nodes = nil
+		}
+		if !slices.ContainsFunc(v.Advisories, func(known Problem) bool { return known.String() == p.String() }) {
+			v.Advisories = append(v.Advisories, p)
+		}
+	}
+}
+
+// Conditions returns every current problem, including the advisories.
+func (v Verdict) Conditions() []Problem { return append(slices.Clip(v.Problems), v.Advisories...) }
+
+// Has reports whether one of the problems has a code.
+func (v Verdict) Has(code bus.FaultCode) bool { return hasCode(v.Problems, code) }
+
+func hasCode(problems []Problem, code bus.FaultCode) bool {
+	return slices.ContainsFunc(problems, func(p Problem) bool { return p.Code == code })
 }
 
 // EvaluateHealth is the part of the verdict for which the gate and `cluster wait` wait: whether the nodes that were asked are
@@ -225,7 +270,7 @@ func linkProblem(l bus.LinkFault, report *bus.Cluster) Problem {
 	if l.State == bus.LinkCongested {
 		delay := time.Duration(l.DelayMS) * time.Millisecond
 		return Problem{
-			Kind: ProblemCongested, Nodes: ends,
+			Kind: ProblemCongested, Code: condition.LinkCongested, Nodes: ends,
 			What: fmt.Sprintf("the link from %s to %s is congested: messages take %.0f s", l.From, l.To, delay.Seconds()),
 			Next: "unibusctl conn list --busiest",
 		}
@@ -235,7 +280,7 @@ func linkProblem(l bus.LinkFault, report *bus.Cluster) Problem {
 		ports = fmt.Sprintf("%d of %s and %d of %s", from, l.From, to, l.To)
 	}
 	return Problem{
-		Kind: ProblemCut, Nodes: ends,
+		Kind: ProblemCut, Code: condition.LinkCut, Nodes: ends,
 		What: fmt.Sprintf("%s and %s cannot reach each other", l.From, l.To),
 		Next: "check that the network and the firewalls let them reach each other's route port, " + ports,
 	}
@@ -257,16 +302,17 @@ func (v Verdict) streamProblems(streams []StreamHealth, writes map[string]error)
 			if !strings.Contains(what, s.Stream) {
 				what = "stream " + s.Stream + ": " + what
 			}
-			problems = append(problems, Problem{Kind: ProblemBrokenStream, What: what})
+			problems = append(problems, Problem{Kind: ProblemBrokenStream, Code: condition.InternalStreamFails, What: what})
 		case !s.IsCurrent() && len(v.Missing()) == 0:
 			what := fmt.Sprintf("stream %s: leader=%s followers_current=%d/%d", s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)
-			problems = append(problems, Problem{Kind: ProblemLag, What: what})
+			problems = append(problems, Problem{Kind: ProblemLag, Code: condition.ReplicaLags, What: what})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(writes)) {
 		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writes[name])
 		problems = append(problems, Problem{
 			Kind:     ProblemBrokenStream,
+			Code:     condition.InternalStreamFails,
 			What:     what.Released,
 			reworded: what.Reworded,
 			Next:     bus.Command("unibusctl --direct cluster repair %s --dry-run", name),
@@ -280,12 +326,12 @@ func limitProblems(report *bus.Cluster, seen healthz.Overview, now time.Time) (p
 	case report != nil:
 		for _, l := range report.Limits {
 			if l.IsFullSoon(now) {
-				problems = append(problems, Problem{Kind: ProblemLimit, What: l.String(), Next: l.Next})
+				problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: l.String(), Next: l.Next})
 			}
 		}
 	case seen.NearLimits > 0:
 		what := "the cluster will soon reach " + term.Pluralize(seen.NearLimits, "limit") + forAdmins
-		problems = append(problems, Problem{Kind: ProblemLimit, What: what, Next: StatusCommand})
+		problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: what, Next: StatusCommand})
 	}
 	return problems
 }
@@ -316,4 +362,4 @@ func outage(nodes []Health) string {
 }
 
 // IsRefusedDisk reports whether a node keeps its server stopped because of its disk, so that starting it does not help.
-func (p Problem) IsRefusedDisk() bool { return strings.HasPrefix(p.Next, condition.AcceptDiskCommand) }
+func (p Problem) IsRefusedDisk() bool { return p.Code == condition.DiskRefused }

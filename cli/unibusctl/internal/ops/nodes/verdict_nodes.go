@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -43,6 +44,8 @@ type NodeVerdict struct {
 	Problems []Problem        `json:"-"`
 	Health   *Health          `json:"-"` // its own response; nil if it was not asked
 	Report   *bus.ClusterNode `json:"-"` // may be nil
+
+	advisories []Problem
 }
 
 // mergeOverviews combines what the responding nodes know about all nodes. A node is silent only if none of them hears it.
@@ -65,6 +68,8 @@ func mergeOverviews(e Evidence, now time.Time) (all healthz.Overview) {
 				all.Nodes = append(all.Nodes, n)
 			case all.Nodes[i].Status == bus.NodeUnresponsive:
 				all.Nodes[i] = n
+			case all.Nodes[i].Problems > 0 && len(all.Nodes[i].Conditions) == 0: // from an older release
+				all.Nodes[i].Conditions = n.Conditions
 			}
 		}
 		for _, l := range o.Links {
@@ -136,7 +141,13 @@ func judgeNodes(e Evidence, seen healthz.Overview, now time.Time) []NodeVerdict 
 		if n.State != Down {
 			n.Copying = copyOf(e.Health, n.Name)
 		}
-		n.Problems = n.findProblems(heard, now)
+		for _, p := range n.findProblems(heard, e.IsDeep, now) {
+			if condition.Lookup(p.Code).Is(condition.Advisory) {
+				n.advisories = append(n.advisories, p)
+			} else {
+				n.Problems = append(n.Problems, p)
+			}
+		}
 	}
 	return all
 }
@@ -179,10 +190,11 @@ func (h Health) state() NodeState {
 	return NotReady
 }
 
-func (n NodeVerdict) findProblems(heard healthz.Node, now time.Time) (problems []Problem) {
+func (n NodeVerdict) findProblems(heard healthz.Node, isDeep bool, now time.Time) (problems []Problem) {
 	add := func(kind ProblemKind, faults ...bus.NodeFault) {
 		for _, f := range faults {
-			problems = append(problems, Problem{Kind: kind, Nodes: []string{n.Name}, What: f.What, Next: f.Next})
+			p := Problem{Kind: kind, Nodes: []string{n.Name}, What: f.What, Next: f.Next, Code: condition.Of(f).Code}
+			problems = append(problems, p.withRow())
 		}
 	}
 	report := cmp.Or(n.Report, &bus.ClusterNode{})
@@ -195,29 +207,56 @@ func (n NodeVerdict) findProblems(heard healthz.Node, now time.Time) (problems [
 	add(ProblemFault, report.Faults...)
 	isCopy := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
 	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopy)...)
-	if count := otherProblems(heard); n.Report == nil && len(problems) == 0 && count > 0 {
-		add(ProblemWarning, bus.NodeFault{What: "it reports " + term.Pluralize(count, "problem") + forAdmins, Next: StatusCommand})
+	detailed := slices.Clip(problems)
+	for _, f := range n.publicConditions(heard, isDeep) {
+		if !hasCode(detailed, f.Code) {
+			add(ProblemWarning, f)
+		}
+	}
+	if count := otherProblems(heard); n.Report == nil && len(problems) == 0 && count > 0 { // older releases send only a count
+		what := "it reports " + term.Pluralize(count, "problem") + forAdmins
+		add(ProblemWarning, bus.NodeFault{Code: condition.Unclassified, What: what, Next: StatusCommand})
 	}
 	if n.Copying != nil {
-		add(ProblemCopying, bus.NodeFault{What: describeCopy(n.Name, *n.Copying), Next: n.Copying.Warning().Next})
+		add(ProblemCopying, bus.NodeFault{Code: condition.Copying, What: describeCopy(n.Name, *n.Copying), Next: n.Copying.Warning().Next})
 	}
 	return problems
+}
+
+// publicConditions returns what /healthz lists for the node. Its own response is preferred, because the others hear of a change
+// up to ten seconds later.
+func (n NodeVerdict) publicConditions(heard healthz.Node, isDeep bool) (faults []bus.NodeFault) {
+	listed := heard.Conditions
+	if own := n.Health; own != nil && own.Reached {
+		// Keep what others have measured: an older node lists nothing itself, and no node sees its own clock skew.
+		isOutdated := func(c condition.Active) bool { return !c.IsSummary || condition.Has(own.Conditions, c.Code) }
+		listed = slices.Concat(own.Conditions, slices.DeleteFunc(slices.Clone(listed), isOutdated))
+	}
+	for _, c := range listed {
+		switch {
+		case c.Code == condition.Copying, c.Code == condition.NotReady: // the node's state shows these
+		case c.IsSummary && (isDeep || n.Report != nil): // the caller has a better source
+		default:
+			faults = append(faults, c.NodeFault)
+		}
+	}
+	return faults
 }
 
 // firstProblem returns what the node's /healthz says or would say, which may be nothing. why is from the report.
 func (n NodeVerdict) firstProblem(why string, heard healthz.Node, now time.Time) (ProblemKind, bus.NodeFault) {
 	switch own := n.Health; {
 	case own == nil && n.State == Down:
-		return ProblemSilent, bus.NodeFault{What: "it does not report"}
+		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "it does not report"}
 	case own == nil && n.State == NotReady:
-		return ProblemNotReady, bus.NodeFault{What: cmp.Or(why, "it reports that it is not ready")}
+		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: cmp.Or(why, "it reports that it is not ready")}
 	case own == nil:
 		return ProblemWarning, *cmp.Or(heard.Notice, &bus.NodeFault{})
 	case own.HasTimedOut:
-		return ProblemSilent, bus.NodeFault{What: own.Error}
+		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: own.Error}
 	case own.isSilent():
 		cause := own.Error[strings.LastIndex(own.Error, ": ")+1:] // of an error of package net
-		return ProblemSilent, bus.NodeFault{What: "no answer: " + strings.TrimSpace(cause)}
+		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "no answer: " + strings.TrimSpace(cause)}
 	case own.lacksServer():
 		return ProblemNoServer, own.fault()
 	case !own.Ready:

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxProblemsInLine is the number of problems that the line of a check names.
+// maxProblemsInLine is the number of problems that the line of a check names, unless it needs more to show each condition.
 const maxProblemsInLine = 6
 
 // Headline says the state in a few words, without a capital or a full stop.
@@ -78,7 +78,7 @@ func (v Verdict) DescribeReady() term.Text {
 // Check returns the verdict as a Nagios exit code and one line. Programs read that line, so its released forms must stay.
 func (v Verdict) Check() term.CheckResult {
 	broken := v.ProblemsOf(ProblemBrokenStream)
-	further := v.LinkProblems()
+	further := v.problemsBesideState()
 	var parts []term.Text
 	switch {
 	case v.State == Healthy:
@@ -89,25 +89,44 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, term.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(broken) > 0:
 		parts = append(parts, broken[0].withNext())
+		further = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
 	case v.Outage != "":
 		parts = append(parts, term.Textf("%s; next: %s", v.Outage, StatusCommand))
+		further = v.Problems
 	case len(v.Missing()) > 0:
 		parts = append(parts, term.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
 	default:
 		further = v.Problems
 	}
-	for _, p := range chooseForLine(further) {
+	chosen := chooseForLine(further)
+	for _, p := range chosen {
 		parts = append(parts, p.withNext())
 	}
-	if more := len(further) - maxProblemsInLine; more > 0 {
+	if more := len(further) - len(chosen); more > 0 {
 		parts = append(parts, term.Textf("and %d more", more))
+	}
+	for _, p := range v.Advisories {
+		parts = append(parts, term.Textf("advisory: %s", p.withNext()))
 	}
 	severity := v.State.Severity()
 	return term.NewCheckResult(severity, term.Textf("%s: %s", strings.ToUpper(severity.String()), term.JoinTexts(parts, "; ")))
 }
 
+// problemsBesideState returns the problems that describeMissing does not cover.
+func (v Verdict) problemsBesideState() []Problem {
+	problems := v.LinkProblems()
+	for _, n := range v.Nodes {
+		if n.State == Serving || n.State == Running {
+			problems = append(problems, n.Problems...)
+		} else if len(n.Problems) > 0 {
+			problems = append(problems, n.Problems[1:]...)
+		}
+	}
+	return append(problems, v.ProblemsOf(ProblemLimit)...)
+}
+
 // chooseForLine returns the problems that fit into the line of a check, in their order. The nodes take turns, because one with a
-// warning for each of its streams would hide what the others need.
+// warning for each of its streams would hide what the others need. Each condition of a node appears at least once.
 func chooseForLine(problems []Problem) (chosen []Problem) {
 	isChosen := make([]bool, len(problems))
 	for room := min(len(problems), maxProblemsInLine); room > 0; {
@@ -122,7 +141,8 @@ func chooseForLine(problems []Problem) (chosen []Problem) {
 		}
 	}
 	for i, p := range problems {
-		if isChosen[i] {
+		isSame := func(c Problem) bool { return c.Code == p.Code && slices.Equal(c.Nodes, p.Nodes) }
+		if isChosen[i] || !slices.ContainsFunc(chosen, isSame) {
 			chosen = append(chosen, p)
 		}
 	}

@@ -58,6 +58,8 @@ func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 type OpenGate struct {
 	Nodes    int
 	Warnings []string // about replicas that may not be current
+
+	Conditions []nodes.Problem // everything that the nodes report, none of which has kept the gate closed
 }
 
 // WaitHealthy waits until the cluster is healthy enough to take a node down. On timeout it returns bus.Unavailable with the reason.
@@ -73,7 +75,9 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	}
 	running, _ := g.surveyAccounts(ctx) // only for a warning
 	g.warnOfDuplicates(ctx, running)
-	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings}, nil
+	health, _ := g.endpoints.Health(ctx) // fails only for a bad CA file, which the gate has just read
+	conditions := nodes.Assess(nodes.Evidence{Health: health}, g.Now()).Conditions()
+	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: conditions}, nil
 }
 
 // Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster

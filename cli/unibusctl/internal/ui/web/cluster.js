@@ -41,7 +41,7 @@ function bus(p, top) {
   const bad = p.wrong.filter(w => !w.warn), warn = p.wrong.filter(w => w.warn);
   const wrong = [...bad, ...warn].map(w => {
     return el("section", { class: (w.at.length > 2 ? "wrong all" : "wrong " + w.at.map(n => "n" + (p.stations.findIndex(s => s.name === n) + 1)).join(" ")) + (w.warn ? " warn" : "") }, el("div", {}, el("h2", {}, w.what), w.then && el("p", {}, w.then)),
-      el("div", {}, w.on && el("p", { class: "soft" }, "On ", w.on, ":"), w.next.map(cmd)));
+      el("div", {}, w.on && el("p", { class: "soft" }, "On ", w.on, ":"), w.next.map(cmd), w.code && el("p", { class: "soft" }, "Condition: ", el("code", {}, w.code))));
   });
   const line = el("section", { id: "bus", class: "bus" + (p.off || 2 * p.stations.filter(s => s.is !== "down").length < p.stations.length ? " off" : ""), "aria-label": "Nodes" }, stations, wrong.length ? wrong : el("div", { class: "calm" }, p.upgrade ? [el("p", {}, p.upgrade), cmd(p.finish)] : attention.calm(top.inspects ? p.calm : "Nothing to do.", p.saved?.old)));
   line.style.setProperty("--stations", Math.max(1, p.stations.length)); // before put, which compares it too

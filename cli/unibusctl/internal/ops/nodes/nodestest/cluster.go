@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -52,6 +53,18 @@ func (c *cluster) fail(i int, reason, why string) {
 	c.health[i] = &nodes.Health{Node: c.node(i).Node, Reason: reason, Error: why}
 	c.node(i).Status = bus.NodeUnavailable
 	c.node(i).Why = why
+}
+
+// notify gives a serving node problems that its services have found.
+func (c *cluster) notify(i int, notices ...bus.NodeFault) {
+	c.node(i).Notices = notices
+	c.health[i].Conditions = condition.ListPublic(notices, nil)
+	if first := healthz.FirstNotice(notices); first != nil {
+		c.node(i).Notice = first
+		c.health[i].Reason = "warning"
+		c.health[i].Code = first.Code
+		c.health[i].Error = first.What
+	}
 }
 
 func (c *cluster) handler(i int) http.HandlerFunc {

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/condition"
 )
 
 // Fault is a fault with its verdict.
@@ -55,6 +56,19 @@ func faults() []Fault {
 		}},
 		{"a dead room", nodes.StreamsFail, 2, 3, "1 stream of rooms or files does not work", func(c *cluster) {
 			c.health[1].UnavailableStreams = 1
+		}},
+		{"a lost room behind another warning", nodes.StreamsFail, 2, 3, "in any words", func(c *cluster) {
+			c.notify(2, bus.NodeFault{Code: condition.AuthServiceDown, What: "first"}, bus.NodeFault{Code: condition.RoomLost, What: "in any words"})
+		}},
+		{"a lost room on an earlier release", nodes.StreamsFail, 2, 3, "have lost their stored messages", func(c *cluster) {
+			c.health[1].Error = "1 durable rooms have lost their stored messages and take no new ones: unibusctl cluster check --deep"
+		}},
+		{"a warning beside a dead node", nodes.NodeMissing, 1, 3, "n2: little space", func(c *cluster) {
+			c.kill(3)
+			c.node(2).Warnings = []bus.NodeFault{{Code: condition.DiskLow, What: "little space"}}
+		}},
+		{"an advisory", nodes.Healthy, 0, 0, "n2: no audit", func(c *cluster) {
+			c.notify(2, bus.NodeFault{Code: condition.AuditIncomplete, What: "no audit"})
 		}},
 		{"a cut link", nodes.LinkFails, 1, 0, "n2 and n3 cannot reach each other", func(c *cluster) {
 			c.report.Links = []bus.LinkFault{{From: "n2", To: "n3", State: bus.LinkCut}}
