@@ -1159,8 +1159,8 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, peer: n3, severity: critical}
             exp_annotations:
-              summary: "the disk, the clock or the JetStream store of n3 is faulty: unibusctl status says which, and what to do"
-              runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
+              summary: "n3 reports a problem: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#unclassified
       - {eval_time: 20m, alertname: UnibusNodeFaulty, exp_alerts: []}
       - {eval_time: 5m, alertname: UnibusNodeAtRisk, exp_alerts: []}
       - eval_time: 10m
@@ -1168,8 +1168,62 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, peer: n2, severity: warning}
             exp_annotations:
-              summary: "n2 will fail if nobody acts: unibusctl cluster status says what it is and what to do"
-              runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
+              summary: "n2 reports a problem: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#unclassified
+  # Each condition fires once, although two nodes report it, an older node counts it, or another rule covers it.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_node_condition{cluster="c1",node="n1",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
+        values: '1x80'
+      - series: 'unibus_node_condition{cluster="c1",node="n2",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
+        values: '1x80'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n2",condition="disk_overcommitted",severity="warning",alert="UnibusNodeAtRisk"}'
+        values: '1x80'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n2",condition="disk_low",severity="warning",alert="UnibusNodeAtRisk"}'
+        values: '_x40 1x40'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n3",condition="write_failed",severity="critical",alert="UnibusNodeFaulty"}'
+        values: '1x80'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n1",condition="certificate_expiring",severity="warning",alert="UnibusCertificateExpiring"}'
+        values: '1x80'
+      - series: 'unibus_node_warnings{cluster="c1",node="n3",peer="n1"}'
+        values: '1x80'
+      - series: 'unibus_node_warnings{cluster="c1",node="n3",peer="n2"}'
+        values: '1x80'
+      - series: 'unibus_node_faults{cluster="c1",node="n3",peer="n3"}'
+        values: '1x80'
+      - series: 'unibus_recorder_unrecorded_rooms{cluster="c1",node="n1"}'
+        values: '1x80'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: UnibusNodeAtRisk
+        exp_alerts:
+          - exp_labels: {cluster: c1, condition: room_lost, severity: critical}
+            exp_annotations:
+              summary: "c1 reports room_lost: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#room_lost
+      - eval_time: 17m
+        alertname: UnibusNodeAtRisk
+        exp_alerts:
+          - exp_labels: {cluster: c1, condition: room_lost, severity: critical}
+            exp_annotations:
+              summary: "c1 reports room_lost: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#room_lost
+          - exp_labels: {cluster: c1, peer: n2, condition: disk_overcommitted, severity: warning}
+            exp_annotations:
+              summary: "n2 reports disk_overcommitted: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#disk_overcommitted
+          - exp_labels: {cluster: c1, peer: n2, condition: disk_low, severity: warning}
+            exp_annotations:
+              summary: "n2 reports disk_low: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#disk_low
+      - eval_time: 2m
+        alertname: UnibusNodeFaulty
+        exp_alerts:
+          - exp_labels: {cluster: c1, peer: n3, condition: write_failed, severity: critical}
+            exp_annotations:
+              summary: "n3 reports write_failed: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#write_failed
+      - {eval_time: 17m, alertname: UnibusRoomsUnrecorded, exp_alerts: []}
   # Two nodes with damaged replicas, of which one is repaired.
   - interval: 15s
     input_series:

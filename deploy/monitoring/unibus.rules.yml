@@ -90,13 +90,16 @@ groups:
 
       # By the word of any node that hears it: a faulty one may not be scraped.
       - alert: UnibusNodeFaulty
-        expr: max by (cluster, peer) (unibus_node_faults and present_over_time(unibus_node_faults[65s])) > 0
+        expr: >-
+          max by (cluster, peer, condition) (unibus_node_condition{alert="UnibusNodeFaulty"} and present_over_time(unibus_node_condition[65s])) > 0
+          or (max by (cluster, peer) (unibus_node_faults and present_over_time(unibus_node_faults[65s])) > 0
+          unless on (cluster, peer) present_over_time(unibus_node_condition[65s]))
         for: 15s
         labels:
           severity: critical
         annotations:
-          summary: "the disk, the clock or the JetStream store of {{ $labels.peer }} is faulty: unibusctl status says which, and what to do"
-          runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
 
       # No delay: the node has confirmed the finding, and keeps it until an operator has repaired it.
       - alert: UnibusReplicaDamaged
@@ -127,14 +130,29 @@ groups:
           summary: "{{ $value }} streams of account {{ $labels.app_account }} have no leader: unibusctl cluster status names them"
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
+      # One alert per condition, so that silencing one hides no other. The label "alert" leaves out the
+      # conditions that another rule covers. Older releases export only a count, which is the fallback.
       - alert: UnibusNodeAtRisk
-        expr: max by (cluster, peer) (unibus_node_warnings and present_over_time(unibus_node_warnings[65s])) > 0
+        expr: >-
+          max by (cluster, peer, condition) (unibus_node_condition{alert="UnibusNodeAtRisk", severity="warning"} and present_over_time(unibus_node_condition[65s])) > 0
+          or (max by (cluster, peer) (unibus_node_warnings and present_over_time(unibus_node_warnings[65s])) > 0
+          unless on (cluster, peer) present_over_time(unibus_node_condition[65s]))
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.peer }} will fail if nobody acts: unibusctl cluster status says what it is and what to do"
-          runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
+
+      - alert: UnibusNodeAtRisk
+        expr: >-
+          max by (cluster, peer, condition) (unibus_node_condition{alert="UnibusNodeAtRisk", severity="critical"} and present_over_time(unibus_node_condition[65s])) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
 
       # No "for": such a listener is never harmless, and appears only with a restart.
       - alert: UnibusForeignListener
@@ -642,8 +660,12 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # The others record what this node does not: what is lost is their redundancy.
+      # The count includes lost rooms, for which UnibusNodeAtRisk already fires.
       - alert: UnibusRoomsUnrecorded
-        expr: max by (cluster, node) (unibus_recorder_unrecorded_rooms and present_over_time(unibus_recorder_unrecorded_rooms[65s])) > 0
+        expr: >-
+          max by (cluster, node) (unibus_recorder_unrecorded_rooms and present_over_time(unibus_recorder_unrecorded_rooms[65s])) > 0
+          unless on (cluster) (max by (cluster) (unibus_node_condition{condition="room_lost"} and present_over_time(unibus_node_condition[65s])) > 0
+          unless max by (cluster) (unibus_node_condition{condition="rooms_unrecorded"} and present_over_time(unibus_node_condition[65s])) > 0)
         for: 2m
         labels:
           severity: warning

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"unibus.internal/internal/condition"
 	"unibus.internal/test/tier"
 )
 
@@ -31,6 +32,8 @@ type Health struct {
 	Replicas int    `json:"replicas"`
 	Version  string `json:"version"`
 	Error    string `json:"error"`
+
+	Conditions []condition.Active `json:"conditions"`
 }
 
 // Client returns an HTTPS client that trusts only this cluster's client CA.

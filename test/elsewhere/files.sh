@@ -97,7 +97,7 @@ check_runbook_links() {
 	tar -xf "$release/unibus-$plain-site.tar.gz" -C "$work/site" --strip-components 1
 	serve "$work/site"
 	links=$(sed 's/^/runbook_url: /' deploy/monitoring/released-links.txt | cat - deploy/monitoring/unibus.rules.yml |
-		deploy/monitoring/link-runbooks.sh "$url/" | sed -n 's/.*runbook_url: //p' | sort -u)
+		deploy/monitoring/link-runbooks.sh "$url/" | sed -n 's/{{.*}}/unclassified/; s/.*runbook_url: //p' | sort -u)
 	for link in $links; do
 		quietly curl -fsS --noproxy '*' "$link"
 		grep -qF "id=\"${link#*#}\"" "$work/said" || fail "the site has no $link"

@@ -98,6 +98,25 @@ func (d *Disk) Repair() error {
 	return errors.Join(d.mount(), os.RemoveAll(filepath.Join(d.Store, "ballast")))
 }
 
+// FillTo fills the disk until this fraction of it is unavailable, and returns a function that frees the space again.
+func (d *Disk) FillTo(fraction float64) (free func()) {
+	d.t.Helper()
+	var fs unix.Statfs_t
+	if err := unix.Statfs(d.Store, &fs); err != nil {
+		d.t.Fatal(err)
+	}
+	size := (float64(fs.Bavail) - (1-fraction)*float64(fs.Blocks)) * float64(fs.Bsize)
+	ballast := filepath.Join(d.Store, "ballast")
+	if err := run("fallocate", "-l", fmt.Sprint(int64(size)), ballast); err != nil {
+		d.t.Fatal(err)
+	}
+	return func() {
+		if err := os.Remove(ballast); err != nil {
+			d.t.Error(err)
+		}
+	}
+}
+
 // FillDisk fills the file system of a directory completely.
 func FillDisk(dir string) error {
 	f, err := os.Create(filepath.Join(dir, "ballast"))

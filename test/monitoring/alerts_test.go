@@ -55,7 +55,7 @@ func alertFaults() []alertFault {
 		{"rooms whose space ends in weeks", nil, []string{"UnibusFullSoon"}, storageFullInWeeks},
 		{"a bucket that is nearly full", []string{"UnibusBucketNearLimit"}, nil, bucketNearLimit},
 		{"an application account at its limit", []string{"UnibusAppAccountNearLimit"}, []string{"UnibusLoginsOverLimit"}, appAccountAtLimit},
-		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon", "UnibusNodeAtRisk"}, nil, certificateExpiring},
+		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon"}, nil, certificateExpiring},
 		{"a record that is no record", nil, []string{"UnibusBrokenRecords"}, brokenRecord},
 		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
 		{"a user replaces their key", nil, []string{"UnibusKeysReplaced"}, keyReplaced},

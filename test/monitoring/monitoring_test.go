@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -220,7 +221,8 @@ func alertRules(t testing.TB) (rules []alertRule) {
 		case "summary":
 			r.summary = value
 		case "runbook_url":
-			r.runbook = value
+			// TestEveryConditionHasARunbook checks the other anchors that this template yields.
+			r.runbook = strings.Replace(value, "{{ or $labels.condition `unclassified` }}", "unclassified", 1)
 		}
 	}
 	return rules
@@ -251,7 +253,7 @@ func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
 	live := []string{congestionAlert}
 	live = append(live, lossAlerts...)
-	live = append(live, overloadAlert, repeatingAlert)
+	live = append(live, overloadAlert, repeatingAlert, condition.RiskAlert)
 	for _, f := range alertFaults() {
 		live = append(live, f.allAlerts()...)
 	}
@@ -261,7 +263,7 @@ func TestAlertRules(t *testing.T) {
 			wrong bool
 			what  string
 		}{
-			{seen[r.name], "is there twice"},
+			{seen[r.name+" "+r.severity], "is there twice"},
 			{r.severity != "critical" && r.severity != "warning", "has the severity " + r.severity},
 			{r.summary == "", "says nothing"},
 			{!isHeading(t, r.runbook), "names no heading: " + r.runbook},
@@ -274,6 +276,7 @@ func TestAlertRules(t *testing.T) {
 			}
 		}
 		seen[r.name] = true
+		seen[r.name+" "+r.severity] = true
 	}
 	for _, name := range live {
 		if !seen[name] {
@@ -536,7 +539,7 @@ const (
 	shortForDuration   = "2s"
 )
 
-func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
+func (m *monitored) prometheus(t *testing.T, patience string, moreConfig ...string) *prometheus {
 	t.Helper()
 	path := external.Find(t, "prometheus", "prometheus")
 	dir := t.TempDir()
@@ -559,7 +562,7 @@ func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
 	}
 	config := fmt.Sprintf("global: {scrape_interval: 2s, scrape_timeout: 2s, evaluation_interval: 1s}\nrule_files: [rules.yml]\n"+
 		"scrape_configs:\n  - job_name: unibus\n    file_sd_configs:\n      - {files: [%q], refresh_interval: 1s}\n", p.targets)
-	for name, text := range map[string]string{"rules.yml": rules, "prometheus.yml": config} {
+	for name, text := range map[string]string{"rules.yml": rules, "prometheus.yml": config + strings.Join(moreConfig, "")} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -288,6 +288,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(unavailableStreamsDesc, prometheus.GaugeValue, float64(c.node.UnavailableStreams()))
 	cluster := c.node.Cluster()
 	links.Collect(ch, cluster)
+	c.node.collectConditions(ch, cluster)
 	for _, p := range cluster.Nodes {
 		serves := 0.0
 		if p.Status == bus.NodeServing {

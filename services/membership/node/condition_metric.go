@@ -1,0 +1,73 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
+)
+
+var conditionDesc = prometheus.NewDesc("unibus_node_condition",
+	"1 while a health condition holds. The peer label is empty if it concerns the whole cluster, and alert is the alert that covers it.",
+	[]string{"peer", "condition", "severity", "alert"}, nil)
+
+// conditionSeries identifies one series of unibus_node_condition.
+type conditionSeries struct {
+	peer     string
+	code     bus.FaultCode
+	severity condition.Severity
+	alert    string
+}
+
+func (n *Node) collectConditions(ch chan<- prometheus.Metric, cluster bus.Cluster) {
+	n.mu.Lock()
+	unavailable := n.unavailableStreamsLocked()
+	n.mu.Unlock()
+	for s, value := range conditionValues(cluster, unavailable) {
+		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, value, s.peer, string(s.code), string(s.severity), s.alert)
+	}
+}
+
+// conditionValues returns a series for each condition that holds. unavailable names the streams that have no quorum.
+func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSeries]float64 {
+	values := map[conditionSeries]float64{}
+	set := func(peer string, row condition.Row, value float64) {
+		if row.Is(condition.ClusterWide) {
+			peer = ""
+		}
+		values[conditionSeries{peer, row.Code, row.Severity, row.Alert}] = value
+	}
+	for _, p := range cluster.Nodes {
+		// This series always exists, so that the alert rules can tell a healthy node from a release without this metric.
+		set(p.Node, condition.Lookup(condition.Unclassified), 0)
+		switch p.Status {
+		case bus.NodeUnresponsive:
+			set(p.Node, condition.Lookup(condition.NodeDown), 1)
+		case bus.NodeUnavailable, bus.NodeOutOfService:
+			set(p.Node, condition.Lookup(condition.NotReady), 1)
+		}
+		for _, f := range p.Faults {
+			row := condition.Of(f)
+			row.Severity = condition.Critical // also for a code that this release does not know
+			row.Alert = condition.FaultAlert
+			set(p.Node, row, 1)
+		}
+		for _, f := range slices.Concat(p.Warnings, p.Notices) {
+			row := condition.Of(f)
+			if row.Code == condition.ReplicaFails && slices.Contains(unavailable, f.Stream) { // one outage pages once
+				row = condition.Lookup(condition.StreamsUnavailable)
+			}
+			set(p.Node, row, 1)
+		}
+	}
+	for _, l := range cluster.Links {
+		code := condition.LinkCut
+		if l.State == bus.LinkCongested {
+			code = condition.LinkCongested
+		}
+		set(l.From, condition.Lookup(code), 1)
+	}
+	return values
+}
