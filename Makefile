@@ -289,7 +289,7 @@ needs-ui needs-network:
 	@mkdir -p $(BIN)/pictures
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 94523d4f
+OLDER ?= 77463b4c
 ROUNDS ?= 3
 SMALL ?=
 bench: ## [measure] Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

@@ -122,7 +122,7 @@ func TestBackupsOfReleasesRestore(t *testing.T) {
 	t.Parallel()
 	for commit, hasAccounts := range map[string]bool{
 		cluster.Release6: false, cluster.Release7: false, cluster.Release8: false,
-		cluster.Release9: true, cluster.Release10: true, cluster.Release10b: true,
+		cluster.Release9: true, cluster.Release10: true, cluster.Release10b: true, cluster.Release11: true,
 	} {
 		t.Run(commit, func(t *testing.T) {
 			options := cluster.Options{Bin: cluster.Released(t, commit)}

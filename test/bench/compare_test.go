@@ -6,7 +6,7 @@ import (
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "94523d4f"
+const olderRelease = "77463b4c"
 
 // olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
 const olderLabel = ", older release"

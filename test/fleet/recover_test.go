@@ -19,7 +19,7 @@ func TestFleetKeepsItsKeys(t *testing.T) {
 
 func TestFleetRecoversWithFilesOfRelease(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release10b)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release11)
 }
 
 func TestFleetRestoresFromAPlace(t *testing.T) {
@@ -29,5 +29,5 @@ func TestFleetRestoresFromAPlace(t *testing.T) {
 
 func TestFleetCopiesToAPlaceAfterGoingBack(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place-upgrade", "FLEET_FROM="+cluster.Release10b)
+	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place-upgrade", "FLEET_FROM="+cluster.Release10b) // the last release without places
 }

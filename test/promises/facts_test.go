@@ -33,6 +33,7 @@ var (
 		{"9", cluster.Release9, stream.Level9, today.openAPI, today.metrics, "reference/commands.md"},
 		{"10", cluster.Release10, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
 		{"10b", cluster.Release10b, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
+		{"11", cluster.Release11, stream.Level11, today.openAPI, today.metrics, "reference/commands.md"},
 	}
 	newest = releases[len(releases)-1]
 	today  = release{"today", "", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/json-output.md"}

@@ -58,6 +58,9 @@ func runFormerTests(t *testing.T, r release) {
 		if !r.isBefore(releaseNamed(t, "10b")) { // it has split test/operate by area
 			folders = []string{"./access", "./accounts", "./api", "./backup", "./cli", "./clients", "./damage", "./grants", "./nodes", "./rooms"}
 		}
+		if r.level >= stream.Level11 {
+			folders = append(folders, "./leaves")
+		}
 		env = append(env, "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...))
 		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
 	}
@@ -92,6 +95,7 @@ var useTodaysPrograms = map[string]controls.Edit{
 	cluster.Release9:   replaceProgramsEnv,
 	cluster.Release10:  replaceProgramsEnv,
 	cluster.Release10b: replaceProgramsEnv,
+	cluster.Release11:  replaceProgramsEnv,
 }
 
 var replaceProgramsEnv = controls.Edit{

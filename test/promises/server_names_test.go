@@ -16,28 +16,7 @@ import (
 
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{
-	"bus/history.ErrLimitsWait":           "only package history changes the stream of a room, and the recorder must go on after this error",
-	"bus/replica.Check":                   "it shares the unexported reader of replica.Read, which is released and can gain no options",
-	"bus/replica.CheckOptions":            "the same",
-	"bus/replica.CheckOptions.MayPull":    "the same",
-	"bus/replica.CheckOptions.OnProgress": "the same",
-	"bus/replica.Recheck":                 "the same",
-	"bus/stream.Reader.EndsWithWindow":    "only the Reader answers flow control, and the logins to accounts may not pull",
-	"bus/stream.ErrWindowEnded":           "the same",
-	"bus/stream.Level11":                  "all levels are in one list",
-	"bus/sys.LeafAccountsKey":             "the released AppSurvey and Varz.ForeignListeners read this list",
-	"bus/sys.LeafAccountsIn":              "the same",
-	"bus/sys.Connection.IsLeaf":           "package change closes the links of leaf nodes, and cannot import the module internal",
-	"bus/sys.ListWithLinks":               "the same",
-	"bus/sys.LeafLink":                    "the same",
-	"bus/sys.LeafLink.Server":             "the same",
-	"bus/sys.LeafLink.Node":               "the same",
-	"bus/sys.LeafLink.Account":            "the same",
-	"bus/sys.LeafLink.CID":                "the same",
-	"bus/sys.LeafLink.IsGone":             "the same",
-	"bus/sys.LeafLink.Kick":               "the same",
-}
+var newServerNames = map[string]string{}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}

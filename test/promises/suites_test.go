@@ -39,6 +39,11 @@ func TestSuiteOfLevel10b(t *testing.T) {
 	runSuite(t, "10b")
 }
 
+func TestSuiteOfLevel11(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	runSuite(t, "11")
+}
+
 func runSuite(t *testing.T, name string) {
 	t.Setenv("UNIBUS_FORMER", ".")
 	runFormerTests(t, releaseNamed(t, name))

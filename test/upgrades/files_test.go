@@ -19,7 +19,7 @@ import (
 func TestFilesOfReleases(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	for _, commit := range []string{cluster.Release10b} { // earlier releases have no recovery file
+	for _, commit := range []string{cluster.Release10b, cluster.Release11} { // earlier releases have no recovery file
 		t.Run(commit, func(t *testing.T) {
 			o := localOperator{cluster.NewLocalRunner(t)}
 			today := o.Bin

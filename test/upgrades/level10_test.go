@@ -18,7 +18,7 @@ func TestUpgradeFromLevel10(t *testing.T) {
 }
 
 func TestUpgradeFromLevel10b(t *testing.T) {
-	tier.Slow(t, tier.Timed)
+	tier.Long(t, tier.Timed)
 	testUpgradeFromLevel10(t, cluster.Release10b)
 }
 
