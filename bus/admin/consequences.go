@@ -118,7 +118,7 @@ func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, ac
 
 // describeGrant returns what the user's grant for an account has become, as in "account shop, full, until TIME; wider".
 func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequences, now time.Time) string {
-	words := []string{"account " + string(account), "no access"}
+	words := []string{"account " + string(account), "no access"} // frozen text
 	for _, g := range after.Grants {
 		if g.Account != account {
 			continue
@@ -169,7 +169,7 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 // describeExpiredGrants returns the audit detail for the expiry of u's grants for these accounts: what u still has there at now, and
 // which logins the expiry has ended.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
-	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]")
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text
 	var ended bus.Credentials
 	for _, account := range accounts {
 		if g, ok := u.GrantFor(account, now); ok {

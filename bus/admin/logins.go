@@ -23,7 +23,7 @@ const (
 // GrantAccount lets a user connect to an application account, or changes their grant. It refuses an account that the
 // servers do not have.
 func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error) {
-	words := []string{fmt.Sprintf("account %.32s", account)}
+	words := []string{fmt.Sprintf("account %.32s", account)} // frozen text
 	if c.Amend {
 		words = append(words, "amend")
 	}
@@ -65,7 +65,7 @@ func describeExpiry(t *time.Time) string {
 // whose secret the user has seen.
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
-	detail := fmt.Sprintf("account %.32s", account)
+	detail := fmt.Sprintf("account %.32s", account) // frozen text
 	c, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)

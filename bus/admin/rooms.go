@@ -86,7 +86,7 @@ func (l *Live) AllRooms(ctx context.Context, q bus.RoomQuery) ([]bus.RoomInfo, e
 func (l *Live) roomInfo(id bus.RoomID) (bus.RoomInfo, error) {
 	r, ok := access.RoomInfo(l.View.State(), id)
 	if !ok {
-		return bus.RoomInfo{}, bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list")
+		return bus.RoomInfo{}, bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list") // frozen text
 	}
 	return r, nil
 }

@@ -125,13 +125,13 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 		words = append(words, "handle", string(*p.Handle))
 	}
 	if p.Role != nil {
-		words = append(words, "role", string(*p.Role))
+		words = append(words, "role", string(*p.Role)) // frozen text
 	}
 	switch {
 	case p.Expires && p.ExpiresAt == nil:
-		words = append(words, "expiry never")
+		words = append(words, "expiry never") // frozen text
 	case p.Expires:
-		words = append(words, "expiry", p.ExpiresAt.UTC().Format(time.RFC3339))
+		words = append(words, "expiry", p.ExpiresAt.UTC().Format(time.RFC3339)) // frozen text
 	}
 	if p.Machine != nil {
 		words = append(words, "machine", strconv.FormatBool(*p.Machine))

@@ -43,5 +43,5 @@ func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string)
 		return bus.E(bus.Unavailable, "the nonce cannot be recorded: %w", err)
 	}
 	// Clients up to level 10 know this error by its first words.
-	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded within the time limit: %w", err).WithReason(bus.ReasonNoQuorum)
+	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded within the time limit: %w", err).WithReason(bus.ReasonNoQuorum) // frozen text
 }

@@ -253,14 +253,14 @@ func checkRevision(want, have uint64, what string) error {
 
 func roomExistsError(r bus.Room) *bus.Error {
 	if r.Status == bus.RoomArchived {
-		return bus.E(bus.Conflict, "room %s was archived; an id is never used again", r.ID).WithReason(bus.ReasonRoomArchived)
+		return bus.E(bus.Conflict, "room %s was archived; an id is never used again", r.ID).WithReason(bus.ReasonRoomArchived) // frozen text
 	}
 	return bus.E(bus.Conflict, "room %s exists already", r.ID).WithHint("unibusctl room show %s", r.ID)
 }
 
 // RoomNotFoundError returns the error for a room that does not exist.
 func RoomNotFoundError(id bus.RoomID) *bus.Error {
-	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list")
+	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list") // frozen text
 }
 
 // NotDurableError returns the error for requesting stored messages from a room that is not durable.

@@ -38,8 +38,8 @@ func (v *View) Recheck(decide func(state access.State) error) error {
 	v.mu.RUnlock()
 	err := decide(state)
 	if v.cfg.Lease != 0 && !v.IsLeaseValid(until) {
-		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()).
-			WithReason(bus.ReasonNoQuorum).WithHint("unibusctl cluster status")
+		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()). // frozen text
+												WithReason(bus.ReasonNoQuorum).WithHint("unibusctl cluster status")
 	}
 	return err
 }

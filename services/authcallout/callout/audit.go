@@ -33,7 +33,7 @@ func (s *Service) auditDecision(c *authRequest, out outcome, now time.Time) {
 	case out.reason == reasonUnknown:
 		e.Code = bus.Unauthenticated
 		if c.clientName == doctorName {
-			e.Detail += ", calls itself " + doctorName
+			e.Detail += ", calls itself " + doctorName // frozen text
 		}
 	case out.logAsError: // a corrupt record or oversized permissions, not a deliberate denial
 		e.Code = bus.Internal

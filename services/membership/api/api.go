@@ -216,7 +216,7 @@ func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Rou
 	publishStream := publishStreamOperation()
 	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
 	r.NotFound(auth.handler(a, fallbackOperation(func(*exchange) error {
-		return bus.E(bus.NotFound, "there is no such route").WithReason(bus.ReasonNoRoute).WithHint("GET /openapi.json lists them")
+		return bus.E(bus.NotFound, "there is no such route").WithReason(bus.ReasonNoRoute).WithHint("GET /openapi.json lists them") // frozen text
 	})))
 	r.MethodNotAllowed(auth.handler(a, fallbackOperation(func(x *exchange) error {
 		for _, method := range routedMethods {

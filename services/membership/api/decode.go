@@ -81,7 +81,7 @@ func validateObject(d *json.Decoder, s *schema, at string) error {
 		p := s.Properties[name]
 		switch {
 		case p == nil:
-			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", at,
+			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", at, // frozen text
 				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", ")).WithReason(bus.ReasonUnknownField)
 		case seen[name]:
 			return invalidf("%s has the field %s twice", at, name)

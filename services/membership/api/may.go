@@ -245,5 +245,5 @@ func authorizeRoomContent(s subject, t target, allowed bool) error {
 }
 
 func roomNotFound(id bus.RoomID) error {
-	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list")
+	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list") // frozen text
 }

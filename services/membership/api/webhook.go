@@ -385,7 +385,7 @@ func expiryWarning(u bus.User, now time.Time) string {
 	if from := expiryWarningStart(u); from.IsZero() || now.Before(from) {
 		return ""
 	}
-	return "\n[this hook expires at " + u.ExpiresAt.UTC().Format(time.RFC3339) + ": " + bus.Command("unibusctl hook renew %s %s",
+	return "\n[this hook expires at " + u.ExpiresAt.UTC().Format(time.RFC3339) + ": " + bus.Command("unibusctl hook renew %s %s", // frozen text
 		u.Hook.Room, u.Hook.Name) + "]"
 }
 

@@ -439,7 +439,7 @@ func (n *Node) auditPeerChanges(in healthInput) {
 		if isFailed == wasFailed {
 			continue
 		}
-		e := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
+		e := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"} // frozen text
 		if isFailed {
 			n.auditedStatus[p.Node] = status
 			e.Action = "node.failed"

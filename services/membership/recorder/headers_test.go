@@ -120,6 +120,9 @@ func TestStockAck(t *testing.T) {
 		`{"code":"unavailable","detail":"x","stream":"ROOM_ops","error":{"code":503,"err_code":10008,"description":"x"}}`: {
 			Code: bus.Unavailable, Detail: "x",
 		},
+		`{"code":"conflict","detail":"x","stream":"ROOM_ops","error":{"code":400,"err_code":10071,"description":"x"}}`: {
+			Code: bus.Conflict, Detail: "x", Reason: reasonWrongSequence,
+		},
 	} {
 		if got, err := json.Marshal(newStockAck("ops", result)); err != nil || string(got) != want {
 			t.Errorf("%s %v, want %s", got, err, want)

@@ -36,7 +36,7 @@ func (r *Recorder) PublishWithRetry(ctx context.Context, id bus.RoomID, m Messag
 	for {
 		result := r.Publish(ctx, id, m)
 		_, leased := r.cfg.View.Lease()
-		isRateLimited := result.Detail == senderRateText || result.Detail == roomOverloadText
+		isRateLimited := result.Reason == reasonRateLimited
 		if result.Code != bus.Unavailable || isRateLimited || !leased || !r.cfg.Conn.IsConnected() {
 			return result
 		}

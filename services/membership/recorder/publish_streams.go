@@ -289,7 +289,7 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
 		})
 	case full:
-		s.finishMessage(q, func() { q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText)) })
+		s.finishMessage(q, func() { q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })
 	case !waits:
 		s.finishMessage(q, func() { s.sendQueued(n, q, new(time.Time), func() bool { return false }) })
 	}
@@ -339,7 +339,7 @@ func (s *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *tim
 	}
 	r.waitForCapacity(n, q.size(), blockedSince, more)
 	if r.cfg.Now().Sub(q.receivedAt) > maxQueueWait { // the sender has repeated it already
-		q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText))
+		q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText))
 		return
 	}
 	r.storeMessage(n, q.Message, q.sendAck)

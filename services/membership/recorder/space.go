@@ -118,7 +118,7 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	}
 	idle := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
 	if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
-		return r.reject("rate", bus.Unavailable, senderRateText)
+		return r.rejectFor(reasonRateLimited, "rate", bus.Unavailable, senderRateText)
 	}
 	usage.bytesSince += size
 	return nil

@@ -2,7 +2,6 @@ package recorder
 
 import (
 	"net/http"
-	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -19,12 +18,15 @@ const (
 	errCodeSubjectInFlight jetstream.ErrorCode = 10164
 )
 
+// The reasons of the rejections that the recorder itself must tell apart.
 const (
-	// wrongSequenceText is the prefix of the server's description for errCodeWrongSequence. The SDK recognizes the
-	// error by this text.
-	wrongSequenceText   = "wrong last sequence"
-	subjectInFlightText = "another message of this topic is being stored; try again"
+	reasonRateLimited     bus.ErrorReason = "rate_limited"
+	reasonWrongStream     bus.ErrorReason = "wrong_stream"
+	reasonWrongSequence   bus.ErrorReason = "wrong_sequence"
+	reasonSubjectInFlight bus.ErrorReason = "subject_in_flight"
 )
+
+const subjectInFlightText = "another message of this topic is being stored; try again"
 
 // jetStreamPubAck is the response to a message published over NATS. The unibus SDK reads the Recorded fields, while
 // standard NATS clients parse it as a JetStream publish ack. Error is set on a rejection, because some of those clients
@@ -42,11 +44,11 @@ func newStockAck(room bus.RoomID, result bus.Recorded) jetStreamPubAck {
 	}
 	e := &jetstream.APIError{Code: http.StatusBadRequest, ErrorCode: errCodeBadRequest, Description: result.Detail}
 	switch {
-	case result.Detail == errWrongStream.Msg:
+	case result.Reason == reasonWrongStream:
 		e.ErrorCode = errCodeWrongStream
-	case result.Detail == subjectInFlightText:
+	case result.Reason == reasonSubjectInFlight:
 		e.ErrorCode = errCodeSubjectInFlight
-	case strings.HasPrefix(result.Detail, wrongSequenceText):
+	case result.Reason == reasonWrongSequence:
 		e.ErrorCode = errCodeWrongSequence
 	case result.Code == bus.Forbidden:
 		e.Code = http.StatusForbidden

@@ -103,6 +103,9 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 		header = systemHeaders(m.Header)
 		err = nil
 	}
+	if errors.Is(err, errWrongStream) {
+		return r.rejectFor(reasonWrongStream, "malformed", bus.Invalid, err.Error())
+	}
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
@@ -166,6 +169,13 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorded {
 	r.metrics.rejected.WithLabelValues(why).Inc()
 	return &bus.Recorded{Code: code, Detail: detail}
+}
+
+// rejectFor is like reject, for a rejection on which later code acts.
+func (r *Recorder) rejectFor(reason bus.ErrorReason, why string, code bus.Code, detail string) *bus.Recorded {
+	result := r.reject(why, code, detail)
+	result.Reason = reason
+	return result
 }
 
 // parseSubject returns the sender and the topic of a message. The sender is authenticated,
@@ -240,7 +250,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	r.contention.observe(n, m.RateKey, p.sentAt)
 	idle := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
 	if !r.hasCapacity(n, p.size) || (!idle && !n.limiter.AllowN(p.sentAt, m.rateTokens())) {
-		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
+		return "", r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
 	}
 	p.share = n.shareFor(m.RateKey, r.firstKeyOf)
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
@@ -329,10 +339,10 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		r.mu.Unlock()
 	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeWrongSequence:
 		r.refundShare(p)
-		p.onResult(*r.reject("condition", bus.Conflict, ack.Error.Description))
+		p.onResult(*r.rejectFor(reasonWrongSequence, "condition", bus.Conflict, ack.Error.Description)) // the SDK reads the server's text
 	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeSubjectInFlight:
 		r.refundShare(p)
-		p.onResult(*r.reject("condition", bus.Unavailable, subjectInFlightText))
+		p.onResult(*r.rejectFor(reasonSubjectInFlight, "condition", bus.Unavailable, subjectInFlightText))
 	case err == nil && ack.Error != nil && p.room.isState && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullState(p.room.id))
 	case err == nil && ack.Error != nil && p.room.isForJobs.Load() && stream.IsFull(ack.Error):

@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -48,8 +49,8 @@ func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 	if err == nil || len(a.result.Steps) == 0 || ctx.Err() != nil {
 		return plan, err
 	}
-	if text, isProblem := strings.CutPrefix(err.Error(), nothingChanged); isProblem {
-		return plan, bus.E(bus.Conflict, "the file no longer fits the state: %s", text)
+	if errors.Is(err, errFileProblem) {
+		return plan, bus.E(bus.Conflict, "the file no longer fits the state: %s", strings.TrimPrefix(err.Error(), nothingChanged))
 	}
 	return plan, fmt.Errorf("cannot compare the state with the file again: %w", err)
 }

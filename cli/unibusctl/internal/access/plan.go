@@ -269,7 +269,7 @@ func (ph phase) concurrency() int {
 func MakePlan(f File, s State, o Options) (Plan, error) {
 	p := runPlanner(f, s, o)
 	if len(p.problems) > 0 {
-		return Plan{}, bus.E(bus.Invalid, "%s%s", nothingChanged, strings.Join(p.problems, "; "))
+		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
 	p.foreseeReplacedInvites()
 	unnamed := p.unnamed()
@@ -442,7 +442,7 @@ func (p *planner) addProblem(format string, args ...any) {
 // refuse keeps the plan from being applied. Unlike a problem, it lets the steps be shown.
 func (p *planner) refuse(why, hint string) {
 	if p.refusal == nil {
-		p.refusal = bus.E(bus.Invalid, "%s%s", nothingChanged, why).WithHint("%s", bus.ShellLiteral(hint))
+		p.refusal = bus.E(bus.Invalid, "%w%s", errFileProblem, why).WithHint("%s", bus.ShellLiteral(hint))
 	}
 }
 

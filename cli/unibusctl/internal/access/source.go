@@ -34,6 +34,9 @@ type laterSource struct {
 
 const nothingChanged = "nothing was changed: "
 
+// errFileProblem marks a plan that has failed because of what the file says. Its text begins the message.
+var errFileProblem = errors.New(nothingChanged)
+
 // linePattern matches the line number with which each mistake in an error of Parse begins.
 var linePattern = regexp.MustCompile(`(^|; )(?:yaml: )?line (\d+):`)
 

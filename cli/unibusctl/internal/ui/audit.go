@@ -398,7 +398,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Words = []string{"", node, " failed"}
 		switch r.Action {
 		case "node.back":
-			e.Words = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}
+			node, _, _ = strings.Cut(node, " ")
+			e.Words = []string{"", node, " recovered"}
 			e.Detail = ""
 		case "node.restarted":
 			e.Words = []string{"", node, " restarted its server"}

@@ -41,7 +41,6 @@ func judgeQueue(q bus.QueueStatus, now time.Time) finding {
 		age = now.Sub(*q.OldestAt)
 	}
 	waiting := plural(int(q.Waiting), "waiting job")
-	hasWorker := q.IdleWorkers+q.Running > 0
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
 		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true, 5}
@@ -49,12 +48,17 @@ func judgeQueue(q bus.QueueStatus, now time.Time) finding {
 		return finding{"failed jobs", "has " + plural(q.DeadLetters, "dead letter"), true, 4}
 	case q.Paused:
 		return finding{"paused", "is paused, with " + waiting, false, 1}
-	case age >= unservedAfter && !hasWorker:
+	case needsWorker(q, now):
 		return finding{"no worker", "has " + waiting + ", and no worker", false, 3}
 	case age >= behindAfter:
 		return finding{"behind", "is behind, with " + waiting, false, 2}
 	}
 	return finding{}
+}
+
+// needsWorker reports whether jobs are waiting and nobody takes them.
+func needsWorker(q bus.QueueStatus, now time.Time) bool {
+	return !q.Paused && q.IdleWorkers+q.Running == 0 && q.OldestAt != nil && now.Sub(*q.OldestAt) >= unservedAfter
 }
 
 // judgeConsumer finds a durable consumer whose program no longer reads.
@@ -68,8 +72,9 @@ func judgeConsumer(c bus.ConsumerInfo, now time.Time) finding {
 
 type queueRow struct {
 	bus.QueueStatus
-	Finding finding       `json:"finding"`
-	History []queueSample `json:"history"`
+	Finding     finding       `json:"finding"`
+	NeedsWorker bool          `json:"needs_worker,omitempty"`
+	History     []queueSample `json:"history"`
 }
 
 type consumerRow struct {
@@ -106,7 +111,7 @@ func buildQueuesPage(rooms map[bus.RoomID]roomQueues, now time.Time) queuesPage 
 		}
 		for _, q := range r.queues {
 			history := r.history[q.Name]
-			page.Queues = append(page.Queues, queueRow{q, judgeQueue(q, now), history[max(0, len(history)-maxListedPoints):]})
+			page.Queues = append(page.Queues, queueRow{q, judgeQueue(q, now), needsWorker(q, now), history[max(0, len(history)-maxListedPoints):]})
 		}
 		for _, c := range r.consumers {
 			page.Consumers = append(page.Consumers, consumerRow{c, id, judgeConsumer(c, now)})
@@ -143,7 +148,7 @@ func (s *server) loadQueuePage(ctx context.Context, at string) (any, error) {
 		return nil, err
 	}
 	page := queuePage{
-		queueRow: queueRow{status, judgeQueue(status, s.now()), s.queues.observe(status)},
+		queueRow: queueRow{status, judgeQueue(status, s.now()), needsWorker(status, s.now()), s.queues.observe(status)},
 		IsOwner:  s.manager.isOwner(id), Letters: []bus.DeadLetter{},
 	}
 	if status.DeadLetters == 0 {

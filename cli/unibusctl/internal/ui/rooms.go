@@ -47,6 +47,7 @@ type message struct {
 	At         time.Time `json:"at"`
 	SenderKey  string    `json:"by"`   // nkey of the sender
 	SenderName string    `json:"name"` // handle of the sender, or the start of their nkey
+	FromHook   bool      `json:"hook,omitempty"`
 	FromNodes  bool      `json:"system,omitempty"`
 	Mine       bool      `json:"mine"`
 	Topic      string    `json:"topic"`
@@ -115,9 +116,12 @@ type room struct {
 // unread returns the number of messages that the user has not seen.
 func (r *room) unread() int { return r.untrackedUnread + len(r.unreadPositions) }
 
-// senderNameLocked returns the name of m's sender, or the start of their nkey. The caller must hold roomManager.mu.
-func (r *room) senderNameLocked(m message) string {
-	return cmp.Or(r.members[m.sender].DisplayName(), m.SenderKey[:shortKeyLength])
+// withSenderLocked fills in the name of m's sender, or the start of their nkey. The caller must hold roomManager.mu.
+func (r *room) withSenderLocked(m message) message {
+	sender := r.members[m.sender]
+	m.SenderName = cmp.Or(sender.DisplayName(), m.SenderKey[:shortKeyLength])
+	m.FromHook = sender.Kind().IsHook()
+	return m
 }
 
 // isCacheOverfull reports whether the oldest cached message must go. The newest one stays, however large it is.
@@ -477,7 +481,7 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
 	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
 	for i, m := range all {
-		all[i].SenderName = r.senderNameLocked(m)
+		all[i] = r.withSenderLocked(m)
 	}
 	return all
 }
@@ -570,7 +574,7 @@ func (rm *roomManager) setSenderNames(ctx context.Context, r *room, messages []m
 	defer rm.mu.Unlock()
 	for i, m := range messages {
 		r.observeTimeLocked(m.At)
-		messages[i].SenderName = r.senderNameLocked(m)
+		messages[i] = r.withSenderLocked(m)
 	}
 }
 

@@ -154,7 +154,7 @@ func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPerm
 	case errors.Is(err, errEncrypted):
 		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 	}
-	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room)
+	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room) // frozen text
 }
 
 func (g *Gateway) publishLive(m *nats.Msg) error {

@@ -72,7 +72,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
 		if !n.HasCopy() {
-			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name)
+			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name) // frozen text
 		}
 		n.Overridden = s.now().UTC()
 		return s.saveNotice(n)
@@ -87,7 +87,7 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 	}
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		if n.State == StateInUse && r != nil {
-			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)
+			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name) // frozen text
 		}
 		if r != nil {
 			if err := r.release(); err != nil {

@@ -16,7 +16,8 @@ func (a *App) parseTimeOrDuration(s string, sign int) (time.Time, error) {
 		return a.Now().Add(time.Duration(sign) * d).UTC().Truncate(time.Millisecond), nil
 	}
 	t, err := bus.ParseTime(s)
-	if err != nil && !strings.Contains(err.Error(), "time zone") {
+	_, errInUTC := bus.ParseTime(strings.TrimSpace(s) + "Z")
+	if err != nil && errInUTC != nil { // if only the zone is missing, err already says so
 		err = bus.E(bus.Invalid, "%s is neither a time (2027-01-31, 2027-01-31T12:00Z) nor a duration (90m, 24h, 30d)", term.Quote(s))
 	}
 	return t, err

@@ -103,7 +103,7 @@ func printDoctorAdvice(a *cmdutil.App, r doctor.Report) {
 	}
 	var needs []string
 	for _, what := range r.Skipped {
-		if _, flag, ok := strings.Cut(what, ": give "); !ok {
+		if flag := r.MissingFlags[what]; flag == "" {
 			a.Infof("Skipped: %s", what)
 		} else if !slices.Contains(needs, flag) {
 			needs = append(needs, flag)

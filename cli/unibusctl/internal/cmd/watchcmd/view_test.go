@@ -19,6 +19,7 @@ import (
 func fixtureDoctorReport(down int) (r doctor.Report) {
 	r.Nodes = 3
 	r.Skipped = []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
+	r.MissingFlags = map[string]string{r.Skipped[0]: "--sys-seed", r.Skipped[1]: "--sys-seed"}
 	for i := range 3 {
 		for _, name := range []string{"cert.api", "membership", "nats.tls"} {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}

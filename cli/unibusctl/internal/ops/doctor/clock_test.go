@@ -28,7 +28,7 @@ func TestClockPassesOnlyWithinTwoSeconds(t *testing.T) {
 			}
 			for range 20 {
 				<-time.After(70 * ms)
-				c := &checker{skipped: map[string]bool{}}
+				c := &checker{skipped: map[string]string{}}
 				c.addClockOffset("n1", read().narrow(t.Context(), read))
 				got := "skipped"
 				if len(c.skipped) == 0 {

@@ -113,6 +113,8 @@ type Report struct {
 	Checks  []Check  // sorted by node and name
 	Nodes   int      // number of examined nodes
 	Skipped []string // checks that were skipped, each with the option that it needs
+	// MissingFlags has, for an entry of Skipped, the flag with which the check would run, if there is one.
+	MissingFlags map[string]string
 
 	Recommended []string // what a healthy cluster should also have; it does not affect Worst
 
@@ -140,7 +142,7 @@ func (r Report) Failed() (bad []string) {
 
 // Run checks every node and the cluster. Checks that are still pending when ctx ends are unknown.
 func Run(ctx context.Context, o Options) Report {
-	c := &checker{Options: o, skipped: map[string]bool{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
+	c := &checker{Options: o, skipped: map[string]string{}, isOutOfTime: func() bool { return nodes.HasEnded(ctx) }}
 	c.listNodes()
 	c.runChecks(ctx)
 	slices.SortStableFunc(c.checks, func(x, y Check) int {
@@ -148,7 +150,10 @@ func Run(ctx context.Context, o Options) Report {
 	})
 	skipped := slices.AppendSeq([]string{}, maps.Keys(c.skipped))
 	slices.Sort(skipped)
-	return Report{Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, Health: c.health, Recommended: append([]string{}, c.recommendations...)}
+	return Report{
+		Checks: c.checks, Nodes: len(c.nodes), Skipped: skipped, MissingFlags: c.skipped,
+		Health: c.health, Recommended: append([]string{}, c.recommendations...),
+	}
 }
 
 // checker holds the state of one run of all checks. Its methods are safe for concurrent use.
@@ -160,7 +165,7 @@ type checker struct {
 	nodes   []*targetNode
 	mu      sync.Mutex
 	checks  []Check
-	skipped map[string]bool
+	skipped map[string]string // see Report.MissingFlags
 	health  []nodes.Health
 
 	recommendations []string
@@ -206,11 +211,18 @@ func (c *checker) addPassOrFail(node, check, next, ok, why string) {
 	c.addCheck(term.OK, node, check, "", "%s", ok)
 }
 
-// addSkipped records a check that cannot run because an option is missing.
+// addMissingFlag records a check that would run with one more flag.
+func (c *checker) addMissingFlag(what, flag string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.skipped[what+": give "+flag] = flag
+}
+
+// addSkipped records a check that cannot run.
 func (c *checker) addSkipped(what string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.skipped[what] = true
+	c.skipped[what] = ""
 }
 
 // listNodes collects the nodes to check from the inventory, or else from the configured URLs.
@@ -221,7 +233,7 @@ func (c *checker) listNodes() {
 		}
 		return
 	}
-	c.addSkipped("route ports, admin listeners and monitors: give --inventory")
+	c.addMissingFlag("route ports, admin listeners and monitors", "--inventory")
 	for i, u := range c.Reach.NATS {
 		n := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
 		if i < len(c.Reach.API) {

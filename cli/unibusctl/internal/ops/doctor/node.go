@@ -151,7 +151,7 @@ func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with
 // the local clock.
 func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady bool) {
 	if n.apiURL == "" {
-		c.addSkipped("the API of " + n.name + ": give its --api-url")
+		c.addMissingFlag("the API of "+n.name, "its --api-url")
 		return false
 	}
 	h, offset, err := c.fetchHealth(ctx, n)
@@ -408,7 +408,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 	defer cancel()
 	varz, asked, err := fetchVarz(ctx, c.Reach, n.natsURL, n.inventoryEntry)
 	if !asked {
-		c.addSkipped("the state of the server of " + n.name + ": give --sys-seed")
+		c.addMissingFlag("the state of the server of "+n.name, "--sys-seed")
 		return
 	}
 	if err != nil {

@@ -8,8 +8,9 @@ import (
 // progressInterval is how often a wait repeats a reason in which only the progress of a copy has changed.
 const progressInterval = 15 * time.Second
 
-// progressPattern matches the parts of a reason that change all the time while a node copies.
-var progressPattern = regexp.MustCompile(`copying.* of [0-9.]+ [KMG]iB|JetStream stream '.*`)
+// progressPattern matches the parts of a reason that change all the time while a node copies: a clause that ends with a size, and
+// nats-server's own error.
+var progressPattern = regexp.MustCompile(`[^;]*[0-9] [KMG]iB|JetStream stream '.*`)
 
 // WaitLog decides which reasons of a wait are printed. The zero value is ready for use.
 type WaitLog struct {

@@ -8,7 +8,7 @@ import { payload } from "./payload.js";
 /** @import {Message} from "./payload.js" */
 /**
  * @typedef {{room: string, name: string, paused: boolean, waiting: number, oldest_at: string | null, running: number, delayed: number,
- *   idle_workers: number, dead_letters: number, lost_jobs: number, finding: Finding,
+ *   idle_workers: number, dead_letters: number, lost_jobs: number, needs_worker?: boolean, finding: Finding,
  *   history: {at: number, waiting: number, rate: number}[]}} Queue
  * @typedef {{job: number, seq: number, topic: string, nkey: string, handle?: string, time: string, deliveries: number, reason: string,
  *   omitted?: string}} Letter
@@ -86,7 +86,7 @@ function drawLetters(q) {
     isPaged && el("div", { class: "pager" }, soft(`${count(q.letters.length)} of ${count(q.dead_letters)}, the oldest first`),
       cursor !== "" && el("a", { id: "first-letters", class: "btn", href: address }, "First"),
       q.next > 0 && el("a", { id: "next-letters", class: "btn", href: `${address}/${q.next}` }, "Next")),
-    q.finding.label === "no worker" && cmd(`unibusctl queue work ${q.room} ${q.name} --exec COMMAND`)));
+    q.needs_worker && cmd(`unibusctl queue work ${q.room} ${q.name} --exec COMMAND`)));
 }
 
 /** @param {Page} q @param {Letter} letter */

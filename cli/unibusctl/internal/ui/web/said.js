@@ -218,9 +218,9 @@ function lines(m, before, arrived) {
 
 function body(m) {
   if (m.topic === "file" && m.whole && /^[^/\\\n]{1,255}$/.test(m.text)) return file(m.text);
-  if (m.alerts && (m.name.endsWith(" (hook)") || m.system)) return boxes(m);
+  if (m.alerts && (m.hook || m.system)) return boxes(m);
   if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} of binary data`);
-  const system = !m.name.endsWith(" (hook)") && describeSystemMessage(m.topic, m.text), text = system ? system.text : m.text;
+  const system = !m.hook && describeSystemMessage(m.topic, m.text), text = system ? system.text : m.text;
   const end = m.open ? text.length : fold(text), parts = written(text.slice(0, end), m.mine ? "" : here.top.me);
   const cut = parts.length - 1;
   if (end < text.length && cut >= 0) parts[cut].whole = () => (all => all.querySelector("pre") ?? all)(written(text)[cut]).textContent; // for Copy
