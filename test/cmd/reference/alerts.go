@@ -10,7 +10,7 @@ import (
 var (
 	alertFieldPattern = regexp.MustCompile(`(?m)^ +(for|severity|summary|runbook_url): ["']?(.*?)["']?$`)
 	optionalPattern   = regexp.MustCompile(`{{ (?:with|if) .*?(?:{{ else }}(.*?))?{{ end }}`)
-	valuePattern      = regexp.MustCompile(`{{ \$(?:labels\.)?(\w+).*?}}`)
+	valuePattern      = regexp.MustCompile(`{{ (?:or )?\$(?:labels\.)?(\w+).*?}}`)
 )
 
 // renderAlerts lists the alert rules with their runbooks.
