@@ -1,7 +1,11 @@
 package client
 
 import (
+	"cmp"
+	"context"
 	"crypto/x509"
+	"net"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -14,6 +18,9 @@ var errNoNonce = bus.E(bus.Forbidden, "the server asks to sign something that is
 // ConnectAccount returns an ordinary NATS connection to an application account, for which the user needs a grant. It uses
 // the URLs, TLS, CAFile, Identity and Name of cfg, as from Environment. The connection reconnects without a limit, because
 // the servers end each session after some hours. options are applied last. Errors are those of nats.Connect.
+//
+// If a node stops responding, the connection moves to another one: it pings every 5 seconds, and gives up on a write that makes no
+// progress for 10 seconds. Pass nats.PingInterval to allow more time on a congested link.
 func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Option) (*nats.Conn, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a connection needs an identity")
@@ -30,9 +37,25 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 		nats.Name(cfg.Name),
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(),
+		nats.PingInterval(serverPingInterval),
 	}
 	if cfg.CAFile != "" {
 		own = append(own, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
 	}
-	return nats.Connect(strings.Join(cfg.URLs, ","), append(own, options...)...)
+	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(own, options, []nats.Option{limitBlockedWrites})...)
+}
+
+// limitBlockedWrites makes nats.go use a writeTimeoutConn, unless the caller has chosen a dialer. It reads the other options, so
+// it must come last.
+func limitBlockedWrites(o *nats.Options) error {
+	if o.CustomDialer == nil && o.Dialer == nil {
+		o.CustomDialer = dialer{timeout: cmp.Or(o.Timeout, nats.DefaultTimeout)}
+		o.SkipHostLookup = true // dialer resolves host names
+	}
+	return nil
+}
+
+// Dial implements nats.CustomDialer.
+func (d dialer) Dial(network, address string) (net.Conn, error) {
+	return d.dialContext(context.Background(), network, address) //nolint:forbidigo // nats.go passes no context
 }

@@ -7,13 +7,14 @@
 //	NATS_PASSWORD  the password of the user app, or
 //	NATS_NKEY      the file of a seed, whose public key is NATS_NKEY_PUBLIC, or
 //	NATS_CREDS     a creds file
-//	NATS_PERSIST   if set, adds the options with which docs/programs/client-errors.md makes the library reconnect for ever
+//	NATS_PERSIST   if set, adds the options that docs/programs/client-errors.md recommends for long-running clients
 package main
 
 import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/nats-io/nats.go"
 )
@@ -62,7 +63,7 @@ func optionsFromEnvironment() ([]nats.Option, error) {
 		options = append(options, nats.UserCredentials(file))
 	}
 	if os.Getenv("NATS_PERSIST") != "" {
-		options = append(options, nats.IgnoreAuthErrorAbort())
+		options = append(options, nats.IgnoreAuthErrorAbort(), nats.PingInterval(5*time.Second), nats.FlusherTimeout(5*time.Second))
 	}
 	return options, nil
 }

@@ -55,7 +55,7 @@ public final class Echo {
       options.authHandler(Nats.credentials(env.get("NATS_CREDS")));
     }
     if (env.containsKey("NATS_PERSIST")) {
-      options.connectionTimeout(Duration.ofSeconds(5));
+      options.connectionTimeout(Duration.ofSeconds(5)).pingInterval(Duration.ofSeconds(5));
     }
     return options;
   }

@@ -59,6 +59,10 @@ int main(int, char **argv) {
     must(natsOptions_LoadCATrustedCertificates(options, getenv("NATS_CA")));
   }
   must(natsOptions_SetMaxReconnect(options, -1));
+  if (getenv("NATS_PERSIST") != NULL) {
+    must(natsOptions_SetPingInterval(options, 5000));
+    must(natsOptions_SetWriteDeadline(options, 5000));
+  }
   must(natsOptions_SetReconnectedCB(options, on_reconnect, NULL));
   must(natsOptions_SetClosedCB(options, on_close, NULL));
 

@@ -12,7 +12,7 @@ function optionsFromEnvironment() {
   if (env.NATS_PASSWORD) Object.assign(options, { user: "app", pass: env.NATS_PASSWORD });
   if (env.NATS_NKEY) options.authenticator = nats.nkeyAuthenticator(readFileSync(env.NATS_NKEY));
   if (env.NATS_CREDS) options.authenticator = nats.credsAuthenticator(readFileSync(env.NATS_CREDS));
-  if (env.NATS_PERSIST) options.ignoreAuthErrorAbort = true;
+  if (env.NATS_PERSIST) Object.assign(options, { ignoreAuthErrorAbort: true, pingInterval: 5000, timeout: 5000 });
   return options;
 }
 

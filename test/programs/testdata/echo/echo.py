@@ -1,6 +1,7 @@
 """The program of ../../echo with nats.py."""
 
 import asyncio
+import asyncio.constants
 import os
 import ssl
 import sys
@@ -24,6 +25,10 @@ def options_from_environment() -> dict[str, Any]:
         options.update(nkeys_seed=env["NATS_NKEY"])
     if "NATS_CREDS" in env:
         options.update(user_credentials=env["NATS_CREDS"])
+    if "NATS_PERSIST" in env:
+        options.update(ping_interval=5)
+        # Before it reconnects, nats.py waits for the dead server to confirm the end of TLS.
+        vars(asyncio.constants).update(SSL_SHUTDOWN_TIMEOUT=2)
     return options
 
 

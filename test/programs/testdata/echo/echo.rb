@@ -18,6 +18,7 @@ def options_from_environment
   options.update(user: "app", pass: ENV["NATS_PASSWORD"]) if ENV.key?("NATS_PASSWORD")
   options.update(nkeys_seed: ENV["NATS_NKEY"]) if ENV.key?("NATS_NKEY")
   options.update(user_credentials: ENV["NATS_CREDS"]) if ENV.key?("NATS_CREDS")
+  options.update(ping_interval: 5) if ENV.key?("NATS_PERSIST")
   options
 end
 

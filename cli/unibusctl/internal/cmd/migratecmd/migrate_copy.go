@@ -110,10 +110,14 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 	})
 }
 
+// movePingInterval is longer than the SDK's, because on a slow link a ping waits behind the data being copied.
+const movePingInterval = 10 * time.Second
+
 func dialForMove(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount, option nats.Option) (*nats.Conn, error) {
 	cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: backuplogin.MoveClientName}
 	// The default error handler writes to stderr.
-	return client.ConnectAccount(cfg, account, nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), option)
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
+	return client.ConnectAccount(cfg, account, quiet, nats.PingInterval(movePingInterval), option)
 }
 
 // openCopies returns a client of an account, which connects at its first use, and the list of the account's copies.
