@@ -283,6 +283,7 @@ cgroups() {
 # boot N: each system gets a control group of its own. Otherwise units of the same name share one,
 # which the first system to end such a unit removes.
 boot() {
+	set_links "$1" up
 	(
 		# A process substitution could stay behind as the first child of nspawn, which leader would take for the system.
 		for group in $(cgroups); do
@@ -302,8 +303,21 @@ comes_up() {
 	done
 }
 
-# power_off N: ends a system without a shutdown.
+# set_links N up|down: connects or disconnects a system at the switch, on both networks.
+set_links() {
+	ip -n "$id-sw" link set "n$1" "$2"
+	ip -n "$id-sw" link set "private-n$1" "$2"
+}
+
+# power_off N: ends a system as a power cut does. The links go first, because the host's kernel
+# would otherwise close the system's connections and so tell its peers.
 power_off() {
+	set_links "$1" down
+	kill_system "$1"
+}
+
+# kill_system N: kills all processes of a system. Its peers see their connections close.
+kill_system() {
 	kill -KILL "$(leader "${pids[$1]}")" 2>/dev/null || true # it may have ended by itself
 	wait "${pids[$1]}" 2>/dev/null || true
 	unset "pids[$1]"

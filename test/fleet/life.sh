@@ -328,12 +328,12 @@ stops() {
 		--tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" --inbox-prefix "_INBOX_$alice" sub 'room.ops.>' >"$work/heard" 2>&1 &
 	listener=$!
 	within 20 alice_is_heard
-	power_off 3
+	kill_system 3 # the nats CLI has no ping setting, and would take minutes to notice a power cut
 	within 60 alice_talks 1
 	within 30 healthy 2
 	within 20 alice_is_heard
 	kill "$listener"
-	step "n3 without power: the others go on, also with a client that was told of n3 only"
+	step "n3 has crashed: the others go on, also with a client that was told of n3 only"
 	on 2 'systemctl stop unibus.target'
 	all_stopped 2 || fail "whoever stops a node does not wait until it has stopped"
 	within 60 unhealthy 1

@@ -82,10 +82,6 @@ stop_only_membership() {
 switch_off_two() {
 	local n lost=$EPOCHSECONDS
 	kill -KILL "${agents[1]}" "${agents[2]}"
-	for n in 1 2; do
-		ip -n "$id-sw" link set "n$n" down # a machine without power does not even refuse connections
-		ip -n "$id-sw" link set "private-n$n" down
-	done
 	for n in 1 2; do power_off "$n"; done
 	in_both quorum_alert_is_in_time "$lost"
 	answers 200 3 /metrics/membership "$(<"$files/unibus.secret")"
