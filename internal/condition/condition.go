@@ -81,6 +81,11 @@ func Of(f bus.NodeFault) Row {
 	return Lookup(f.Code)
 }
 
+// WithoutAdvisories returns a copy of a list that leaves out the advisory conditions.
+func WithoutAdvisories(problems []bus.NodeFault) []bus.NodeFault {
+	return slices.DeleteFunc(slices.Clone(problems), func(f bus.NodeFault) bool { return Of(f).Is(Advisory) })
+}
+
 // IsRepairRestart reports whether a code means that the node restarts its server to carry out a repair.
 func IsRepairRestart(code bus.FaultCode) bool {
 	return code == RestartForDamage || code == RestartToCopy || code == RestartToRecover || code == RestartAfterWait

@@ -32,6 +32,7 @@ const (
 	AccountStreamLeaderless bus.FaultCode = "account_stream_leaderless"
 	ConsumerSkipped         bus.FaultCode = "consumer_skipped"
 	ConsumerRewound         bus.FaultCode = "consumer_rewound"
+	MemoryStreamEmptied     bus.FaultCode = "memory_stream_emptied"
 
 	Copying             bus.FaultCode = "copying"
 	ReplicaDamaged      bus.FaultCode = "replica_damaged"
@@ -93,6 +94,7 @@ var table = []Row{
 	{AccountStreamLeaderless, Critical, "UnibusAppStreamLeaderless", AboutReplica, "an application stream has no leader"},
 	{ConsumerSkipped, Critical, RiskAlert, AboutReplica, "a consumer may have skipped messages"},
 	{ConsumerRewound, Warning, RiskAlert, AboutReplica, "a single-replica consumer has lost its position"},
+	{MemoryStreamEmptied, Info, "", Advisory, "a restart has emptied a single-replica memory stream"},
 
 	// Replicas and repairs
 	{Copying, Info, "", AboutReplica, "the node is copying replicas from the others"},

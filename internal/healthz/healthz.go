@@ -45,10 +45,11 @@ type Node struct {
 func OverviewOf(c bus.Cluster, now time.Time) *Overview {
 	o := &Overview{Size: c.Size, Nodes: []Node{}, Links: c.Links}
 	for _, n := range c.Nodes {
+		counted := condition.WithoutAdvisories(slices.Concat(n.Faults, n.Warnings)) // clients derive exit codes from the counts
 		o.Nodes = append(o.Nodes, Node{
-			Node: n.Node, Status: n.Status, Problems: len(n.Faults) + len(n.Warnings), Notice: n.Notice,
+			Node: n.Node, Status: n.Status, Problems: len(counted), Notice: n.Notice,
 			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == condition.ClockWrong }),
-			Unrelated:  len(slices.DeleteFunc(slices.Concat(n.Faults, n.Warnings), isAboutReplica)),
+			Unrelated:  len(slices.DeleteFunc(counted, isAboutReplica)),
 			Copying:    n.Copying, Starting: n.Starting,
 			Conditions: condition.ListPublic(n.Notices, slices.Concat(n.Faults, n.Warnings)),
 		})

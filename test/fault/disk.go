@@ -69,6 +69,23 @@ func (d *Disk) CutPower() error {
 	return errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush), dir.Close())
 }
 
+// Freeze blocks all writes to the disk until Thaw is called or the test ends.
+func (d *Disk) Freeze() error {
+	d.t.Cleanup(func() { _ = d.Thaw() }) // fails if the disk is no longer frozen
+	return d.fsfreeze("--freeze")
+}
+
+// Thaw lets the writes that Freeze has blocked continue.
+func (d *Disk) Thaw() error { return d.fsfreeze("--unfreeze") }
+
+// fsfreeze checks that the disk is mounted, because the command would otherwise act on the host's file system.
+func (d *Disk) fsfreeze(flag string) error {
+	if err := run("findmnt", "--source", "/dev/"+d.device, "--mountpoint", d.Store); err != nil {
+		return fmt.Errorf("the test's disk is not mounted at %s: %w", d.Store, err)
+	}
+	return run("fsfreeze", flag, d.Store)
+}
+
 func (d *Disk) mount() error {
 	if err := run("mount", "-o", "loop,errors=remount-ro", filepath.Join(d.dir, "image"), d.Store); err != nil {
 		return err
@@ -145,5 +162,5 @@ var DiskFaults = []struct {
 	}, nil},
 	{"I/O errors", 2, func(d *Disk) error { return FillDisk(d.dir) }, nil},
 	{"full", 2, func(d *Disk) error { return FillDisk(d.Store) }, nil},
-	{"frozen", 2, func(d *Disk) error { return run("fsfreeze", "-f", d.Store) }, func(d *Disk) error { return run("fsfreeze", "-u", d.Store) }},
+	{"frozen", 2, (*Disk).Freeze, (*Disk).Thaw},
 }

@@ -49,6 +49,7 @@ func (n *Node) refreshMembers(ctx context.Context) {
 func (n *Node) publishStats(ctx context.Context) {
 	collector := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived, meter: n.meter}
 	apps := appCollector{monitor: n.cfg.Monitor}
+	emptied := emptiedWatch{cfg: n.cfg}
 	collector.progress.isAnyAdvancing = n.isCopyAdvancing
 	apps.progress.isAnyAdvancing = n.isCopyAdvancing
 	counted := map[string]recordCount{}
@@ -65,6 +66,7 @@ func (n *Node) publishStats(ctx context.Context) {
 			n.measureAccounts(ctx, &apps, &out)
 			n.expectCopyIfAny(slices.Concat(collector.faults, apps.faults))
 			out.ServerID = n.cfg.Conn.ConnectedServerId()
+			out.Advisories = emptied.check(ctx, out.ServerID, &apps)
 			if out.Space.Free > 0 { // otherwise it is unknown, or has a warning of its own
 				forAccounts := int64(out.Space.Free + out.Space.Used - usedByRooms)
 				out.Warnings = append(out.Warnings, out.Config.CheckDisk(forAccounts)...)
@@ -258,6 +260,7 @@ func (s *nodeStats) copyTo(c *bus.ClusterNode) {
 	c.SingleReplicaCount = s.SingleReplicaCount
 	c.Streams = append(c.Streams, s.Streams...)
 	c.Warnings = append(c.Warnings, s.Warnings...)
+	c.Warnings = append(c.Warnings, s.Advisories...)
 	c.Certificates = append(c.Certificates, s.Certificates...)
 	c.Messages = append(c.Messages, s.Messages...)
 }
@@ -294,7 +297,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		if p.Status == bus.NodeServing {
 			serves = 1
 		}
-		warnings := len(p.Warnings)
+		warnings := len(condition.WithoutAdvisories(p.Warnings))
 		if p.Copying != nil { // its alert calls for an operator, whom a copy does not need
 			warnings--
 		}

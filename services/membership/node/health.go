@@ -116,6 +116,8 @@ func (h *serverHealth) faults(now time.Time) (out []fault) {
 		add(condition.WriteFailed, true, next+", on "+h.node, "its store takes no writes: %s", h.writeError)
 	}
 	if !h.hangingSince.IsZero() && now.Sub(h.hangingSince) >= hangTimeout {
+		// The stop empties single-replica memory streams, but leaving service is not enough: while a server with a stalled disk
+		// runs, some of the replicated streams that it leads stay blocked, which can include those needed for logins.
 		add(condition.ServerHangs, true, diskCommand+", on "+h.node, "its nats-server has not answered a health check for %s",
 			now.Sub(h.hangingSince).Round(time.Second))
 	}

@@ -65,6 +65,9 @@ type nodeStats struct {
 	Notice *bus.NodeFault    `json:"notice,omitempty"` // see bus.ClusterNode
 
 	Notices []bus.NodeFault `json:"notices,omitempty"` // see bus.ClusterNode
+
+	// Advisories are kept apart from Warnings, for each of which a node of an earlier release would raise an alert.
+	Advisories []bus.NodeFault `json:"advisories,omitempty"`
 }
 
 // statsCollector collects the stats of the local nats-server.

@@ -403,6 +403,8 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 			e.Detail = ""
 		case "node.restarted":
 			e.Words = []string{"", node, " restarted its server"}
+		case "node.emptied":
+			e.Words = []string{"", node, " lost messages held in memory"}
 		default:
 			e.Kind = "down"
 		}
