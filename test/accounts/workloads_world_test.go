@@ -26,6 +26,7 @@ func connect(urls, caFile, tokenFile string) (*nats.Conn, error) {
 		return string(token)
 	}
 	return nats.Connect(urls, nats.RootCAs(caFile), nats.TokenHandler(readToken),
+		nats.PingInterval(5*time.Second), nats.FlusherTimeout(5*time.Second),
 		nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true), nats.IgnoreAuthErrorAbort())
 }
 
