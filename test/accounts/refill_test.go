@@ -30,7 +30,7 @@ func (l localCluster) loseBlock(node string, names ...string) {
 	noError(l.t, os.RemoveAll(filepath.Join(store, "jetstream", "_unibus", "ledger")))
 	l.run(0, "local restart "+node)
 	l.run(0, "cluster wait")
-	l.run(0, "cluster gate")
+	l.run(0, "cluster gate --ignore-incomplete-replicas") // this may be the second node to lose the block
 }
 
 // wantWhole waits until the stream has all messages of fillBlocks while the node leads it.
@@ -101,6 +101,7 @@ func TestRefillSpreadsNoLossOfAnAccount(t *testing.T) {
 	fillBlocks(t, js, jetstream.StreamConfig{Name: "SPREAD"}, "spread", nil)
 	l.loseBlock("n1", "SPREAD")
 	l.loseBlock("n2", "SPREAD")
+	l.run(3, "cluster gate", "n3 has the only complete copy of shop/SPREAD")
 	const rescue = "nats stream cluster step-down SPREAD --preferred n3; nats backup stream SPREAD DIR"
 	l.run(2, "cluster check --deep", "only n3 has some messages of shop/SPREAD", rescue)
 	l.run(1, "cluster refill n3 --yes", "n3 has messages of shop/SPREAD that no other node has")

@@ -29,6 +29,22 @@ func TestCodesOfRefusedDeclarations(t *testing.T) {
 	}
 }
 
+// The proxy finds an interest stream's replica count by the code with which the server rejects an impossible move.
+func TestCodesOfImpossibleMoves(t *testing.T) {
+	t.Parallel()
+	js := start(t, 3, "").js(0)
+	config := jetstream.StreamConfig{Name: "events", Retention: jetstream.InterestPolicy}
+	createReplicatedStream(t, js, config)
+	config.Placement = &jetstream.Placement{Cluster: "unibus proxy probe"}
+	for replicas, want := range map[int]jetstream.ErrorCode{1: 10123, 2: 10123, 3: 10005} {
+		config.Replicas = replicas
+		_, err := js.UpdateStream(t.Context(), config)
+		if refusal, ok := errors.AsType[*jetstream.APIError](err); !ok || refusal.ErrorCode != want {
+			t.Errorf("%d replicas: got %v, want the code %d", replicas, err, want)
+		}
+	}
+}
+
 // The warning of an overloaded stream finds its queue by this name, and reads these two figures.
 func TestQueueOfAStreamIsShown(t *testing.T) {
 	t.Parallel()

@@ -86,7 +86,7 @@ func (n *Node) describeRestartLossLocked() string {
 		return ""
 	}
 	return "; a restart loses the memory streams that have their only replica here, so first give them three replicas, " +
-		"in their programs and then with nats stream edit"
+		"as described in " + accountsHelpCommand
 }
 
 // addLiveAccountReplicas adds the replicas of application accounts that the local server runs to live, as far as they are among ids

@@ -49,16 +49,39 @@ func parseRefusal(payload []byte) *refusal {
 	return response.Error
 }
 
-// fallback is what the proxy sends if a request is refused.
+// exchange is a request that the proxy may send more than once, in different forms.
+type exchange interface {
+	// next returns the operation to send after a response, or nil if the application gets that response. refused is nil for a success.
+	next(refused *refusal) []byte
+}
+
+// pendingRequest is an exchange that awaits a response.
+type pendingRequest struct {
+	exchange
+	size       int64
+	oneShots   []string // those of the raiser at the time of the request
+	expiry     *time.Timer
+	hiddenFrom []string // the subscriptions from which the latest response was hidden
+}
+
+// fallback is the exchange that sends a second form of a request if the first is refused.
 type fallback struct {
 	operation     []byte
 	stream        string
 	isForConsumer bool
-	oneShots      []string // those of the raiser at the time of the request
-	expiry        *time.Timer
+	log           *limitedLog
+	cause         *refusal // set once operation is sent
+}
 
-	cause      *refusal // set once operation is sent
-	hiddenFrom []string // the subscriptions that have not got cause
+func (f *fallback) next(refused *refusal) []byte {
+	switch {
+	case f.cause == nil && f.mends(refused):
+		f.cause = refused
+		return f.operation
+	case f.cause != nil && refused == nil:
+		f.report()
+	}
+	return nil
 }
 
 // mends reports whether the replicas can be the reason for a refusal. The two exceptions may have passed a moment later, and the
@@ -79,12 +102,14 @@ type raiser struct {
 	log       *limitedLog
 	heldBytes atomic.Int64
 
-	mu        sync.Mutex
-	fallbacks map[string]*fallback // by reply subject
-	oneShots  []string             // the latest subscriptions that end with their first message; never changed in place
+	mu       sync.Mutex
+	pending  map[string]*pendingRequest // by reply subject
+	oneShots []string                   // the latest subscriptions that end with their first message; never changed in place
 }
 
-func newRaiser(log *limitedLog) *raiser { return &raiser{log: log, fallbacks: map[string]*fallback{}} }
+func newRaiser(log *limitedLog) *raiser {
+	return &raiser{log: log, pending: map[string]*pendingRequest{}}
+}
 
 func (r *raiser) noteUnsubscribe(line []byte) {
 	if fields := splitFields(line); len(fields) == 3 && fields[2] == "1" {
@@ -96,46 +121,57 @@ func (r *raiser) noteUnsubscribe(line []byte) {
 
 // rewrite returns the operation to send first.
 func (r *raiser) rewrite(call request) []byte {
+	if isInterestUpdate(call) {
+		update := newInterestUpdate(call, r.log)
+		probe := update.probe()
+		if !r.remember(call, update) { // the application gets the probe's error
+			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests await a response", call.stream)
+		}
+		return probe
+	}
 	first, second := call.body(), call.body()
 	if call.isForConsumer {
 		second = inheritReplicas(second)
 	} else {
 		first = raiseReplicas(first)
 	}
-	if first == nil || second == nil || !r.remember(call, second) {
+	if first == nil || second == nil {
+		return call.formatWith(call.body())
+	}
+	if !r.remember(call, &fallback{operation: call.formatWith(second), stream: call.stream, isForConsumer: call.isForConsumer, log: r.log}) {
+		r.log.warn(replicaErrors, "a request for stream %.100q has passed unchanged, because too many wait for their response", call.stream)
 		return call.formatWith(call.body())
 	}
 	return call.formatWith(first)
 }
 
-func (r *raiser) remember(call request, body []byte) bool {
+func (r *raiser) remember(call request, e exchange) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(call.reply)
-	if len(r.fallbacks) == maxFallbacks || r.heldBytes.Load() >= maxHeldBytes {
-		r.log.warn(replicaErrors, "a request for stream %.100q has passed unchanged, because too many wait for their response", call.stream)
+	if len(r.pending) == maxFallbacks || r.heldBytes.Load() >= maxHeldBytes {
 		return false
 	}
 	reply := call.reply
-	f := &fallback{operation: call.formatWith(body), stream: call.stream, isForConsumer: call.isForConsumer, oneShots: r.oneShots}
+	f := &pendingRequest{exchange: e, size: int64(len(call.payload) + len(call.lineStart)), oneShots: r.oneShots}
 	f.expiry = time.AfterFunc(responseTimeout, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.fallbacks[reply] == f {
+		if r.pending[reply] == f {
 			r.forget(reply)
 		}
 	})
-	r.fallbacks[reply] = f
-	r.heldBytes.Add(int64(len(f.operation)))
+	r.pending[reply] = f
+	r.heldBytes.Add(f.size)
 	return true
 }
 
 // forget needs the lock.
 func (r *raiser) forget(reply string) {
-	if f := r.fallbacks[reply]; f != nil {
+	if f := r.pending[reply]; f != nil {
 		f.expiry.Stop()
-		r.heldBytes.Add(-int64(len(f.operation)))
-		delete(r.fallbacks, reply)
+		r.heldBytes.Add(-f.size)
+		delete(r.pending, reply)
 	}
 }
 
@@ -147,7 +183,7 @@ func (r *raiser) awaits(line []byte) bool {
 	fields := splitFields(line)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(fields) > 3 && r.fallbacks[fields[1]] != nil
+	return len(fields) > 3 && r.pending[fields[1]] != nil
 }
 
 // judge decides whether the program gets a response, and returns the operations that the node gets instead.
@@ -156,17 +192,18 @@ func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations
 	reply, sid := fields[1], fields[2]
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	f := r.fallbacks[reply]
+	f := r.pending[reply]
 	if f == nil {
 		return false, nil
 	}
-	// Each matching subscription gets a copy of a response, so only a second message for the same one responds to the fallback.
-	if slices.Contains(f.hiddenFrom, sid) || !f.mends(refused) {
-		r.forget(reply)
-		if f.cause != nil && refused == nil {
-			r.reportFallback(f)
+	// Each matching subscription gets a copy of a response, so only a second message for the same one is a new response.
+	var next []byte
+	if len(f.hiddenFrom) == 0 || slices.Contains(f.hiddenFrom, sid) || refused == nil {
+		if next = f.next(refused); next == nil {
+			r.forget(reply)
+			return false, nil
 		}
-		return false, nil
+		f.hiddenFrom = nil
 	}
 	f.hiddenFrom = append(f.hiddenFrom, sid)
 	if slices.Contains(f.oneShots, sid) { // the hidden message has used it up
@@ -176,18 +213,17 @@ func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations
 			fmt.Appendf(nil, "UNSUB %s 1\r\n", sid),
 		}
 	}
-	if f.cause == nil {
-		f.cause = refused
-		operations = append(operations, f.operation)
+	if next != nil {
+		operations = append(operations, next)
 	}
 	return true, operations
 }
 
-func (r *raiser) reportFallback(f *fallback) {
+func (f *fallback) report() {
 	if f.isForConsumer {
-		r.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream, because one was refused", f.stream)
+		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream, because one was refused", f.stream)
 		return
 	}
-	r.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d); see unibusctl help proxy",
+	f.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d); see unibusctl help proxy",
 		f.stream, f.cause.Description, f.cause.Code)
 }

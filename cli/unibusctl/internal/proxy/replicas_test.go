@@ -93,6 +93,32 @@ func TestRefusedRequestFallsBackOnce(t *testing.T) {
 	})
 }
 
+// An interest stream is updated only with the replica count that a probe has confirmed, and never falls back to one replica.
+func TestInterestUpdateKeepsReplicas(t *testing.T) {
+	const update = "PUB $JS.API.STREAM.UPDATE.S inbox"
+	original := message(update, `{"retention":"interest"}`)
+	probe := func(replicas int, retention string) string {
+		return message(update, fmt.Sprintf(`{"num_replicas":%d,"placement":{"cluster":"unibus proxy probe"},"retention":%q}`, replicas, retention))
+	}
+	runScene(t, "three replicas and two subscriptions", func(s *scene) {
+		program, node := s.connectRaised()
+		program.send(original)
+		for _, code := range []int{10123, 10123, 10005} {
+			node.send(refusalFor(1, code), refusalFor(2, code))
+		}
+		node.send(refusalFor(1, 10005))
+		node.want(probe(1, "interest"), probe(1, "limits"), probe(3, "interest"), message(update, `{"num_replicas":3,"retention":"interest"}`))
+		program.want(refusalFor(1, 10005))
+	})
+	runScene(t, "unexpected error", func(s *scene) {
+		program, node := s.connectRaised()
+		program.send(original)
+		node.send(refusalFor(1, 10047))
+		node.want(probe(1, "interest"))
+		program.want(refusalFor(1, 10047))
+	})
+}
+
 func TestFallbacksAreBounded(t *testing.T) {
 	runScene(t, "without responses", func(s *scene) {
 		r := newRaiser(s.log)

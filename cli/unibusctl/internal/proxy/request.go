@@ -18,6 +18,7 @@ type request struct {
 	subject, reply string
 	stream         string
 	isForConsumer  bool
+	isUpdate       bool
 	lineStart      string // the control line without its last field, the size
 	headerSize     int
 	payload        []byte // with headers, and the CRLF at its end
@@ -47,6 +48,7 @@ func parseRequest(line []byte, payloadSize int) (r request, ok bool) {
 		if names, found := strings.CutPrefix(r.subject, prefix+call); found {
 			r.stream, _, _ = strings.Cut(names, ".")
 			r.isForConsumer = strings.HasPrefix(call, "CONSUMER.")
+			r.isUpdate = call == "STREAM.UPDATE."
 			return r, true
 		}
 	}

@@ -85,6 +85,14 @@ func gateFlags(o *rolloutOptions) []cli.Flag {
 		cmdutil.InventoryFlag(&o.Inventory),
 		cmdutil.SysSeedFlag(&o.sysSeed),
 		cmdutil.SSHConfigFlag(&o.Access),
+		ignoreIncompleteFlag(&o.IgnoresIncomplete),
+	}
+}
+
+func ignoreIncompleteFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{
+		Name:  rollout.IgnoreIncompleteFlag,
+		Usage: "continue even if one node has the only complete copy of a stream; consumers may skip messages", Destination: to,
 	}
 }
 

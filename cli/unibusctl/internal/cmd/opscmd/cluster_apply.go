@@ -30,6 +30,7 @@ type applyOptions struct {
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
+	IgnoresIncomplete  bool
 	Moves              bool
 	SkipsChecks        bool
 }
@@ -42,6 +43,7 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 		&cli.BoolFlag{Name: "programs", Usage: "also install the programs of this release, or those of --bin", Destination: &o.Programs},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
+		ignoreIncompleteFlag(&o.IgnoresIncomplete),
 	}
 	return &cli.Command{
 		Name: "apply", Usage: "make the nodes match nodes.env and nats.conf",
@@ -82,6 +84,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 		Files:   o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.Moves, SkipsChecks: o.SkipsChecks,
 	}
 	options.DiscardsLastCopies = o.DiscardsLastCopies
+	options.IgnoresIncomplete = o.IgnoresIncomplete
 	a.PrintHeading()
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)

@@ -158,7 +158,8 @@ func verifyCluster(ctx context.Context, a *cmdutil.App, files clusterFiles) erro
 		return err
 	}
 	_, err = rollout.WaitHealthy(ctx, install.Silent(&a.Console), rollout.Options{
-		Inventory: files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
+		IgnoresIncomplete: true, // no node is stopped afterwards
+		Inventory:         files.Inventory, Access: remote.Access{SSHConfig: files.SSHConfig},
 		Endpoints: reach, GateTimeout: a.Timeout, Live: a.OpenLiveAt,
 	})
 	if err != nil {

@@ -1,6 +1,8 @@
 package opscmd
 
 import (
+	"strings"
+
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
@@ -27,6 +29,10 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.BusSeedFlag(&busSeed),
 			&cli.StringFlag{Name: "stream", Usage: "only the replica of this `STREAM`, as cluster status names it", Destination: &only},
+			&cli.StringFlag{
+				Name:  "from",
+				Usage: "with --stream ACCOUNT/STREAM: copy from this `NODE`, which has the only complete replica", Destination: &o.Source,
+			},
 			&cli.BoolFlag{
 				Name:  "anyway",
 				Usage: "also an undamaged node: overwrites messages that were deleted while it was down", Destination: &anyway,
@@ -40,6 +46,9 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if c.IsSet("stream") && (anyway || !isStreamName(only)) {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and no --anyway")
+			}
+			if c.IsSet("from") && (o.Source == node || !strings.Contains(only, "/")) {
+				return term.Usagef("--from needs the name of another node, and --stream ACCOUNT/STREAM")
 			}
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err

@@ -172,6 +172,21 @@ func streamFields(a *cmdutil.App, s bus.AppStreamInfo) [][2]string {
 	}
 }
 
+func scaleUpAdvice(natsContext, name, retention string) []string {
+	const reason = "One replica syncs each message alone, and three sync many at once. "
+	edit := func(flags string) string {
+		return bus.Command("nats --context %s stream edit %s -- %s", natsContext, bus.ShellLiteral(flags), name)
+	}
+	if retention != "interest" {
+		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + edit("--replicas=3")}
+	}
+	return []string{
+		reason + "To scale up without losing messages, switch to limits retention first: " + edit("--retention=limits --replicas=3"),
+		"Then: " + edit("--retention=interest"),
+		appstream.AfterScaleUp + ".",
+	}
+}
+
 // streamAdvice says what to do about the stream's fault and about its worst consumer, and how to read it.
 func streamAdvice(d streamDetail) (lines []string) {
 	s := d.Stream
@@ -201,9 +216,7 @@ func streamAdvice(d streamDetail) (lines []string) {
 		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
 	}
 	if slices.Contains(faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
-		lines = append(lines,
-			"One replica syncs each message alone, and three sync many at once. To scale up, "+appstream.BeforeScaleUp+".",
-			"Then: "+bus.Command("nats --context %s stream edit --replicas=3 -- %s", natsContext, s.Name))
+		lines = append(lines, scaleUpAdvice(natsContext, s.Name, s.Retention)...)
 	}
 	return lines
 }

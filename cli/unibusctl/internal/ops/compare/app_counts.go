@@ -43,6 +43,19 @@ func replicaSets(held map[string][]appstream.Replica) map[string]replicaSet {
 
 func (s replicaSet) nodes() []string { return slices.Sorted(maps.Keys(s)) }
 
+func (s replicaSet) describeCounts() string {
+	var parts []string
+	for _, node := range s.nodes() {
+		parts = append(parts, fmt.Sprintf("%s holds %d messages up to %d", node, s[node].State.Messages, s[node].State.LastSeq))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// removed returns how many messages a replica has removed or never stored.
+func removed(r appstream.Replica) uint64 {
+	return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq)
+}
+
 func (s replicaSet) wantedReplicas() int {
 	wanted := len(s)
 	for _, r := range s {
@@ -177,6 +190,7 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 	default:
 		result.Compared = ByCounts
 		result.Differences = countDifferences(result.Stream, samples, doubts)
+		result.Incomplete = incompleteNodes(samples)
 	}
 	if result.Compared != NotCompared {
 		compared := samples[max(agreed, 0)]
@@ -189,6 +203,17 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 	return result
 }
 
+func incompleteNodes(samples []replicaSet) (incomplete []string) {
+	nodes := samples[0].nodes()
+	for _, a := range nodes {
+		hasMore := func(b string) bool { lacks, _ := lacksMessagesOf(a, b, samples, countDoubts{}); return lacks }
+		if slices.ContainsFunc(nodes, hasMore) {
+			incomplete = append(incomplete, a)
+		}
+	}
+	return incomplete
+}
+
 // countDifferences returns the lasting difference between the replicas, if there is one. All samples have the same nodes.
 func countDifferences(name string, samples []replicaSet, doubts countDoubts) []replica.Difference {
 	newest := samples[len(samples)-1]
@@ -196,9 +221,7 @@ func countDifferences(name string, samples []replicaSet, doubts countDoubts) []r
 	d := replica.Difference{Stream: name}
 	lacking, holding := map[string]bool{}, map[string]bool{}
 	pairs := 0
-	var found []string
 	for _, a := range nodes {
-		found = append(found, fmt.Sprintf("%s holds %d messages up to %d", a, newest[a].State.Messages, newest[a].State.LastSeq))
 		for _, b := range nodes {
 			if lacks, isCertain := lacksMessagesOf(a, b, samples, doubts); lacks {
 				pairs++
@@ -208,7 +231,7 @@ func countDifferences(name string, samples []replicaSet, doubts countDoubts) []r
 			}
 		}
 	}
-	d.Found = strings.Join(found, ", ")
+	d.Found = newest.describeCounts()
 	switch others := len(nodes) - 1; {
 	case pairs == 0:
 		return []replica.Difference{}
@@ -233,7 +256,6 @@ func lacksMessagesOf(a, b string, samples []replicaSet, doubts countDoubts) (lac
 	if end := oldest[a].State.LastSeq; newest[a].State.LastSeq == end && end < oldest[b].State.LastSeq {
 		return true, areCurrent
 	}
-	removed := func(r appstream.Replica) uint64 { return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq) }
 	leastByA, mostByB := removed(oldest[a]), uint64(0)
 	for _, s := range samples {
 		leastByA = min(leastByA, removed(s[a]))

@@ -44,6 +44,9 @@ type AppComparison struct {
 
 	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty"`
 
+	// Incomplete has the nodes whose counts show that they are missing messages of another replica. It is set only with ByCounts.
+	Incomplete []string `json:"-"`
+
 	// ReadFailed is set if the messages should have been compared. Counts are then all that is known, and no substitute.
 	ReadFailed  bool `json:"-"`
 	wasReplaced bool // a program has deleted the stream that was listed, and created another

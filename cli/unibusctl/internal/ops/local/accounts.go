@@ -189,5 +189,5 @@ func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "a stream with one replica would not move with its node: %s", nodes.NameStreams(single)).
-		WithHint(appstream.BeforeScaleUp + "; then in its account, for each of them: nats stream edit STREAM --replicas 3")
+		WithHint(appstream.ScaleUpAdvice)
 }

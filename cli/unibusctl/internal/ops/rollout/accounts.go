@@ -232,8 +232,7 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 			WithHint("unibusctl account show %s; or give up this node's replica with --discard-last-copies", replicated[0].Account)
 	case len(only) > 0:
 		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
-			WithHint(appstream.BeforeScaleUp + "; then in that account: nats stream edit STREAM --replicas 3; " +
-				"or give them up with --discard-last-copies")
+			WithHint(appstream.ScaleUpAdvice + ". Or give those messages up with --discard-last-copies")
 	}
 	return warnings, nil
 }

@@ -115,7 +115,7 @@ func stillAnswersError(node, signOfLife string) error {
 }
 
 // howToSave says how a stream with one replica outlasts the move of its node.
-const howToSave = appstream.BeforeScaleUp + "; then in its account: nats stream edit STREAM --replicas 3"
+const howToSave = appstream.ScaleUpAdvice
 
 func leftBehindError(node string, streams []string) error {
 	return bus.E(bus.Conflict, "%s has the only copy of %s, which would not move with it", node, strings.Join(streams, ", ")).

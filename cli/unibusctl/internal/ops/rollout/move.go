@@ -85,6 +85,11 @@ func (a *Application) stopLeaving(ctx context.Context, lock remote.Lock, j *join
 	if err := former.waitUntilHealthy(ctx, j.lost); err != nil {
 		return err
 	}
+	if !a.DiscardsLastCopies {
+		if err := former.checkSoleCopies(ctx, []string{j.lost}, "--discard-last-copies"); err != nil {
+			return err
+		}
+	}
 	last, err := former.findCopiesLeftBehind(ctx, j.leaving)
 	if err != nil {
 		return err

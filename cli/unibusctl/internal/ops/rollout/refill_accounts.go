@@ -125,6 +125,9 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 		return result, err
 	}
 	own, err := appLosses(node, c, g.DiscardsLastCopies)
+	if g.Source != "" {
+		own, err = lossesAgainst(g.Source, node, c)
+	}
 	result.Differences = append(result.Differences, own...)
 	if !slices.Contains(c.Nodes, node) {
 		result.Missing = []string{c.Stream}

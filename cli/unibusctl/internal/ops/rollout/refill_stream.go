@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,11 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	if err != nil {
 		return err
 	}
+	if o.Source != "" {
+		if _, err := r.inventory.Node(o.Source); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := o.withLimit(ctx, refillStreamTimeout)
 	defer cancel()
 	if name == streamsInDoubt || name == interestStreams {
@@ -65,7 +71,7 @@ func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
 			return operation.Plan{}, err
 		}
 	}
-	result, err := s.findStreamDamage(ctx, s.host.Name, s.name, s.busSeed)
+	result, err := s.findSettledDamage(ctx, s.host.Name, s.name, s.busSeed)
 	switch {
 	case bus.CodeOf(err) == bus.NotFound: // somebody has deleted the stream since, and its files must go too
 		return s.planClearDeleted(result), nil
@@ -88,7 +94,7 @@ func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
 }
 
 func (s *streamRefill) planReplace(ctx context.Context, result refillResult) operation.Plan {
-	change := fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes", s.host.Name, s.name)
+	change := fmt.Sprintf("restart %s, and fill its replica of %s from %s", s.host.Name, s.name, cmp.Or(s.Source, "the other nodes"))
 	return operation.Plan{
 		Show: func() {
 			s.printDamage(result)
@@ -100,6 +106,11 @@ func (s *streamRefill) planReplace(ctx context.Context, result refillResult) ope
 		Terms:    result.streamsWithLosses(),
 		Changes:  []string{change},
 		Act: func(ctx context.Context, lock remote.Lock) (err error) {
+			if app, isApp := compare.ParseAppStream(s.name); isApp && s.Source != "" {
+				if err := s.requireSourceLeads(ctx, app); err != nil {
+					return err
+				}
+			}
 			if err := lock.On(s.host).ReplaceReplica(ctx, s.name); err != nil {
 				return err
 			}
@@ -117,8 +128,8 @@ func (s *streamRefill) printResult(result refillResult) error {
 	if s.name == metaGroup {
 		return s.PrintResult(result, "%s follows the others in the list of streams; its warning ends within seconds", result.Node)
 	}
-	return s.PrintResult(result, "%s has the same messages in %s as the two others; its warning ends within seconds%s",
-		result.Node, s.name, result.caveat())
+	return s.PrintResult(result, "%s has the same messages in %s as %s; its warning ends within seconds%s",
+		result.Node, s.name, cmp.Or(s.Source, "the two others"), result.caveat())
 }
 
 func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
@@ -152,7 +163,7 @@ func (g *healthGate) verifyReplaced(ctx context.Context, lock remote.Lock, h *re
 				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
 	}
-	left, err := g.findStreamDamage(ctx, h.Name, name, busSeed)
+	left, err := g.findSettledDamage(ctx, h.Name, name, busSeed)
 	if err != nil {
 		return nil, err
 	}

@@ -44,6 +44,9 @@ type Options struct {
 
 	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
 	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
+	IgnoresIncomplete  bool // a node may be stopped although it has the only complete copy of a stream
+
+	Source string // the node from which RefillStream copies, even if the third replica differs from it; may be empty
 }
 
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
@@ -71,6 +74,9 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
 	warnings, err := g.waitForGate(ctx, "")
 	if err != nil {
+		return OpenGate{}, err
+	}
+	if err := g.checkMayStop(ctx, g.nodeNames()...); err != nil {
 		return OpenGate{}, err
 	}
 	running, _ := g.surveyAccounts(ctx) // only for a warning
@@ -324,6 +330,11 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	if slices.Contains(units, natsUnit) { // programs may have created streams since checkPlan
 		var err error
 		if accounts, err = g.checkConfigOf(ctx, h, verb); err != nil {
+			return err
+		}
+	}
+	if verb != "reload" && slices.Contains(units, natsUnit) {
+		if err := g.checkMayStop(ctx, h.Name); err != nil {
 			return err
 		}
 	}

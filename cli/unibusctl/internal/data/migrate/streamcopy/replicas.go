@@ -48,6 +48,9 @@ func (j *job) reviewEarlierCopy() {
 	case j.here.isInert() && (isOtherChoice || lacksTime):
 		j.step = stepCopy
 		j.result.Action = ""
+	case j.keepsReplicas() && has < j.replicas() && j.here.Config.Retention == "interest": // raising it directly loses messages
+		j.note("it is already active with %s. To scale it up safely: %s", term.Pluralize(has, "replica"),
+			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.replicas()))
 	case j.keepsReplicas() && has != j.replicas():
 		j.note("it is active with %s already: %s, once its program asks for that number", term.Pluralize(has, "replica"),
 			bus.Command("nats stream edit %s --replicas %d", j.name(), j.replicas()))

@@ -1,0 +1,88 @@
+package proxy
+
+import (
+	"maps"
+	"strconv"
+)
+
+// This file keeps the replica count of an interest stream when an application updates it. nats-server creates a stream's new
+// replicas before their consumers, so raising the count loses messages. Passing on the library's default of one would instead lower
+// a stream that has three.
+//
+// The user may not be allowed to read the stream's info, so the proxy finds the count with probes: copies of the update that also ask
+// for a move to a cluster that cannot exist. The server rejects every probe, and its error code tells whether the probe's replica
+// count and retention are the stream's current ones. test/upstream checks these codes.
+
+// impossiblePlacement matches no server, because cluster names cannot contain spaces.
+const impossiblePlacement = `{"cluster":"unibus proxy probe"}`
+
+// The error codes with which JetStream rejects a probe.
+const (
+	codeMoveAndScale  = 10123 // the replica count or the retention differs
+	codeNoPeers       = 10005 // this code and the next two mean that both match
+	codeMoving        = 10124
+	codeReconfiguring = 10226
+)
+
+const (
+	interestRetention = `"interest"`
+	limitsRetention   = `"limits"` // the only retention that can be changed to interest
+)
+
+// streamGuess is what a probe assumes about the existing stream.
+type streamGuess struct {
+	replicas  int
+	retention string
+}
+
+// interestUpdate is the exchange for an update that asks for interest retention.
+type interestUpdate struct {
+	call    request
+	log     *limitedLog
+	guesses []streamGuess // the first one is being tried
+	isSent  bool          // the probes are over, and the real update has been sent
+}
+
+func isInterestUpdate(call request) bool {
+	return call.isUpdate && string(parseObject(call.body())["retention"]) == interestRetention
+}
+
+func newInterestUpdate(call request, log *limitedLog) *interestUpdate {
+	u := &interestUpdate{call: call, log: log}
+	// One replica comes first, because the account's limits can reject a probe for more before the server compares anything.
+	for _, replicas := range []int{1, RaisedReplicas, 2} {
+		u.guesses = append(u.guesses, streamGuess{replicas, interestRetention}, streamGuess{replicas, limitsRetention})
+	}
+	return u
+}
+
+func (u *interestUpdate) probe() []byte {
+	return u.formatWith(object{"placement": []byte(impossiblePlacement), "retention": []byte(u.guesses[0].retention)})
+}
+
+// formatWith returns the update with the guessed replica count and the given fields.
+func (u *interestUpdate) formatWith(fields object) []byte {
+	config := parseObject(u.call.body())
+	config["num_replicas"] = []byte(strconv.Itoa(u.guesses[0].replicas))
+	maps.Copy(config, fields)
+	return u.call.formatWith(config.format())
+}
+
+// next passes any unexpected error on to the application, so the stream is never updated with an unconfirmed count.
+func (u *interestUpdate) next(refused *refusal) []byte {
+	switch {
+	case refused == nil:
+		if kept := u.guesses[0].replicas; kept < RaisedReplicas {
+			u.log.warn(replicaErrors, "interest stream %.100q keeps its replica count of %d, because raising it in an update can lose messages; "+
+				"to scale it up safely, see unibusctl help stream-failures", u.call.stream, kept)
+		}
+	case u.isSent:
+	case refused.Code == codeMoveAndScale && len(u.guesses) > 1:
+		u.guesses = u.guesses[1:]
+		return u.probe()
+	case refused.Code == codeNoPeers, refused.Code == codeMoving, refused.Code == codeReconfiguring:
+		u.isSent = true
+		return u.formatWith(nil)
+	}
+	return nil
+}
