@@ -163,6 +163,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
 		"released output into a pipe or JSON has these words",
 	},
+	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"kv-replicas", "cmdutil/settings.go", "it defines the flag"},
 }

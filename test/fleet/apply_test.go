@@ -26,3 +26,8 @@ func TestFleetChecksAgainUnderTheLock(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=lock")
 }
+
+func TestFleetSurvivesBadSettings(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=settings")
+}

@@ -118,7 +118,7 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 		Terms:      run.Terms(),
 		Wait:       run.WaitForGate,
 		Changes:    applied.Texts(run.Plan.Changes),
-		NeedsAudit: !endsAccessOnly(run.Plan.Changes),
+		NeedsAudit: !endsAccessOnly(run.Plan.Changes) && !run.IsClusterStopped(),
 		IsUnproven: run.Plan.CheckDone() != nil,
 		Act:        run.Run,
 	}

@@ -131,6 +131,11 @@ func (items Items) WithNATSConf(text string) Items {
 	return with
 }
 
+// AreSameSettings reports whether two versions of nats.conf differ only in comment lines and indentation.
+func AreSameSettings(a, b string) bool {
+	return maps.Equal(Items{}.WithNATSConf(a), Items{}.WithNATSConf(b))
+}
+
 // differing returns the items that two configurations do not have alike, sorted.
 func differing(a, b Items) []Item {
 	all := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))

@@ -48,6 +48,7 @@ type deployment struct {
 	programs []remote.File // with the units; nil if the nodes keep theirs
 	withheld []bus.AppShare
 	draftPKI pki.Dir // the certificates, while a node joins
+	runID    string  // names the backups, so that one rollback undoes all installs of a run
 
 	texts  applied.Files
 	wanted applied.Items
@@ -68,6 +69,10 @@ type host struct {
 	trial        Trial
 	keptPrograms programLevels // those that the run does not replace
 	version      string        // of its programs
+
+	heldSettings *string           // what files has in place of nats.conf; nil unless an edit is held back
+	editedFiles  []remote.File     // the files with that edit
+	writtenFiles map[string]string // see newWrittenFiles
 }
 
 // ReadFiles returns the inventory that is to be applied, and the texts for the record.
@@ -177,10 +182,15 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	inv.Shares = inventory.SharesNotIn(d.withheld, inv.Shares)
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
-		Etc: h.EtcDir, State: h.State,
+		Etc: h.EtcDir, State: h.State, Common: h.heldSettings,
 	}.Files()
 	if err != nil {
 		return err
+	}
+	h.files = slices.Concat(common, files)
+	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
+	if h.heldSettings != nil { // the wanted files have been checked, and a finding in the old nats.conf must not block its removal
+		return nil
 	}
 	out := filepath.Join(d.workDir, h.Name, "etc")
 	if _, err := remote.Install(files, out, false); err != nil {
@@ -213,8 +223,6 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)
 		}
 	}
-	h.files = slices.Concat(common, files)
-	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
 	return nil
 }
 
@@ -259,7 +267,6 @@ func (d *deployment) sendAll(ctx context.Context, lock remote.Lock) error {
 
 // installAll installs the files that were sent, on one node after the other.
 func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
-	id := remote.BackupID(d.Now())
 	for _, h := range d.reached() {
 		if len(h.probe.Changes) == 0 {
 			if h.probe.StageInterrupted {
@@ -269,17 +276,23 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 			}
 			continue
 		}
-		if marks := h.restartMarks(); len(marks) > 0 {
-			if _, err := lock.On(h.Host).Change(ctx, append([]string{"mark_due"}, marks...)...); err != nil {
-				return err
-			}
-		}
-		var err error
-		if h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
+		if err := d.installOn(ctx, lock, h, h.restartMarks()); err != nil {
 			return err
 		}
 		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",
 			h.Name, term.Pluralize(len(h.probe.Changes), "file"), h.backupID)
 	}
 	return nil
+}
+
+// installOn notes the restarts in marks, and installs the files that were sent to a node.
+func (d *deployment) installOn(ctx context.Context, lock remote.Lock, h *host, marks []string) (err error) {
+	if len(marks) > 0 {
+		if _, err := lock.On(h.Host).Change(ctx, append([]string{"mark_due"}, marks...)...); err != nil {
+			return err
+		}
+	}
+	d.runID = cmp.Or(d.runID, remote.BackupID(d.Now()))
+	h.backupID, err = lock.On(h.Host).InstallChanges(ctx, "place", h.probe.Changes, cmp.Or(h.backupID, d.runID))
+	return err
 }

@@ -104,6 +104,8 @@ func (d *deployment) nextCommand() string {
 	}
 	activate := "unibusctl cluster rollout reload"
 	switch {
+	case slices.ContainsFunc(d.hosts, d.hasOtherSettings):
+		activate = "unibusctl cluster apply, which tries the edited nats.conf on one node at a time"
 	case len(restarted) > 0:
 		activate = "unibusctl cluster rollout " + rolloutCommand(restarted)
 	case needsOrder:

@@ -31,7 +31,8 @@ const ConfigMark = "unibus-nats.config"
 // Staging is a stage whose steps the caller takes, so that it can activate the files in between.
 type Staging struct {
 	*deployment
-	sources Sources
+	sources      Sources
+	formerRecord *applied.Record // from before Install; set by HoldSettings
 }
 
 // Trial is what a node's own nats-server says about the new configuration, together with that node's local.conf.
@@ -59,6 +60,7 @@ type NodeState struct {
 	Trial      Trial
 
 	HasOlderPrograms bool // those that it keeps know fewer levels than this build
+	HasOtherSettings bool // the nats.conf on its disk is not the wanted one
 }
 
 // Prepare compares the nodes with the operator's files, and changes no node. Unlike Stage, it does without nodes that do not answer.
@@ -73,7 +75,7 @@ func Prepare(ctx context.Context, c *term.Console, o Options, sources Sources) (
 		d.Close()
 		return nil, err
 	}
-	return &Staging{d, sources}, nil
+	return &Staging{deployment: d, sources: sources}, nil
 }
 
 // Inventory returns the inventory that is to be applied.
@@ -81,6 +83,9 @@ func (s *Staging) Inventory() *inventory.Inventory { return s.inventory }
 
 // Record returns the newest record, which after Install is that of this run. It may be nil.
 func (s *Staging) Record() *applied.Record { return s.record }
+
+// Level returns the storage level that the nodes' disks show, or 0.
+func (s *Staging) Level() stream.Level { return s.level }
 
 // IsRecorded reports whether the record has the wanted configuration already.
 func (s *Staging) IsRecorded() bool { return s.record != nil && maps.Equal(s.record.Items, s.wanted) }
@@ -106,6 +111,7 @@ func (s *Staging) Nodes() (all []NodeState) {
 		all = append(all, NodeState{
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.version, Files: remote.Names(h.probe.Changes),
 			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
+			HasOtherSettings: s.hasOtherSettings(h),
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil,
 		})
 	}
@@ -236,6 +242,7 @@ func (d *deployment) try(ctx context.Context, h *host) error {
 		}
 	}
 	h.trial = Trial{Effects: lint.EffectsOf(dir("before"), dir("after"))}
+	h.writtenFiles = newWrittenFiles(dir("before"), dir("after"))
 	if !canTry {
 		return nil
 	}
@@ -275,6 +282,9 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 			return err
 		}
 		if err := checkLevel(d.level, h.keptPrograms, "on "+h.Name, "unibusctl cluster apply --programs"); err != nil {
+			return err
+		}
+		if err := h.checkWritable(ctx); err != nil {
 			return err
 		}
 		if sources.KeepsPrograms && h.isDeployed() {

@@ -45,6 +45,13 @@ func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Ch
 	if err != nil {
 		return nil, err
 	}
+	if err := c.adoptRunningConfs(); err != nil {
+		return nil, err
+	}
+	if len(c.outdatedConfs()) > 0 {
+		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.withDir("unibusctl local up"))
+	}
+	changes = c.withoutHeldConf(changes)
 	if len(d.Edit.Others(changes)) > 0 {
 		if err := c.confirmChanges(ctx, inv, changes); err != nil {
 			return nil, err
@@ -56,6 +63,14 @@ func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Ch
 		}
 	}
 	return changes, c.confirmLeaves(ctx, inv)
+}
+
+// withoutHeldConf leaves out an edit of nats.conf. A draft reloads all servers at once, so only Up applies such an edit.
+func (c *Cluster) withoutHeldConf(changes []applied.Change) []applied.Change {
+	if len(c.outdatedConfs()) == 0 {
+		return changes
+	}
+	return slices.DeleteFunc(changes, isConfChange)
 }
 
 func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, changes []applied.Change) error {
@@ -71,7 +86,7 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 		return err
 	}
 	now, err := c.unrenderedChanges(inv)
-	if err == nil && !slices.Equal(now, changes) {
+	if err == nil && !slices.Equal(c.withoutHeldConf(now), changes) {
 		return operation.OutdatedPlanError()
 	}
 	return err

@@ -45,6 +45,7 @@ type Cluster struct {
 	lockFile  *os.File
 	programs  map[service]string
 	refusals  map[string]error // by node: why this command has not started its server
+	edit      confEdit
 }
 
 // Open returns the cluster in a directory. It changes nothing.

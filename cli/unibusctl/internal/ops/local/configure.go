@@ -57,7 +57,7 @@ func (c *Cluster) configureWith(installed []byte) error {
 		etc := c.path(n.Name, "etc")
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, installed), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
-			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen,
+			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.edit.held[n.Name],
 		}.Files()
 		if err != nil {
 			return err

@@ -166,7 +166,7 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 	}
 	rendered := c.renderedAccounts()
 	if err = c.configure(); err == nil {
-		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx))
+		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdConf())
 	}
 	if err != nil {
 		c.inventory = earlier

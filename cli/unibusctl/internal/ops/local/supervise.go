@@ -62,6 +62,9 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	if err == nil {
 		found = nil
 		notifyReady()
+		if c.edit.failure != nil {
+			c.Warn(c.edit.failure)
+		}
 		for _, refusal := range c.listRefusals() { // the other nodes serve meanwhile
 			c.Warn(refusal)
 		}

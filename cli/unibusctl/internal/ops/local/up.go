@@ -56,7 +56,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		return err
 	})
 	started, err = c.completeUp(ctx, o, keys, err)
-	return started, cmp.Or(err, cmp.Or(c.listRefusals()...))
+	return started, cmp.Or(err, c.edit.failure, cmp.Or(c.listRefusals()...))
 }
 
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
@@ -92,6 +92,11 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.applyOptions(ctx, o); err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			err = cmp.Or(c.withdrawConf(), err)
+		}
+	}()
 	if err := cmp.Or(c.checkOwnSettings(), c.checkAccountRules()); err != nil {
 		return nil, err
 	}
@@ -99,6 +104,9 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 		return nil, err
 	}
 	if err := c.checkSettingsOfStopped(); err != nil {
+		return nil, err
+	}
+	if err := c.holdConfOfRunning(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.stopOutdated(ctx); err != nil {
@@ -113,7 +121,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {
-		err = c.waitHealthy(ctx)
+		err = c.rollOutConf(ctx)
 	}
 	if err == nil {
 		err = c.withLock(ctx, func() error {
@@ -129,7 +137,7 @@ func (c *Cluster) completeUp(ctx context.Context, o UpOptions, keys []string, st
 		})
 		return started, errors.Join(ctx.Err(), stopErr)
 	}
-	started.IsUnchanged = len(keys) == 0 && !started.IsNew
+	started.IsUnchanged = len(keys) == 0 && !started.IsNew && !c.edit.isTried
 	return started, err
 }
 
@@ -150,6 +158,9 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 			return err
 		}
 		c.warnOfEditedShares()
+		if err := c.adoptRunningConfs(); err != nil {
+			return err
+		}
 	}
 	if err := c.writeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err
@@ -160,6 +171,12 @@ func (c *Cluster) applyOptions(ctx context.Context, o UpOptions) error {
 		}
 	}
 	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that cannot be read
+	c.edit = confEdit{}
+	for _, change := range changes {
+		if isConfChange(change) {
+			c.edit.audited = append(c.edit.audited, change.Text)
+		}
+	}
 	rendered := c.renderedAccounts()
 	if err := c.configure(); err != nil {
 		return err

@@ -52,6 +52,8 @@ type Node struct {
 
 	// ListenHost is the address of the ports for clients. If it is empty, it follows from the node's public address.
 	ListenHost string
+	// Common is rendered in place of CommonFile, unless it is nil.
+	Common *string
 }
 
 // Files returns all configuration files of the node. It writes nothing, so an
@@ -87,6 +89,9 @@ func (node Node) Files() ([]remote.File, error) {
 		return nil, bus.E(bus.Invalid, "cannot read the settings of all nodes: %w", err)
 	}
 	c.Common = strings.TrimSpace(string(common))
+	if node.Common != nil {
+		c.Common = *node.Common
+	}
 	files := renderTemplates(c)
 	tls, err := node.PKI.NodeFiles(inv.Path, n.Name)
 	if err != nil {

@@ -81,11 +81,17 @@ func (a *Application) Versions() (versions []string) {
 	return versions
 }
 
+// IsClusterStopped reports whether the plan repairs a cluster without a quorum, whose audit log cannot be written beforehand.
+func (a *Application) IsClusterStopped() bool { return a.facts.isStopped }
+
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
 func (a *Application) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
 
 // WarnOfAccess says what added and removed accounts inherit and leave, and what new shares allow beyond their rows.
 func (a *Application) WarnOfAccess(ctx context.Context) {
+	if a.facts.isStopped {
+		return
+	}
 	var changes AccountChanges
 	changes.note(accountNames(a.facts.accounts), a.inventory.AccountNames())
 	for _, n := range a.facts.nodes {
@@ -99,7 +105,7 @@ func (a *Application) WarnOfAccess(ctx context.Context) {
 
 // WaitForGate returns an error if the plan restarts something, and the cluster cannot spare the first node.
 func (a *Application) WaitForGate(ctx context.Context) error {
-	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil { // a join comes before them
+	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil && !a.facts.hasBrokenServer() { // these come first
 		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
 	}
 	return nil
@@ -110,13 +116,17 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 	if err := a.prepareJoin(ctx, lock); err != nil {
 		return err
 	}
+	steps, err := a.holdSettings(ctx)
+	if err != nil {
+		return err
+	}
 	hasTwoRounds := len(a.Plan.lateShares) > 0
 	if hasTwoRounds {
 		if err := a.staging.Withhold(ctx, a.Plan.lateShares); err != nil {
 			return err
 		}
 	}
-	if err := a.runRound(ctx, lock, a.Plan.Steps); err != nil {
+	if err := a.runRound(ctx, lock, steps); err != nil {
 		return err
 	}
 	if hasTwoRounds {
@@ -128,6 +138,9 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 	a.reportAccounts(ctx)
 	a.warnOfClosedLeafPorts(ctx)
 	if err := a.finishJoin(ctx, lock); err != nil {
+		return err
+	}
+	if err := a.rollOutSettings(ctx, lock, steps); err != nil {
 		return err
 	}
 	// Until this mark, the next run takes up the changes of this one.
@@ -163,6 +176,9 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 	if err := a.closeOutdatedLinks(ctx, steps); err != nil {
 		return err
 	}
+	if err := a.reviveServers(ctx, lock, steps); err != nil {
+		return err
+	}
 	for _, s := range steps {
 		if s.Joins {
 			if err := a.join(ctx, lock, a.factsOf(s).Host); err != nil {
@@ -171,7 +187,7 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 		}
 	}
 	for _, s := range steps {
-		if s.restarts() {
+		if s.needsGate() {
 			if err := a.rollNode(ctx, lock, a.factsOf(s).Host, "restart", s.Restart); err != nil {
 				return stoppedAt(s.Node, err)
 			}
@@ -226,15 +242,19 @@ func (a *Application) reload(ctx context.Context, lock remote.Lock, s Step) erro
 	if changesTrust && !isAnyDown { // only the gate tries whether users can still log in
 		return a.waitUntilHealthy(ctx, "")
 	}
+	if why := a.waitUntilReady(ctx, h); why != "" {
+		return bus.E(bus.Unavailable, "after the reload %s", why).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
+	}
+	return nil
+}
+
+// waitUntilReady returns "" once the node serves, or the reason why it has not in time.
+func (g *healthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for {
-		why := a.whyNotReady(ctx, h)
-		if why == "" {
-			return nil
-		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "after the reload %s", why).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
+		if why := g.whyNotReady(ctx, h); why == "" || stream.Pause(ctx, gatePollInterval) != nil {
+			return why
 		}
 	}
 }
@@ -297,7 +317,7 @@ func (a *Application) reportAccounts(ctx context.Context) {
 	isNews := func(c applied.Change) bool {
 		return c.Item.Kind() == applied.Share || (c.Item.Kind() == applied.Account && c.Effect == applied.Adds)
 	}
-	if !slices.ContainsFunc(a.Plan.Changes, isNews) {
+	if a.facts.isStopped || !slices.ContainsFunc(a.Plan.Changes, isNews) {
 		return
 	}
 	after, err := a.surveyAccounts(ctx)

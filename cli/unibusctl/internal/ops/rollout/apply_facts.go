@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
@@ -43,9 +44,15 @@ func (a *Application) gatherFacts(ctx context.Context) (f clusterFacts, err erro
 	if slices.ContainsFunc(f.changes, func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
 		a.compareWithMachines(ctx, f.nodes)
 	}
+	serving := slices.DeleteFunc(slices.Clone(f.nodes), func(n nodeFacts) bool { return n.loadedDigest == "" })
+	if f.isStopped = f.hasBrokenServer() && 2*len(serving) <= len(f.nodes); f.isStopped {
+		f.level = a.staging.Level()
+		return f, nil
+	}
 	if err := a.askServers(ctx, &f); err != nil {
 		return f, bus.E(bus.CodeOf(err), "cannot ask the cluster what it runs: %w", err).
-			WithHint("unibusctl cluster status. To install files on a cluster that is down: unibusctl deploy stage")
+			WithHint("unibusctl cluster status. If an edit of nats.conf has stopped the servers, undo it and run this again. " +
+				"To install other files on a cluster that is down: unibusctl deploy stage")
 	}
 	return f, nil
 }
@@ -92,6 +99,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 	}
 	if err != nil {
 		n.whyDown = "its server does not answer"
+		n.isBroken = a.isBrokenByFile(ctx, n)
 		return n, nil
 	}
 	n.loadedDigest = configDigest(varz)
@@ -101,7 +109,26 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 	}
 	why, _ := a.describeStaleCerts(ctx, h) // a port that does not answer is the gate's business
 	n.hasStaleCerts = why != ""
-	return n, nil
+	n.outdatedSettings, err = a.staging.OutdatedSettings(ctx, h.Name, n.loaded)
+	return n, err
+}
+
+// isBrokenByFile reports whether a server that does not answer may have failed because of a file that this run replaces. The node
+// itself must confirm the failure, because the server may only be unreachable from here, or stopped on purpose.
+func (a *Application) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
+	wasEdited := func(name string) bool {
+		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
+	}
+	hasSuspectFile := n.HasOtherSettings || slices.ContainsFunc(n.Files, wasEdited)
+	i := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
+	if !hasSuspectFile || n.Joins || i < 0 || n.units[i].State == "inactive" {
+		return false
+	}
+	if n.units[i].State != "active" {
+		return true
+	}
+	health, err := a.healthOf(ctx, n.Host.Name)
+	return err == nil && health.Reached && !health.Ready
 }
 
 // whyNotReady returns "" if the node serves.

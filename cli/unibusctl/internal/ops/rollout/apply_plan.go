@@ -23,6 +23,7 @@ type clusterFacts struct {
 	inventory        *inventory.Inventory
 	changes          []applied.Change
 	installsPrograms bool
+	isStopped        bool // bad files have cost the quorum, so members and accounts are unknown
 
 	level    stream.Level
 	members  []string // the nodes that the servers count; nil if they cannot tell
@@ -40,6 +41,9 @@ type nodeFacts struct {
 	loaded        map[string]string
 	clients       int
 	hasStaleCerts bool
+
+	outdatedSettings *string // the nats.conf that its server runs, if that is not the wanted one
+	isBroken         bool    // its server has failed, and a file that may be the cause is replaced
 
 	units    []remote.Unit
 	due      []string // the marks of earlier runs
@@ -70,8 +74,16 @@ type Step struct {
 	Why     string   `json:"why"`    // the reason for a restart of the server, or for Behind
 	Behind  bool     `json:"behind"` // the node will not run the new configuration
 
-	isDown bool
+	// TriesSettings says that the node gets the edited nats.conf after all other changes, and loses it again if its server fails.
+	TriesSettings bool `json:"tries_nats_conf,omitempty"`
+
+	isDown  bool
+	revives bool // its server has failed, so its restart takes nothing away
 }
+
+func (s Step) needsGate() bool { return s.restarts() && !s.revives }
+
+func (s Step) restartsServer() bool { return slices.Contains(s.Restart, natsUnit) }
 
 func (s Step) restarts() bool { return len(s.Restart) > 0 }
 
@@ -138,6 +150,9 @@ func makePlan(f clusterFacts) (Plan, error) {
 		}
 	}
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
+	if f.isStopped {
+		p.Warnings = append(p.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
+	}
 	if f.join != nil {
 		p.Warnings = append(p.Warnings, f.join.warnings()...)
 		p.lostCopies = slices.Sorted(slices.Values(f.join.lostCopies))
@@ -145,7 +160,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 	var refusal error
 	for _, n := range f.nodes {
 		step := f.join.adjust(n, f.planNode(n))
-		if step.isDown && step.restarts() { // the others can be spared only once it is back
+		if step.isDown && (step.restarts() || step.TriesSettings) { // the others can be spared only once it is back
 			p.Steps = slices.Insert(p.Steps, 0, step)
 		} else {
 			p.Steps = append(p.Steps, step)
@@ -157,7 +172,14 @@ func makePlan(f clusterFacts) (Plan, error) {
 	return p, cmp.Or(f.checkJoin(), f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares(), f.checkLeaves())
 }
 
+func (f clusterFacts) hasBrokenServer() bool {
+	return slices.ContainsFunc(f.nodes, func(n nodeFacts) bool { return n.isBroken })
+}
+
 func (f clusterFacts) addedShares() []bus.AppShare {
+	if f.isStopped {
+		return nil
+	}
 	return inventory.SharesNotIn(sharesAnywhere(f.accounts), f.inventory.Shares)
 }
 
@@ -172,6 +194,10 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
 	}
 	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why)
+	if step.revives = n.isBroken; step.revives {
+		step.Why = "its server is not working with the files that it has now"
+	}
+	step.TriesSettings = n.outdatedSettings != nil
 	isDue := func(u remote.Unit) bool {
 		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
 		return isStale || slices.Contains(marks, u.Name) || (u.Name == natsUnit && step.Why != "")
@@ -269,7 +295,7 @@ func (f clusterFacts) checkMembers() error {
 func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	var down []string
 	for i, s := range p.Steps {
-		isRevived := i == 0 && s.restarts() && !s.Behind
+		isRevived := !s.Behind && (s.revives || f.isStopped || (i == 0 && s.restarts()))
 		if s.isDown && !isRevived && !s.Joins {
 			down = append(down, s.Node)
 		}
@@ -286,8 +312,11 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 		return bus.E(bus.Unavailable, "too few nodes answer: %s cannot be reached", strings.Join(p.Behind(), " and ")).
 			WithHint("unibusctl status; if they run, check your ssh login to them")
 	}
-	if i := slices.IndexFunc(p.Steps, Step.restarts); i >= 0 {
+	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
 		return refuse(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
+	}
+	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) {
+		return refuse("an edit of nats.conf, which could stop a second server")
 	}
 	if i := slices.IndexFunc(p.Changes, needsAllNodes); i >= 0 {
 		return refuse(p.Changes[i].Text)

@@ -172,3 +172,19 @@ func TestPlanNamesLosses(t *testing.T) {
 		}
 	}
 }
+
+// An edit of nats.conf could stop a server, so it waits for a node that is down, unless it repairs that node.
+func TestPlanOfAnEditWithANodeDown(t *testing.T) {
+	f := matchingCluster().change(applied.NATSConf.Item(""), applied.Alters)
+	f.nodes[0].outdatedSettings = new("")
+	f.nodes[2].loadedDigest = ""
+	f.nodes[2].whyDown = "its server does not answer"
+	if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), "could stop a second server") {
+		t.Errorf("with n3 down: %v", err)
+	}
+	f.nodes[2].isBroken = true
+	p, err := makePlan(*f)
+	if first := p.Steps[0]; err != nil || first.Node != "n3" || !first.restartsServer() || first.needsGate() || !p.Steps[1].TriesSettings {
+		t.Errorf("with n3 stopped by its file: %+v, %v", p.Steps, err)
+	}
+}

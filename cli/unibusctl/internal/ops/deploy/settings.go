@@ -1,0 +1,156 @@
+package deploy
+
+import (
+	"context"
+	"encoding/base64"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+)
+
+// This file installs an edit of nats.conf separately from all other files, so that it can be tried on one node and taken back
+// without undoing anything else.
+
+// settingsFiles are the files that an edit of nats.conf changes. node.conf contains a digest of the others.
+var settingsFiles = []string{nodeconf.CommonConf, nodeconf.NodeConf}
+
+func (s *Staging) hostNamed(node string) *host {
+	return s.hosts[slices.IndexFunc(s.hosts, func(h *host) bool { return h.Name == node })]
+}
+
+// hasOtherSettings reports whether a deployed node's disk has another nats.conf than the operator's directory.
+func (d *deployment) hasOtherSettings(h *host) bool {
+	return h.isDeployed() && !applied.AreSameSettings(string(h.present[nodeconf.CommonConf]), d.texts.NATSConf)
+}
+
+// OutdatedSettings returns the nats.conf that a node's server is running with, or nil if that is the wanted one. loaded is the
+// server's metadata. The file on disk may be a later one, after deploy stage or an interrupted run.
+func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[string]string) (*string, error) {
+	h := s.hostNamed(node)
+	file := h.present[nodeconf.CommonConf]
+	if digest := loaded["unibus_config"]; !strings.Contains(string(h.present[nodeconf.NodeConf]), digest) {
+		output, err := h.Run(ctx, "settings_loaded", digest)
+		if err != nil {
+			return nil, err
+		}
+		if kept, err := base64.StdEncoding.DecodeString(output.Get("settings")); err == nil && len(kept) > 0 {
+			file = kept
+		}
+	}
+	if text := nodeconf.CommonText(file); !applied.AreSameSettings(text, s.texts.NATSConf) {
+		return &text, nil
+	}
+	return nil, nil
+}
+
+// HoldSettings makes Install give the named nodes these texts in place of nats.conf. The record gets the wanted text nevertheless.
+func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
+	s.formerRecord = s.record
+	for _, h := range s.hosts {
+		h.heldSettings = byNode[h.Name]
+		h.editedFiles = onlySettingsFiles(h.files)
+	}
+	if err := s.compare(ctx, s.sources); err != nil {
+		return err
+	}
+	for _, h := range s.reached() {
+		if h.trial.Invalid != "" {
+			return bus.E(bus.Invalid, "nothing was changed, because the other changes do not work with the nats.conf that %s is running: %s",
+				h.Name, h.trial.Invalid).WithHint("apply the edit of nats.conf on its own first, or install everything together with unibusctl deploy stage")
+		}
+	}
+	return nil
+}
+
+func onlySettingsFiles(files []remote.File) []remote.File {
+	return slices.DeleteFunc(slices.Clone(files), func(f remote.File) bool { return !slices.Contains(settingsFiles, f.Name) })
+}
+
+// TrySettings asks a held node's nats-server about the edited nats.conf. Call it after Install. It changes nothing.
+func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err error) {
+	h := s.hostNamed(node)
+	if h.probe, err = h.Probe(ctx, h.editedFiles); err == nil {
+		err = s.try(ctx, h)
+	}
+	return h.trial, err
+}
+
+// InstallSettings installs the files that TrySettings has tried.
+func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node string) error {
+	h := s.hostNamed(node)
+	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
+		return err
+	}
+	return s.installOn(ctx, lock, h, h.restartMarks())
+}
+
+// RestoreSettings undoes InstallSettings. The node keeps everything that Install gave it.
+func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node string) (err error) {
+	h := s.hostNamed(node)
+	if h.probe, err = h.Probe(ctx, onlySettingsFiles(h.files)); err != nil || len(h.probe.Changes) == 0 {
+		return err
+	}
+	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
+		return err
+	}
+	if err := s.installOn(ctx, lock, h, nil); err != nil {
+		return err
+	}
+	_, err = lock.On(h.Host).Change(ctx, "drop_unchanged_backup", h.backupID)
+	return err
+}
+
+// RecordRestoredSettings puts a node's previous nats.conf back into the record, so that neither cluster fetch nor a recovery hands
+// out the failed edit. If the run had other changes, they stay open, and the next run audits them as done.
+func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, others []applied.Change) error {
+	texts := s.texts
+	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n"
+	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
+		texts.NATSConf = former.NATSConf
+	}
+	items := s.wanted.WithNATSConf(texts.NATSConf)
+	revision := s.newRevision(others)
+	if len(others) == 0 {
+		revision.Changes = applied.Diff(s.wanted, items)
+	}
+	s.record = s.record.Next(texts, items, revision)
+	if err := s.saveRecord(ctx, lock); err != nil {
+		return err
+	}
+	s.saveSeen(applied.SeenOf(items))
+	if len(others) > 0 {
+		return nil
+	}
+	return s.MarkCurrent(ctx, lock)
+}
+
+// newWrittenFiles returns the files that a server writes with the configuration in the directory after, but not with that in before.
+// An old mistake must not hold up a change of access.
+func newWrittenFiles(before, after string) map[string]string {
+	files := lint.WrittenFiles(after)
+	for file := range lint.WrittenFiles(before) {
+		delete(files, file)
+	}
+	return files
+}
+
+// checkWritable returns an error if a new setting names a file that the server's unit cannot write. Some of these settings
+// survive a reload, and would stop the server at its next start.
+func (h *host) checkWritable(ctx context.Context) error {
+	if len(h.writtenFiles) == 0 {
+		return nil
+	}
+	output, err := h.Run(ctx, append([]string{"settings_unwritable"}, slices.Sorted(maps.Keys(h.writtenFiles))...)...)
+	if file := output.Get("unwritable"); file != "" {
+		return bus.E(bus.Invalid, "nats.conf sets %s, but nats-server on %s cannot write %s", h.writtenFiles[file], h.Name, file).
+			WithHint("use an existing directory under %s, or allow the path with ReadWritePaths= in a drop-in for unibus-nats and restart the nodes first",
+				h.State)
+	}
+	return err
+}
