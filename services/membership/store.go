@@ -54,6 +54,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
+	server := fs.String("server", "/usr/lib/unibus/nats-server", "check: the nats-server binary that starts next")
 	pid := fs.Int("pid", 0, "guard: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
@@ -74,6 +75,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return run()
 	}
 	store := storecheck.Open(*dir, *report, log, time.Now)
+	store.ServerBinary = *server
 	change := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,

@@ -31,3 +31,8 @@ func TestFleetSurvivesBadSettings(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=settings")
 }
+
+func TestFleetProtectsStreamsInRollouts(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-streams")
+}

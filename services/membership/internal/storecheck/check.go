@@ -43,7 +43,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 		return nil, err
 	}
 	orders := s.readOrders()
-	if s.checkServerVersion(orders) != nil {
+	if !s.mayCheckStopped(ctx, orders) {
 		return nil, nil // Watch reports it, for as long as that server runs
 	}
 	if err := s.findReplicas(); err != nil {

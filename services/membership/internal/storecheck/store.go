@@ -24,6 +24,9 @@ const stateDirName = "_unibus"
 // Store checks the JetStream files of one nats-server for damage. Several processes may use the same store at once, but
 // a Store is not safe for concurrent use by multiple goroutines.
 type Store struct {
+	// ServerBinary is the nats-server that starts after Check. It may be empty.
+	ServerBinary string
+
 	root     string // the directory "jetstream" in the server's store_dir
 	stateDir string // ledgers and notices
 	report   string // the file for the Report

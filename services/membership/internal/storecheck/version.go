@@ -1,21 +1,19 @@
 package storecheck
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
-)
 
-// knownServer is the prefix of the versions of nats-server whose files the check can read. Their formats are internal
-// to the server, so a new minor version is added after test/upstream and the tests of damage have passed with it.
-const knownServer = "2.15."
+	"unibus.internal/internal/natsversion"
+)
 
 var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+[\w.+-]*$`)
 
 // IsKnownServer reports whether the check can read the files of a version of nats-server.
-func IsKnownServer(version string) bool { return strings.HasPrefix(version, knownServer) }
+func IsKnownServer(version string) bool { return natsversion.IsTested(version) }
 
 // checkServerVersion returns an error if the server that last ran on this store has a version that the check does not
 // know.
@@ -25,6 +23,12 @@ func (s *Store) checkServerVersion(orders Orders) error {
 		return nil
 	}
 	return unknownServerError(version)
+}
+
+// mayCheckStopped reports whether the files of a stopped server can be checked. After a return to a tested version, that server is
+// about to read them, so it needs the repairs whichever version ran last.
+func (s *Store) mayCheckStopped(ctx context.Context, orders Orders) bool {
+	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 
 // remember keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns value, or the
@@ -44,5 +48,6 @@ func (s *Store) remember(name, value string) string {
 type unknownServerError string
 
 func (e unknownServerError) Error() string {
-	return fmt.Sprintf("this unibus knows the files of nats-server %sx, and not those of %s", knownServer, string(e))
+	return fmt.Sprintf("this unibus knows the files of nats-server %s.x, and not those of %s, so it also repairs nothing, even after a power cut",
+		natsversion.Tested, string(e))
 }

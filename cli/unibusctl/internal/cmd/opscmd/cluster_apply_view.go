@@ -71,7 +71,11 @@ func printApplyPlan(ctx context.Context, a *cmdutil.App, o applyOptions, run *ro
 		return
 	}
 	section("Changes:", applied.Texts(run.Plan.Changes))
-	section("Versions:", describeVersions(ctx, a, o, strings.Join(run.Versions(), " and ")))
+	versions := describeVersions(ctx, a, o, strings.Join(run.Versions(), " and "))
+	if run.Plan.Server != nil {
+		versions = append(versions, run.Plan.Server.String())
+	}
+	section("Versions:", versions)
 	var steps []string
 	for _, s := range run.Plan.Steps {
 		steps = append(steps, s.Node+": "+describeStep(s))

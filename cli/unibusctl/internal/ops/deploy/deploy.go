@@ -50,6 +50,8 @@ type deployment struct {
 	draftPKI pki.Dir // the certificates, while a node joins
 	runID    string  // names the backups, so that one rollback undoes all installs of a run
 
+	serverVersion string // of the nats-server in programs
+
 	texts  applied.Files
 	wanted applied.Items
 	seen   applied.Seen
@@ -68,7 +70,7 @@ type host struct {
 	joins        bool // it is to become a node of a running cluster
 	trial        Trial
 	keptPrograms programLevels // those that the run does not replace
-	version      string        // of its programs
+	versions     programVersions
 
 	heldSettings *string           // what files has in place of nats.conf; nil unless an edit is held back
 	editedFiles  []remote.File     // the files with that edit
@@ -153,6 +155,7 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 	if err := d.prepare(ctx, sources); err != nil {
 		return operation.Plan{}, err
 	}
+	d.warnOfUntestedServer()
 	changes := d.Changes(nil)
 	for _, change := range changes {
 		d.Infof("- %s", change.Text)

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsversion"
 )
 
 // levelMarks has, for each level, the tag of a field that its records have gained. A program that can read them contains it.
@@ -49,8 +50,11 @@ func levelsOf(files []remote.File) programLevels {
 	return levels
 }
 
+// programVersions are the versions on a node's disk. An unknown one is empty.
+type programVersions struct{ unibus, server string }
+
 // readPrograms examines the programs on a node, or those that a rollback to a backup would restore.
-func readPrograms(ctx context.Context, h *remote.Host, backup string) (levels programLevels, version string, err error) {
+func readPrograms(ctx context.Context, h *remote.Host, backup string) (levels programLevels, versions programVersions, err error) {
 	marks := strings.Join(slices.Sorted(maps.Values(levelMarks)), "\n")
 	output, err := h.Run(ctx, append([]string{"program_marks", backup, marks}, recordReaders...)...)
 	levels = programLevels{}
@@ -58,7 +62,7 @@ func readPrograms(ctx context.Context, h *remote.Host, backup string) (levels pr
 		program, found, _ := strings.Cut(line, " ")
 		levels[program] = programLevel([]byte(found))
 	}
-	return levels, output.Get("version"), err
+	return levels, programVersions{unibus: output.Get("version"), server: natsversion.Parse(output.Get("server"))}, err
 }
 
 // parseStoreLevel returns the level of the data in a node's store, or 0 if it has none.

@@ -59,6 +59,8 @@ type NodeState struct {
 	Streams    []bus.AppStream
 	Trial      Trial
 
+	ServerVersion, NextServerVersion string // of the nats-server on its disk, before and after the stage
+
 	HasOlderPrograms bool // those that it keeps know fewer levels than this build
 	HasOtherSettings bool // the nats.conf on its disk is not the wanted one
 }
@@ -109,9 +111,9 @@ func (s *Staging) Nodes() (all []NodeState) {
 			continue
 		}
 		all = append(all, NodeState{
-			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.version, Files: remote.Names(h.probe.Changes),
+			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
 			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
-			HasOtherSettings: s.hasOtherSettings(h),
+			HasOtherSettings: s.hasOtherSettings(h), ServerVersion: h.versions.server, NextServerVersion: s.nextServerVersion(h),
 			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil,
 		})
 	}
@@ -147,6 +149,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
 			return withArchiveHint(err, d.Version, d.askArch(ctx))
 		}
+		d.serverVersion = d.readServerVersion(ctx)
 	}
 	if err := d.readNodes(ctx); err != nil {
 		return err
@@ -205,7 +208,7 @@ func (d *deployment) examine(ctx context.Context, h *host) (err error) {
 	if h.isEmpty() {
 		return nil
 	}
-	if h.keptPrograms, h.version, err = readPrograms(ctx, h.Host, ""); err != nil {
+	if h.keptPrograms, h.versions, err = readPrograms(ctx, h.Host, ""); err != nil {
 		return err
 	}
 	for _, f := range h.files {

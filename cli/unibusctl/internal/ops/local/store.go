@@ -19,6 +19,9 @@ func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 // storeCommand returns "unibus-membership store VERB" for a node, as the units run it.
 func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
 	err := c.findPrograms()
+	if verb == "check" {
+		args = append(args, "--server", c.programs[natsServer])
+	}
 	return command{
 		path: c.programs[membership], home: c.path(node), log: c.logFile(node, storeCheck),
 		args: append([]string{"store", verb, "--dir", c.storeDir(node), "--report", c.storeReportFile(node)}, args...),

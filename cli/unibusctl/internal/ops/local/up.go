@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsversion"
 )
 
 // UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.
@@ -102,6 +103,9 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	}
 	if err := c.warnAboutSettings(); err != nil {
 		return nil, err
+	}
+	for _, warning := range natsversion.Warnings(natsversion.OfBinary(ctx, c.programs[natsServer])) {
+		c.WarnAlways("%s", warning)
 	}
 	if err := c.checkSettingsOfStopped(); err != nil {
 		return nil, err

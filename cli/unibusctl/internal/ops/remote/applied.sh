@@ -43,6 +43,7 @@ program_marks() {
 		[ ! -f "$file" ] || echo "marks $path $(remembered marks_in "$file" "$marks")"
 	done
 	[ -n "$to" ] || echo "version $(/usr/bin/unibusctl --version 2>/dev/null | cut -d' ' -f2)"
+	[ -n "$to" ] || echo "server $(/usr/lib/unibus/nats-server --version 2>/dev/null)"
 }
 
 # applied_save RECORD: stores the record. Backups copy it off the site.

@@ -103,6 +103,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 		return n, nil
 	}
 	n.loadedDigest = configDigest(varz)
+	n.runningVersion = varz.Version
 	n.loaded = varz.Metadata
 	if n.whyDown = a.whyNotReady(ctx, h); n.whyDown != "" {
 		n.whyDown = a.whyNotReady(ctx, h)

@@ -37,10 +37,11 @@ type nodeFacts struct {
 	deploy.NodeState
 	whyDown string // empty if it serves, and ssh reaches it
 
-	loadedDigest  string // of the configuration that its server runs; empty if that does not answer
-	loaded        map[string]string
-	clients       int
-	hasStaleCerts bool
+	loadedDigest   string // of the configuration that its server runs; empty if that does not answer
+	loaded         map[string]string
+	runningVersion string // of its server
+	clients        int
+	hasStaleCerts  bool
 
 	outdatedSettings *string // the nats.conf that its server runs, if that is not the wanted one
 	isBroken         bool    // its server has failed, and a file that may be the cause is replaced
@@ -59,6 +60,8 @@ type Plan struct {
 	Steps    []Step           `json:"nodes"`    // in their order
 	Warnings []string         `json:"warnings"` // who is disconnected, and what is lost
 	Drift    []string         `json:"drift"`    // what has changed on the nodes without a record
+
+	Server *ServerVersions `json:"nats_server,omitempty"`
 
 	lostCopies []string       // the streams that only a replaced node had
 	lateShares []bus.AppShare // they are loaded once every server has their accounts
@@ -150,6 +153,9 @@ func makePlan(f clusterFacts) (Plan, error) {
 		}
 	}
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
+	if p.Server = f.serverVersions(); p.Server != nil {
+		p.Warnings = append(p.Warnings, p.Server.warnings()...)
+	}
 	if f.isStopped {
 		p.Warnings = append(p.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
 	}

@@ -1,0 +1,50 @@
+package deploy
+
+import (
+	"bytes"
+	"context"
+	"debug/buildinfo"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsversion"
+)
+
+// readServerVersion returns the version of the nats-server that the run installs, or "" if there is none or it cannot tell.
+func (d *deployment) readServerVersion(ctx context.Context) string {
+	i := slices.IndexFunc(d.programs, func(f remote.File) bool { return f.Name == programPaths["nats-server"] })
+	if i < 0 {
+		return ""
+	}
+	// The build information comes first, because a binary for another architecture does not run here.
+	if info, err := buildinfo.Read(bytes.NewReader(d.programs[i].Data)); err == nil {
+		if version, isTagged := strings.CutPrefix(info.Main.Version, "v"); isTagged && !strings.ContainsAny(version, "-+") {
+			return version
+		}
+	}
+	binary := filepath.Join(d.workDir, "nats-server")
+	if os.WriteFile(binary, d.programs[i].Data, 0o700) != nil {
+		return ""
+	}
+	return natsversion.OfBinary(ctx, binary)
+}
+
+// nextServerVersion returns the version of the nats-server that a node has on its disk after the run, or "" if that is unknown.
+func (d *deployment) nextServerVersion(h *host) string {
+	if d.programs == nil {
+		return h.versions.server
+	}
+	return d.serverVersion
+}
+
+func (d *deployment) warnOfUntestedServer() {
+	if d.programs == nil {
+		return
+	}
+	for _, warning := range natsversion.Warnings(d.serverVersion) {
+		d.WarnAlways("%s", warning)
+	}
+}

@@ -1,0 +1,45 @@
+package rollout
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"unibus.internal/internal/natsversion"
+)
+
+// ServerVersions are the versions of nats-server before and after a plan that installs programs.
+type ServerVersions struct {
+	From []string `json:"from"` // more than one during an upgrade
+	To   string   `json:"to"`   // empty if it is unknown
+}
+
+func (v ServerVersions) String() string {
+	if slices.Equal(v.From, []string{v.To}) {
+		return "nats-server stays at " + v.To
+	}
+	const unknown = "an unknown version"
+	return "nats-server changes from " + cmp.Or(strings.Join(v.From, " and "), unknown) + " to " + cmp.Or(v.To, unknown)
+}
+
+// serverVersions returns nil if the plan neither installs programs nor starts a server that an earlier command has installed.
+func (f clusterFacts) serverVersions() *ServerVersions {
+	v := &ServerVersions{From: []string{}}
+	isRelevant := f.installsPrograms
+	for _, n := range f.nodes {
+		from := cmp.Or(n.runningVersion, n.ServerVersion)
+		if from != "" && !slices.Contains(v.From, from) {
+			v.From = append(v.From, from)
+		}
+		if startsAnother := from != n.NextServerVersion && f.planNode(n).restartsServer(); startsAnother || f.installsPrograms {
+			isRelevant = true
+			v.To = cmp.Or(n.NextServerVersion, v.To)
+		}
+	}
+	if !isRelevant {
+		return nil
+	}
+	return v
+}
+
+func (v ServerVersions) warnings() []string { return natsversion.Warnings(v.To) }
