@@ -237,6 +237,7 @@ func (v *View) checkIdentity(created time.Time) error {
 	}
 	v.dropLease("the stream was made again")
 	v.lossDetector.rollback = nil
+	v.dater = barrierDater{}
 	v.data = viewData{Table: access.NewTable(v.cfg.Keep)}
 	clear(v.accessCache)
 	return fmt.Errorf("%w: stream %s was made again at %s", errUntrusted, usersStream, created.Format(time.RFC3339Nano))

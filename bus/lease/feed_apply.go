@@ -17,6 +17,11 @@ func (d *viewData) advance(r stream.Record) {
 
 func (v *View) loadRecord(d *viewData, r stream.Record) error {
 	d.advance(r)
+	if len(v.dater.undated) > 0 && !isFromFuture(r, v.cfg.Now()) { // only this goroutine changes the dater
+		v.mu.Lock()
+		v.dateLoadedBarriers(v.dater.date(r, v.cfg.Now()))
+		v.mu.Unlock()
+	}
 	if !strings.HasPrefix(r.Key, stream.BarrierPrefix) {
 		d.Put(r)
 		return nil
@@ -54,6 +59,7 @@ func (v *View) installData(d viewData, f activeFeed) bool {
 		v.stopForLostRecords(&d)
 	}
 	f.lastRecordAt = v.cfg.Now()
+	v.dateLoadedBarriers(f.lastRecordAt)
 	v.progress.loaded = 0
 	v.progress.total = 0
 	v.feed = f

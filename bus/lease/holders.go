@@ -32,8 +32,8 @@ type holderState struct {
 	leaseClaim
 	releasedAt    time.Time // zero: it has not released its lease
 	firstSeq      uint64    // sequence of the first barrier seen
-	firstAt       time.Time // stream time of the first barrier seen
-	lastBarrierAt time.Time // stream time of the newest barrier
+	firstAt       time.Time // time of the first barrier seen: see barrierDater
+	lastBarrierAt time.Time // time of the newest barrier
 }
 
 // leaseLeftAt returns an upper bound on the remaining duration of h's lease at time at. The lease began no later than h's
@@ -58,7 +58,7 @@ func (hs holderSet) filter(wanted func(*holderState) bool) (out []Holder) {
 }
 
 // activeAt returns the lease holders that may still be using the state from before a change. seq and at are the change's
-// sequence number and stream timestamp.
+// sequence number and the time at which the View had applied it.
 func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	out := hs.filter(func(h *holderState) bool {
 		// A boot whose first barrier came after the change has loaded the change. The time
@@ -69,6 +69,15 @@ func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 		out[i].leaseLeft = hs[out[i].Boot].leaseLeftAt(at)
 	}
 	return out
+}
+
+// addBarrier calls addClaim for each claim that the barrier's writer may make. r.At is by this process's clock.
+func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, loading bool) {
+	for _, c := range b.Claims {
+		if own := r.Key == c.ownKey(); own || strings.HasPrefix(r.Key, sharedPrefix) {
+			hs.addClaim(c, r, own && b.Released, loading) // only a boot itself can release its lease, and only once
+		}
+	}
 }
 
 // addClaim updates the lease state of the process that c identifies, from the barrier record r. loading is true while the
@@ -133,12 +142,8 @@ func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, er
 			v.wake()
 		}
 	}
+	v.addClaims(b, r, loading)
 	writer, shared := strings.CutPrefix(r.Key, sharedPrefix)
-	for _, c := range b.Claims {
-		if own := r.Key == c.ownKey(); own || shared {
-			v.holders.addClaim(c, r, own && b.Released, loading) // only a boot itself can release its lease, and only once
-		}
-	}
 	writer, _, _ = strings.Cut(writer, "-")
 	if h := v.holders[writer]; shared && h != nil {
 		v.barriers.lastWriter = h.Instance

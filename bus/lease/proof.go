@@ -187,7 +187,7 @@ var unknownHolders = Holder{Instance: "services that ran before the stream was c
 func (v *View) holdersBefore(rev uint64) (holders []Holder, unknownUntil time.Time) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.holders.activeAt(rev, v.data.lastTime), v.data.created.Add(MaxLease + stream.ClockTolerance)
+	return v.holders.activeAt(rev, v.feed.lastRecordAt), v.data.created.Add(MaxLease + stream.ClockTolerance)
 }
 
 // releasedHolders returns the service processes that have released their lease.

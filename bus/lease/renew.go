@@ -316,9 +316,11 @@ func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
 		}
 		proves, err := v.barriers.markDelivered(c.Token, r.At, now)
 		if err != nil {
+			v.dater.isSkewed = true
 			return false, err
 		}
 		if proves {
+			v.dater = barrierDater{provenSeq: r.Revision, provenAt: v.barriers.provenAt}
 			v.feed.deliveredBarrier = true
 			moved = true
 			v.fault = "no barrier within the lease"

@@ -67,11 +67,13 @@ type View struct {
 	releasedUntil time.Time // leases that end at this time or earlier have been given up
 	data          viewData
 	accessCache   map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
+	cachedAt      time.Time                      // the latest wall-clock time at which an entry was computed
 	fault         string                         // human-readable reason why there is no lease
 	live          bool                           // the data are loaded and their feed works
 	streamHandle  jetstream.Stream               // only followStream uses it
 	changedCh     chan struct{}                  // closed and replaced at each change for which somebody may wait
 	holders       holderSet
+	dater         barrierDater
 	lossDetector  lossDetector
 
 	feed     activeFeed
@@ -163,12 +165,19 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	now := v.cfg.Now()
 	v.mu.RLock()
 	a := v.accessCache[k]
+	isSetBack := v.cachedAt.Sub(now) > stream.ClockTolerance // entries may then lack roles that only seemed to have expired
 	v.mu.RUnlock()
-	if a != nil && a.IsCurrent(now) {
+	if a != nil && a.IsCurrent(now) && !isSetBack {
 		return a, nil
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if isSetBack {
+		clear(v.accessCache)
+	}
+	if isSetBack || now.After(v.cachedAt) {
+		v.cachedAt = now.Round(0)
+	}
 	a, err := v.data.At(now, v.levels.confirmedLevel).Access(k)
 	if a != nil {
 		v.accessCache[k] = a
