@@ -17,6 +17,10 @@ import (
 // nonceTimeout is the timeout for storing a used nonce. It is short enough for the API to report a lost quorum within 2 s.
 const nonceTimeout = 1700 * time.Millisecond
 
+// nonceTTL repeats the bucket's max_age on each record. The server applies max_age from the front of the stream, so one record
+// that a wrong clock has dated in the future would otherwise keep all later ones, until the bucket is full.
+const nonceTTL = 5 * time.Minute
+
 // ConsumeNonce marks a request nonce of the user with the given key as used, cluster-wide. It returns a bus.Unauthenticated
 // error if the nonce was used before, and bus.Forbidden if non-admin users have filled their share of the bucket. It returns
 // bus.Unavailable if the outcome is unknown; the nonce may then be used up, and the client must sign again with a new one.
@@ -32,7 +36,7 @@ func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string)
 	wctx, cancel := context.WithTimeout(ctx, nonceTimeout)
 	defer cancel()
 	_, err := s.core.js.PublishMsg(wctx, m, jetstream.WithExpectStream(stream.Name(stream.Nonces)),
-		jetstream.WithRetryAttempts(0), jetstream.WithExpectLastSequencePerSubject(0))
+		jetstream.WithMsgTTL(nonceTTL), jetstream.WithRetryAttempts(0), jetstream.WithExpectLastSequencePerSubject(0))
 	var api *jetstream.APIError
 	switch {
 	case err == nil:
