@@ -44,7 +44,9 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 			isMeasured := r.Holds != 0 && now.Sub(measured[r.ID]) < archiveRemeasureInterval
 			switch at := r.PurgeAt(); {
 			case at != nil && !now.Before(*at):
-				_, err = live.PurgeDue(opCtx, r)
+				if p.mayPurge() {
+					_, err = live.PurgeDue(opCtx, r)
+				}
 			case isDraining, isMeasured, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
 			default:
 				var holds int64

@@ -28,6 +28,10 @@ const (
 func maintainHosts(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
 	nextSearch := map[string]time.Time{} // by invite
+	isAbsent := func(ctx context.Context, user bus.UserKey, limit time.Duration) (bool, error) {
+		absent, err := p.presence.IsAbsent(ctx, user, limit)
+		return absent && p.node.IsClockConfirmed(), err
+	}
 	runEvery(ctx, hostCheckInterval, func() {
 		if !isPrimary(p.view) {
 			return
@@ -41,7 +45,7 @@ func maintainHosts(ctx context.Context, log *slog.Logger, p components) {
 				_, err = live.RevokeInviteUsers(opCtx, i.ID)
 			case limit != 0 && !state.Now.Before(nextSearch[i.ID]):
 				nextSearch[i.ID] = state.Now.Add(min(limit/10, maxAbsenceCheckInterval))
-				err = expireAbsentHosts(opCtx, p.store.ExpiringHosts(i.ID), p.presence.IsAbsent, live.ExpireAbsentHost)
+				err = expireAbsentHosts(opCtx, p.store.ExpiringHosts(i.ID), isAbsent, live.ExpireAbsentHost)
 			}
 			cancel()
 			if err != nil && ctx.Err() == nil {

@@ -28,7 +28,7 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range p.view.State().Rooms() {
 			hasNoKeysLeft := purged[room.ID] && room.MustPurge()
-			if !room.Encrypted || hasNoKeysLeft || !isPrimary(p.view) {
+			if !room.Encrypted || hasNoKeysLeft || !p.mayPurge() {
 				continue
 			}
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)

@@ -120,7 +120,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 		p.view.Run(leaseCtx)
 	})
 	background.Go(func() { saveCheckpoints(workCtx, c.stateDir, log, p.view.PersistedState) })
-	background.Go(func() { runReconciler(workCtx, log, p.view, p.store) })
+	background.Go(func() { runReconciler(workCtx, log, p) })
 	background.Go(func() { expireMemberships(workCtx, log, p) })
 	background.Go(func() { expireGrants(workCtx, log, p) })
 	background.Go(func() { maintainHosts(workCtx, log, p) })

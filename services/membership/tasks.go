@@ -12,7 +12,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
@@ -39,6 +38,9 @@ func isPrimary(view *lease.View) bool {
 	return held && nodeRank(view) == 0
 }
 
+// mayPurge reports whether this node may permanently remove what is old by its clock.
+func (c components) mayPurge() bool { return isPrimary(c.view) && c.node.IsClockConfirmed() }
+
 // runEvery calls do now, and then at each interval until ctx ends.
 func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	for {
@@ -53,13 +55,13 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 
 // runReconciler finishes interrupted rotations of user keys at random intervals, until ctx ends. Only the primary node
 // does the work, but it is harmless if two nodes do so at once.
-func runReconciler(ctx context.Context, log *slog.Logger, view *lease.View, store *change.Store) {
+func runReconciler(ctx context.Context, log *slog.Logger, p components) {
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
-		if !isPrimary(view) {
+		if !p.mayPurge() {
 			continue
 		}
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-		if err := store.Reconcile(opCtx); err != nil {
+		if err := p.store.Reconcile(opCtx); err != nil {
 			log.Warn("cannot finish interrupted changes", "err", err)
 		}
 		cancel()
@@ -78,7 +80,7 @@ func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 	expirer := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 	runEvery(ctx, time.Second, func() {
 		expired := p.view.State().ExpiredMemberships()
-		if _, held := p.view.Lease(); !held || len(expired)+len(expirer.unconfirmed) == 0 {
+		if _, held := p.view.Lease(); !held || len(expired)+len(expirer.unconfirmed) == 0 || !p.node.IsClockConfirmed() {
 			return
 		}
 		delay := time.Duration(nodeRank(p.view)) * expiryStagger
@@ -128,6 +130,9 @@ func expireGrants(ctx context.Context, log *slog.Logger, p components) {
 			return
 		}
 		for user, accounts := range p.store.ExpiredGrants() {
+			if !p.node.IsClockConfirmed() {
+				return
+			}
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 			change, err := live.ExpireGrants(opCtx, user, accounts)
 			cancel()
@@ -176,7 +181,7 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
 			}
 		case !now.Before(due):
 			due = now.Add(reconcileInterval + rand.N(reconcileInterval))
-			if !isPrimary(p.view) {
+			if !p.mayPurge() {
 				break
 			}
 			var removed int

@@ -63,3 +63,18 @@ func (i healthInput) clockFault() (bool, fault) {
 		Next: bus.Command(clockCommand, i.node),
 	}, true}
 }
+
+// IsClockConfirmed reports whether another node agrees with this node's clock right now. Call it after finding that something
+// has expired, and before making that permanent. A lease is no such proof, because the node may lead the stream itself.
+func (n *Node) IsClockConfirmed() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	now := n.cfg.Now()
+	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node != n.cfg.Node && p.confirmsTime(now) })
+}
+
+// confirmsTime advances the time of the peer's last report by the monotonic clock, so a local step shows before the next report.
+func (p *peer) confirmsTime(now time.Time) bool {
+	age := now.Sub(p.lastSeen)
+	return age < silenceTimeout && p.Time.Add(age).Sub(now.Round(0)).Abs() <= stream.ClockTolerance
+}

@@ -34,3 +34,26 @@ func TestNoDelayIsAWrongClock(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyARecentPeerConfirmsTheClock(t *testing.T) {
+	for _, c := range []struct {
+		node       string
+		age, ahead time.Duration
+		want       bool
+	}{
+		{"n2", 4 * time.Second, time.Second, true},
+		{"n2", 0, 5 * time.Second, false},
+		{"n2", 0, -5 * time.Second, false},
+		{"n2", time.Minute, 0, false},
+		{"n1", 0, 0, false},
+	} {
+		seen := testStart.Add(-c.age)
+		n := Node{
+			cfg:      Config{Node: "n1", Now: func() time.Time { return testStart }},
+			allNodes: []peer{{lastSeen: seen, NodeReport: bus.NodeReport{Node: c.node, Time: seen.Add(c.ahead)}}},
+		}
+		if n.IsClockConfirmed() != c.want {
+			t.Errorf("%+v: got the opposite", c)
+		}
+	}
+}
