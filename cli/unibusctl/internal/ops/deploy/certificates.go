@@ -21,6 +21,9 @@ func PlanCertificates(
 	if err == nil {
 		err = d.prepareCertificates(ctx, dir)
 	}
+	if err == nil {
+		err = d.checkOwnClock(ctx)
+	}
 	if err != nil {
 		return operation.Plan{}, err
 	}

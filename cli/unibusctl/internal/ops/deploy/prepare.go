@@ -296,6 +296,11 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 			}
 		}
 	}
+	if slices.ContainsFunc(d.reached(), (*host).hasNewCertificates) {
+		if err := d.checkOwnClock(ctx); err != nil {
+			return err
+		}
+	}
 	return d.checkSecretsAndCAs(ctx, sources)
 }
 

@@ -91,8 +91,7 @@ func (m *Machine) readFacts(output ScriptOutput, began, ended time.Time) error {
 		disk.FreeBytes <<= 10
 		disk.HeldBytes <<= 10
 	}
-	clock := time.Unix(unixSeconds, 0) // rounded down: not every date prints fractions alike
-	m.ClockOffset = max(clock.Sub(ended), 0) + min(clock.Add(time.Second).Sub(began), 0)
+	m.ClockOffset = clockOffset(unixSeconds, began, ended)
 	m.System = output.Get("system")
 	m.Systemd, _ = strconv.Atoi(output.Get("systemd"))
 	m.HasStore = output.Get("store") != ""
@@ -137,4 +136,23 @@ func (h *Host) sshSettings(ctx context.Context) (ScriptOutput, error) {
 func (h *Host) ConfirmHostKey(ctx context.Context) {
 	options := []string{"-o", "BatchMode=no", "-o", "NumberOfPasswordPrompts=0"} // the first value of an option counts
 	_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, h.sshOptions(), []string{"--", h.Login(ctx), "true"})...).Run()
+}
+
+// ReadClockOffset returns the least by which the node's clock is ahead of now.
+func (h *Host) ReadClockOffset(ctx context.Context, now func() time.Time) (time.Duration, error) {
+	began := now()
+	output, err := h.Run(ctx, "machine_time")
+	if err != nil {
+		return 0, err
+	}
+	unixSeconds, err := strconv.ParseInt(output.Get("time"), 10, 64)
+	if err != nil {
+		return 0, bus.E(bus.Internal, "%s: cannot parse its time: %w", h.Name, err)
+	}
+	return clockOffset(unixSeconds, began, now()), nil
+}
+
+func clockOffset(unixSeconds int64, began, ended time.Time) time.Duration {
+	clock := time.Unix(unixSeconds, 0) // rounded down: not every date prints fractions alike
+	return max(clock.Sub(ended), 0) + min(clock.Add(time.Second).Sub(began), 0)
 }

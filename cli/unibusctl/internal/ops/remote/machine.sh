@@ -24,6 +24,10 @@ machine_facts() {
 		case $rest in *temporary* | *deprecated*) ;; *) echo "address $device $address" ;; esac
 	done
 	echo "synchronized $(timeout 5 timedatectl show -P NTPSynchronized 2>/dev/null)"
+	machine_time
+}
+
+machine_time() {
 	echo "time $(date +%s)"
 }
 
