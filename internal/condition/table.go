@@ -9,6 +9,8 @@ const (
 	ServerHangs         bus.FaultCode = "server_hangs"
 	ClockWrong          bus.FaultCode = "clock"
 	ClockSkew           bus.FaultCode = "clock_skew"
+	ClockIncident       bus.FaultCode = "clock_incident"
+	ClockUnguarded      bus.FaultCode = "clock_unguarded"
 	LinkCut             bus.FaultCode = "link_cut"
 	LinkCongested       bus.FaultCode = "link_congested"
 	ConfigDiffers       bus.FaultCode = "config_differs"
@@ -33,6 +35,7 @@ const (
 	ConsumerSkipped         bus.FaultCode = "consumer_skipped"
 	ConsumerRewound         bus.FaultCode = "consumer_rewound"
 	MemoryStreamEmptied     bus.FaultCode = "memory_stream_emptied"
+	ExpiryBlocked           bus.FaultCode = "expiry_blocked"
 
 	Copying             bus.FaultCode = "copying"
 	ReplicaDamaged      bus.FaultCode = "replica_damaged"
@@ -69,6 +72,8 @@ var table = []Row{
 	{ServerHangs, Critical, FaultAlert, 0, "nats-server does not answer health checks"},
 	{ClockWrong, Critical, FaultAlert, 0, "the node's clock disagrees with both other nodes"},
 	{ClockSkew, Warning, RiskAlert, 0, "the node's clock differs from another node's"},
+	{ClockIncident, Warning, RiskAlert, 0, "nats-server has run on a wrong clock and may have deleted messages"},
+	{ClockUnguarded, Warning, RiskAlert, 0, "the node's clock guard is turned off"},
 	{LinkCut, Warning, "UnibusRouteMissing", 0, "two nodes cannot reach each other"},
 	{LinkCongested, Warning, "UnibusLinkCongested", 0, "the link between two nodes is congested"},
 	{ConfigDiffers, Warning, RiskAlert, 0, "the node's configuration differs from the others"},
@@ -95,6 +100,7 @@ var table = []Row{
 	{ConsumerSkipped, Critical, RiskAlert, AboutReplica, "a consumer may have skipped messages"},
 	{ConsumerRewound, Warning, RiskAlert, AboutReplica, "a single-replica consumer has lost its position"},
 	{MemoryStreamEmptied, Info, "", Advisory, "a restart has emptied a single-replica memory stream"},
+	{ExpiryBlocked, Warning, RiskAlert, ClusterWide, "a message dated in the future keeps later ones from expiring"},
 
 	// Replicas and repairs
 	{Copying, Info, "", AboutReplica, "the node is copying replicas from the others"},

@@ -214,7 +214,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 			return known && room.Status == bus.RoomArchived
 		},
 		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
-		Level: view.Level,
+		Level: view.Level, Clock: newClockGuard(c.storeReport),
 		DialAccount: func(account bus.AppAccount) (*nats.Conn, error) {
 			options := control
 			options.Lost = nil // the connection is for one request
@@ -230,7 +230,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		Doubts:          self.Doubts,
 		DamagedReplicas: self.DamagedReplicas, CauseCode: self.CauseCode, AuditDropped: auditWriter.Dropped,
 		Notices:            func() []bus.NodeFault { return append(rec.Conditions(), authConditions.Current(time.Now())...) },
-		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.Blocker()) },
+		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.ClockFault(), self.Blocker()) },
 		UnavailableStreams: self.UnavailableStreams,
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})

@@ -27,9 +27,11 @@ These commands run as the user of nats-server.
   clear STREAM     delete the notice of a repaired replica, and its files that were set aside
   recover STREAM   let the nodes recover a stream without one that does not respond
   put-back STREAM  return these files to a stopped server, if no node has a better replica
-  admit            note the store's mount; exit with 69 if it is missing, or the store was exchanged
-  guard --pid PID  kill this server if its store is exchanged
-  show-disk        print why admit refuses
+  admit            note the store's mount; exit with 69 if it is missing, the store was exchanged,
+                   or the other nodes contradict the clock
+  guard --pid PID  kill this server if its store is exchanged, or the clock steps to a wrong time
+  show-clock       print why the server was stopped because of the clock
+  show-disk        print why admit refuses the disk
   accept-disk      end that refusal: the server starts on the files that it finds
 
 A stream of an application account is named ACCOUNT/STREAM. For mark, _in_doubt_ or
@@ -47,7 +49,7 @@ const (
 	storeTimeout = 4 * time.Minute
 )
 
-// runStore runs the commands that work on the files of nats-server. They need no key and no network.
+// runStore runs the commands that work on the files of nats-server. They need no key.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
@@ -70,11 +72,12 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	}
 	disk := diskCommands{
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
+		clock: newClockGuard(*report),
 	}
 	if run := disk.find(command); run != nil && fs.NArg() == 0 {
 		return run()
 	}
-	store := storecheck.Open(*dir, *report, log, time.Now)
+	store := storecheck.Open(*dir, *report, log, disk.clock.CorrectedNow)
 	store.ServerBinary = *server
 	change := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
@@ -101,6 +104,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	if change != nil {
 		err = change(ctx, fs.Arg(0))
 	} else {
+		_, _ = disk.clock.Admit(ctx) // for CorrectedNow: by a slow clock, expired messages would look lost
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {

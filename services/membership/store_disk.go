@@ -9,15 +9,17 @@ import (
 	"time"
 
 	"unibus.internal/internal/condition"
+	"unibus.internal/services/membership/internal/clockguard"
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
 // acceptDiskHint is for the log, where the name of the node is not known.
 const acceptDiskHint = condition.AcceptDiskCommand + " NODE"
 
-// diskCommands are the verbs of "unibus-membership store" that are about the store's disk. Each returns its exit code.
+// diskCommands are the verbs of "unibus-membership store" that decide whether the server may run. Each returns its exit code.
 type diskCommands struct {
 	records     storedisk.Records
+	clock       clockguard.Guard
 	storeDir    string
 	serverPID   int
 	mountsStdin bool
@@ -28,7 +30,7 @@ type diskCommands struct {
 
 // find returns nil for another verb.
 func (d diskCommands) find(verb string) func() int {
-	return map[string]func() int{"admit": d.admit, "guard": d.guard, "show-disk": d.show, "accept-disk": d.accept}[verb]
+	return map[string]func() int{"admit": d.admit, "guard": d.guard, "show-disk": d.show, "accept-disk": d.accept, "show-clock": d.showClock}[verb]
 }
 
 func (d diskCommands) readMounts() (storedisk.Mounts, error) {
@@ -49,13 +51,14 @@ func (d diskCommands) admit() int {
 		d.log.Error("the store's mount is not recorded, so a missing disk may go unnoticed", "err", err)
 	}
 	if refusal == nil {
-		return 0
+		return d.admitClock()
 	}
 	d.log.Error("nats-server does not start", "why", refusal.Summary()+": "+acceptDiskHint, "missing_mount", refusal.MissingMount)
 	return exitUnavailable
 }
 
 func (d diskCommands) guard() int {
+	go d.guardClock()
 	exchange, err := d.records.Guard(d.storeDir, d.serverPID, time.Now)
 	if exchange != nil {
 		what := strings.Join((&storedisk.Refusal{Exchange: exchange}).Details(), " | ")

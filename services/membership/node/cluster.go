@@ -52,6 +52,7 @@ func (n *Node) publishStats(ctx context.Context) {
 	emptied := emptiedWatch{cfg: n.cfg}
 	collector.progress.isAnyAdvancing = n.isCopyAdvancing
 	apps.progress.isAnyAdvancing = n.isCopyAdvancing
+	clock := clockWarner{cfg: n.cfg}
 	counted := map[string]recordCount{}
 	for {
 		began := time.Now()
@@ -73,6 +74,7 @@ func (n *Node) publishStats(ctx context.Context) {
 			}
 			out.Warnings = append(out.Warnings, out.Config.CheckMemory(out.Memory.Limit)...)
 			out.Warnings = append(out.Warnings, out.Config.CheckAccounts()...)
+			out.Warnings = append(out.Warnings, clock.warnings(ctx)...)
 			out.Notices = n.cfg.Notices()
 			if isReady, _ := n.cfg.Ready(); isReady {
 				out.Notice = healthz.FirstNotice(out.Notices)

@@ -38,6 +38,7 @@ type healthInput struct {
 	peers       []peer  // all other nodes that have ever reported, sorted by name
 
 	restartsToRecover bool // its server must stop now, without a permit: see isTurnToRecover
+	isClockTrusted    bool // the operator has turned off the clock guard
 
 	// permit and skewSince are carried over from the previous decision.
 	permit    drainPermit
@@ -92,7 +93,7 @@ type decision struct {
 // other's permit.
 func evaluate(in healthInput) decision {
 	d := decision{faults: in.faults}
-	if isWrong, clock := in.clockFault(); isWrong {
+	if isWrong, clock := in.clockFault(); isWrong && !in.isClockTrusted {
 		d.skewSince = in.skewSince
 		if d.skewSince.IsZero() {
 			d.skewSince = in.now

@@ -122,33 +122,18 @@ func TestSupervisorStopsAndStartsServer(t *testing.T) {
 	step(1, decision{faults: harm, stayReason: "n1 has not agreed"}, "restarts", "stop")
 }
 
-// A node without its server asks the APIs of the other nodes for the time and whether they serve. Its
-// server stays stopped only if two nodes contradict its clock, and a frozen server is stopped only if two
-// nodes serve.
+// A node without its server asks the APIs of the other nodes whether they serve. A frozen server is stopped only if two do.
 func TestSupervisorQueriesPeers(t *testing.T) {
 	roots := x509.NewCertPool()
 	k := newSupervisor(Config{Now: time.Now, Roots: func() (*x509.CertPool, error) { return roots, nil }})
-	off, status := [2]time.Duration{}, [2]int{http.StatusOK, http.StatusOK}
-	for i := range off {
+	status := [2]int{http.StatusOK, http.StatusOK}
+	for i := range status {
 		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Date", time.Now().Add(off[i]).UTC().Format(http.TimeFormat))
 			w.WriteHeader(status[i])
 		}))
 		defer s.Close()
 		roots.AddCert(s.Certificate())
 		k.setAPI(fmt.Sprint("n", i+1), s.Listener.Addr().String())
-	}
-	for _, c := range []struct {
-		n1, n2 time.Duration
-		wrong  bool
-	}{{0, 0, false}, {time.Minute, time.Minute, true}, {-time.Minute, -time.Minute, true}, {
-		time.Minute, 0,
-		false,
-	}, {time.Second, time.Second, false}} {
-		off = [2]time.Duration{c.n1, c.n2}
-		if got := k.isClockWrong(t.Context()); got != c.wrong {
-			t.Errorf("off by %v: %v", off, got)
-		}
 	}
 	if !k.peersAreServing(t.Context()) {
 		t.Error("two that serve do not count")
@@ -161,9 +146,5 @@ func TestSupervisorQueriesPeers(t *testing.T) {
 	k.setAPI("n2", "127.0.0.1:1") // does not answer
 	if k.peersAreServing(t.Context()) {
 		t.Error("one that does not answer counts")
-	}
-	off = [2]time.Duration{time.Minute, time.Minute}
-	if k.isClockWrong(t.Context()) {
-		t.Error("one node alone contradicts the clock")
 	}
 }

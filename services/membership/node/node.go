@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/clockguard"
 	"unibus.internal/services/membership/internal/doubt"
 	"unibus.internal/services/membership/internal/links"
 	"unibus.internal/services/membership/internal/queues"
@@ -55,6 +56,8 @@ type Config struct {
 	// StoreReport is the path of the report file written by the background check for damaged JetStream files. It is
 	// empty if no such check runs.
 	StoreReport string
+	// Clock gives access to the records of the clock guard, which runs beside the server.
+	Clock clockguard.Guard
 
 	// Level returns the level of the cluster, or a lower one while that is not known.
 	Level func() stream.Level
@@ -319,7 +322,7 @@ func (n *Node) evaluateAndReport(due bool) {
 	n.dropRemovedPeers(now)
 	in := healthInput{
 		now: now, node: n.cfg.Node, operational: n.cfg.IsOperational(), faults: n.health.faults(now),
-		permit: n.decision.permit, skewSince: n.decision.skewSince,
+		permit: n.decision.permit, skewSince: n.decision.skewSince, isClockTrusted: n.cfg.Clock.IsOverridden(),
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
 		in.peers = append(in.peers, *n.peers[name])

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/internal/condition"
 )
 
@@ -157,10 +156,6 @@ func (s *supervisor) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case action := <-s.actions:
-			if action == "start" && s.isClockWrong(ctx) {
-				s.cfg.Log.Warn("this node's nats-server stays stopped: the clock is wrong")
-				continue
-			}
 			if action == "stop" {
 				releasing, cancel := context.WithTimeout(ctx, releaseTimeout)
 				_ = s.cfg.WaitReleased(releasing)
@@ -185,24 +180,9 @@ func (s *supervisor) runCommand(ctx context.Context, action string) {
 	}
 }
 
-// isClockWrong reports whether two other nodes disagree with the local clock.
-func (s *supervisor) isClockWrong(ctx context.Context) bool {
-	return s.twoPeersMatch(ctx, func(r *http.Response) bool {
-		at, err := http.ParseTime(r.Header.Get("Date"))
-		// the Date header has whole seconds
-		return err == nil && wallClock(s.cfg.Now).Sub(at.Add(time.Second/2)).Abs() > stream.ClockTolerance+time.Second
-	})
-}
-
-// peersAreServing reports whether two other nodes serve.
+// peersAreServing reports whether two other nodes serve. It queries their HTTPS APIs, because this node receives no health
+// reports while its nats-server is down.
 func (s *supervisor) peersAreServing(ctx context.Context) bool {
-	return s.twoPeersMatch(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
-}
-
-// twoPeersMatch reports whether the /healthz responses of at least two peers satisfy match. It queries their HTTPS
-// APIs, because this node receives no health reports while its nats-server is down. A peer that does not respond is not
-// a match.
-func (s *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Response) bool) bool {
 	roots, err := s.cfg.Roots()
 	if err != nil {
 		return false
@@ -225,7 +205,7 @@ func (s *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Respons
 		}
 		if resp, err := client.Do(req); err == nil {
 			_ = resp.Body.Close()
-			if match(resp) {
+			if resp.StatusCode == http.StatusOK {
 				count++
 			}
 		}

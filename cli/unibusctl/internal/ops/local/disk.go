@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ const (
 )
 
 // admitStore reports whether the server of a node may start. If not, it leaves the server to the node's membership service, which
-// starts it when its disk is back.
+// starts it when its disk is back and its clock is right.
 func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
 	delete(c.refusals, node)
 	err = c.runStoreCommand(node, "admit")
@@ -35,7 +36,7 @@ func (c *Cluster) admitStore(node string) (isAdmitted bool, err error) {
 	if c.refusals == nil {
 		c.refusals = map[string]error{}
 	}
-	c.refusals[node] = c.checkDisk(node)
+	c.refusals[node] = cmp.Or(c.checkDisk(node), c.checkClock(node))
 	key := processKey(node, natsServer)
 	delete(c.state.Processes, key)
 	if !c.isHalted(node) {

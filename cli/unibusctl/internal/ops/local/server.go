@@ -29,14 +29,14 @@ func (c *Cluster) HaltServer(ctx context.Context, node string) error {
 	})
 }
 
-// ResumeServer starts the nats-server of a node if HaltServer has stopped it, and if its disk takes writes.
+// ResumeServer starts the nats-server of a node if HaltServer or the clock guard has stopped it, and if its disk takes writes.
 func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
 	// A membership service calls this every few seconds while its server is down, and must not delay other commands.
-	if err := c.loadState(); err != nil || !c.isHalted(node) {
+	if err := c.loadState(); err != nil || !c.isAwaitingResume(node) {
 		return err
 	}
 	return c.withNode(ctx, node, func() error {
-		if !c.isHalted(node) || c.isRunning(node, natsServer) {
+		if !c.isAwaitingResume(node) || c.isRunning(node, natsServer) {
 			return nil
 		}
 		key := processKey(node, natsServer)

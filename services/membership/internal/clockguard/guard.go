@@ -1,0 +1,63 @@
+// Package clockguard keeps nats-server from running on a clock that the other nodes contradict. Such a server deletes messages
+// that only seem to have expired, on all replicas if it is the leader, and accepts expired logins.
+//
+// [Guard.Admit] checks the clock before the server starts, and [Guard.Watch] after each step. Both ask the other nodes over
+// HTTPS, which needs neither a key nor a running server. If those nodes cannot be reached, the server runs.
+package clockguard
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// holdTimeout is how long a refusal outlasts the last time that two peers supported it. A refused server is retried every few
+// seconds, and would otherwise start the first time that one peer is slow or restarts.
+const holdTimeout = time.Minute
+
+// Guard checks the clock of one node.
+type Guard struct {
+	Dir     string // for its records; the user of nats-server writes there, and the membership service reads
+	EnvFile string // the node's node.env, which lists the other nodes and the CA
+	Now     func() time.Time
+}
+
+// Admit returns why the server must not start, or nil. An error only means that the result could not be recorded.
+func (g Guard) Admit(ctx context.Context) (*Skew, error) {
+	v := g.check(ctx)
+	if v.isWrong {
+		return &v.Skew, g.write(holdFile, v.Skew)
+	}
+	if held := g.Hold(); held != nil && held.isLarge() && v.isLarge() && len(v.Peers) == 1 {
+		return held, nil
+	}
+	return nil, g.remove(holdFile)
+}
+
+// CorrectedNow returns the time of the other nodes while they hold the server back for a large skew, and otherwise Now.
+func (g Guard) CorrectedNow() time.Time {
+	if held := g.Hold(); held != nil && held.isLarge() {
+		return g.Now().Round(0).Add(-held.Ahead)
+	}
+	return g.Now()
+}
+
+func (g Guard) check(ctx context.Context) verdict {
+	if g.IsOverridden() {
+		return verdict{}
+	}
+	v := judge(g.askPeers(ctx))
+	v.At = g.Now().UTC()
+	return v
+}
+
+// recordExposure notes the verdict on a clock that the server has already run on.
+func (g Guard) recordExposure(v verdict) (err error) {
+	if v.isWrong {
+		err = g.write(holdFile, v.Skew)
+	}
+	if v.isLarge() {
+		err = errors.Join(err, g.write(incidentFile, v.Skew))
+	}
+	return err
+}

@@ -1,0 +1,147 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/condition"
+	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/monitoring"
+)
+
+const (
+	// expiringStreamsInterval is how often a node lists the streams in which messages expire.
+	expiringStreamsInterval = 30 * time.Second
+	// maxExpiryDelay is how far in the future a stream's first message may be dated without a warning.
+	maxExpiryDelay = time.Minute
+	// maxNamedStreams limits the names in one warning. The log has all of them.
+	maxNamedStreams = 8
+)
+
+// ClockFault returns why the clock guard keeps this node's server stopped, or the zero value.
+func (n *Node) ClockFault() bus.NodeFault {
+	skew := n.cfg.Clock.Hold()
+	if skew == nil {
+		return bus.NodeFault{}
+	}
+	return bus.NodeFault{
+		Code: condition.ClockWrong,
+		What: "its nats-server is stopped because its clock is " + skew.String(), Next: bus.Command(clockCommand, n.cfg.Node),
+	}
+}
+
+// expiringStream is a local replica of a stream that has a max_age or allows per-message TTLs.
+type expiringStream struct {
+	Name    string            `json:"name"`
+	Config  jsapi.Removal     `json:"config"`
+	State   jsapi.StreamState `json:"state"`
+	Cluster jsapi.Cluster     `json:"cluster"`
+}
+
+// listExpiringStreams leaves out unibus's own streams, except for the invites: the others expire nothing that lasts.
+func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []expiringStream, err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	var jsz struct {
+		Accounts []struct {
+			Name    string           `json:"name"`
+			Streams []expiringStream `json:"stream_detail"`
+		} `json:"account_details"`
+	}
+	err = monitoring.Get(ctx, server, "/jsz?accounts=true&streams=true&config=true", &jsz)
+	for _, a := range jsz.Accounts {
+		for _, s := range a.Streams {
+			hasExpiry := s.Config.MaxAge > 0
+			if account, isApp := bus.AppAccountOf(a.Name); isApp {
+				s.Name = bus.AppStream{Account: account, Name: s.Name}.FullName()
+				hasExpiry = hasExpiry || s.Config.AllowTTL
+			}
+			if hasExpiry && s.Name != stream.Name(stream.Nonces) {
+				streams = append(streams, s)
+			}
+		}
+	}
+	slices.SortFunc(streams, func(a, b expiringStream) int { return strings.Compare(a.Name, b.Name) })
+	return streams, err
+}
+
+// clockWarner reports what a wrong clock has left behind.
+type clockWarner struct {
+	cfg Config
+
+	streams  []expiringStream
+	listedAt time.Time
+	logged   string // the incident and streams that were last written to the log
+}
+
+func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
+	now := w.cfg.Now()
+	if now.Sub(w.listedAt) >= expiringStreamsInterval {
+		w.listedAt = now
+		if streams, err := listExpiringStreams(ctx, w.cfg.Monitor); err == nil {
+			w.streams = streams
+		}
+	}
+	out := slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now))
+	if w.cfg.Clock.IsOverridden() {
+		out = append(out, bus.NodeFault{
+			Code: condition.ClockUnguarded,
+			What: "its clock guard is turned off, so a wrong clock can delete messages",
+			Next: bus.Command("sudo rm %s, on %s", w.cfg.Clock.OverridePath(), w.cfg.Node),
+		})
+	}
+	return out
+}
+
+func (w *clockWarner) incidentWarning() []bus.NodeFault {
+	skew := w.cfg.Clock.Incident()
+	if skew == nil {
+		return nil
+	}
+	var names []string
+	for _, s := range w.streams {
+		if s.State.LastSeq > 0 {
+			names = append(names, s.Name)
+		}
+	}
+	if entry := fmt.Sprint(skew.At, names); entry != w.logged {
+		w.logged = entry
+		w.cfg.Log.Warn("a wrong clock may have affected these streams", "at", skew.PeerTime(), "clock", skew.String(), "streams", names)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	if more := len(names) - maxNamedStreams; more > 0 {
+		names = append(names[:maxNamedStreams], fmt.Sprintf("and %d more (see the log of unibus-membership)", more))
+	}
+	return []bus.NodeFault{{
+		Code: condition.ClockIncident,
+		What: fmt.Sprintf("its clock was %s at %s, so messages may have expired at the wrong time in %s", skew,
+			skew.PeerTime().Format(time.RFC3339), strings.Join(names, ", ")),
+		Next: bus.Command("check these streams, then: sudo rm %s, on %s", w.cfg.Clock.IncidentPath(), w.cfg.Node),
+	}}
+}
+
+// blockedExpiryWarnings reports the streams that this node leads and whose first message is dated in the future. The server applies
+// max_age from the front of a stream, so that message keeps all later ones. An expired invite is rejected even if it is still stored.
+func (w *clockWarner) blockedExpiryWarnings(now time.Time) (out []bus.NodeFault) {
+	for _, s := range w.streams {
+		isBlocked := s.Config.MaxAge > 0 && s.State.Messages > 0 && s.State.FirstTime.Sub(now) > maxExpiryDelay
+		if !isBlocked || s.Cluster.Leader != w.cfg.Node || s.Name == stream.Name(stream.Invites) {
+			continue
+		}
+		out = append(out, bus.NodeFault{
+			Code: condition.ExpiryBlocked,
+			What: fmt.Sprintf("messages in %s do not expire, because its first message (sequence %d) is dated in the future, at %s",
+				s.Name, s.State.FirstSeq, s.State.FirstTime.UTC().Format(time.RFC3339)),
+			Next: "delete that message: unibusctl help clocks",
+		})
+	}
+	return out[:min(len(out), maxReportedStreams)]
+}
