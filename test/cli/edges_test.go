@@ -405,11 +405,7 @@ func (e *edgeSuite) checkEnvErrors(t *testing.T) {
 func (e *edgeSuite) checkWrongClock(t *testing.T) {
 	program := cluster.BuildWithClockSkew(t, cluster.CLI)[cluster.CLI]
 	clock := filepath.Join(t.TempDir(), "clock")
-	set := func(seconds int) {
-		if err := os.WriteFile(clock, []byte(strconv.Itoa(seconds)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
+	set := func(seconds int) { cluster.SetClock(t, clock, time.Duration(seconds)*time.Second) }
 	run := func(code int, words, line string) cluster.Result {
 		t.Helper()
 		env := maps.Clone(e.env)

@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,52 +12,55 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 )
 
-// ClockFile is an environment variable for the programs that BuildWithClockSkew builds. It names a file with
-// the offset of their wall clock in seconds. The offset may change while they run.
+// ClockFile is an environment variable for the programs that BuildWithClockSkew builds. It names a file with the offset of their
+// wall clock, which SetClock must have written before they start.
 const ClockFile = "UNIBUS_TEST_CLOCK"
 
-// skewedTimeSource is added to package time. It reads the file five times a second,
-// because the clock of a machine can also be set while programs run. Now must not
-// read it, because timers call Now where nothing may block.
+// skewedTimeSource is added to package time. It maps the file, so that all programs of a node see a step at the same instant, as
+// they would on a real host. Any edit of this text recompiles every package.
 const skewedTimeSource = `package time
 
-import "syscall"
+import (
+	"syscall"
+	"unsafe"
+)
 
-var wrongBy int64
+var noOffset int64
+
+var wrongBy = &noOffset
 
 func init() {
-	if path, ok := syscall.Getenv("` + ClockFile + `"); ok {
-		wrongBy = secondsIn(path, 0)
-		go func() {
-			for {
-				Sleep(200 * Millisecond)
-				wrongBy = secondsIn(path, wrongBy)
-			}
-		}()
+	path, ok := syscall.Getenv("` + ClockFile + `")
+	if !ok {
+		return
 	}
-}
-
-func secondsIn(path string, otherwise int64) int64 {
 	fd, err := syscall.Open(path, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
 	if err != nil {
-		return otherwise
+		panic("open " + path + ": " + err.Error())
 	}
 	defer syscall.Close(fd)
-	text := make([]byte, 16)
-	n, _ := syscall.Read(fd, text)
-	seconds, sign := int64(0), int64(1)
-	for _, c := range text[:max(n, 0)] {
-		if c == '-' {
-			sign = -1
-		} else if '0' <= c && c <= '9' {
-			seconds = 10*seconds + int64(c-'0')
-		}
+	page, err := syscall.Mmap(fd, 0, 8, syscall.PROT_READ, syscall.MAP_SHARED)
+	if err != nil {
+		panic("map " + path + ": " + err.Error())
 	}
-	return sign * seconds
+	wrongBy = (*int64)(unsafe.Pointer(&page[0]))
 }
 `
+
+// SetClock sets the offset in a ClockFile, in whole seconds.
+func SetClock(t testing.TB, file string, offset time.Duration) {
+	t.Helper()
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600) // truncating it would crash the programs that map it
+	if err == nil {
+		err = errors.Join(binary.Write(f, binary.NativeEndian, int64(offset/time.Second)), f.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
 
 // CLI is unibusctl. No node runs it; BuildWithClockSkew builds it.
 const CLI Service = "unibusctl"
@@ -65,7 +70,26 @@ const CLI Service = "unibusctl"
 // namespace would not help, because the kernel has only one wall clock.
 func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 	t.Helper()
+	return buildWithClockSkew(t, repositoryRoot(), t.TempDir(), services)
+}
+
+// BinariesWithClockSkew is like Binaries, but the services read a ClockFile. They are built from commit, unless that is empty.
+func BinariesWithClockSkew(t testing.TB, commit string) string {
+	t.Helper()
+	tree := repositoryRoot()
+	if commit != "" {
+		tree = ReleasedTree(t, commit)
+	}
 	dir := t.TempDir()
+	buildWithClockSkew(t, tree, dir, Services())
+	if err := copyProgram(filepath.Join(Binaries(t), string(CLI)), filepath.Join(dir, string(CLI))); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func buildWithClockSkew(t testing.TB, tree, dir string, services []Service) map[Service]string {
+	t.Helper()
 	root, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +103,7 @@ func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 	if bytes.Count(text, []byte(now)) != 1 {
 		t.Fatal("package time reads the clock in another way now")
 	}
-	text = bytes.Replace(text, []byte(now), []byte(now+"\tsec += wrongBy\n"), 1)
+	text = bytes.Replace(text, []byte(now), []byte(now+"\tsec += *wrongBy\n"), 1)
 	replace := map[string]string{}
 	for name, content := range map[string][]byte{"time.go": text, "wrong.go": []byte(skewedTimeSource)} {
 		replace[filepath.Join(std, name)] = filepath.Join(dir, name)
@@ -91,8 +115,8 @@ func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 	}
 	out := map[Service]string{}
 	for _, service := range services {
-		out[service] = filepath.Join(dir, string(service))
-		flags := []string{"-trimpath", "-overlay", filepath.Join(dir, "overlay.json")}
+		out[service] = filepath.Join(dir, cmp.Or(binaryNames[service], string(service)))
+		flags := []string{"-trimpath", "-ldflags=-w", "-overlay", filepath.Join(dir, "overlay.json")}
 		module, isOurs := map[Service]string{Authcallout: "services/authcallout", Membership: "services/membership", CLI: "cli/unibusctl"}[service]
 		args := slices.Concat([]string{"build"}, flags, []string{"-o", out[service], "."})
 		if !isOurs {
@@ -100,11 +124,10 @@ func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 			if err != nil {
 				t.Fatal(err)
 			}
-			out[service] = filepath.Join(dir, natsServer.name)
 			args = slices.Concat([]string{"install"}, flags, []string{natsServer.pkg + "@" + version})
 		}
-		build := exec.CommandContext(t.Context(), "go", args...)
-		build.Dir = RepositoryFile(module)
+		build := goCommand(t.Context(), args...)
+		build.Dir = filepath.Join(tree, module)
 		build.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "GOBIN="+dir)
 		if output, err := build.CombinedOutput(); err != nil {
 			t.Fatal(fmt.Errorf("build %s: %w\n%s", service, err, output))

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -302,26 +301,21 @@ func TestSickClock(t *testing.T) {
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	w.Kill(3)
 	clock := filepath.Join(t.TempDir(), "clock")
-	set := func(seconds string) {
-		if err := os.WriteFile(clock, []byte(seconds), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
 	for s, program := range cluster.BuildWithClockSkew(t, cluster.Services()...) {
 		w.SetBinary(3, s, program)
 		w.SetEnv(3, s, cluster.ClockFile, clock)
 	}
 	server := fault.AllowServerStop(t, w, 3, "TERM")
-	for _, off := range []string{"300", "-300"} {
-		t.Run(off+" s", func(t *testing.T) {
-			set("0")
+	for _, off := range []time.Duration{5 * time.Minute, -5 * time.Minute} {
+		t.Run(off.String(), func(t *testing.T) {
+			cluster.SetClock(t, clock, 0)
 			w.StartNode(3)
 			server()
 			w.WaitHealthy(time.Minute)
 			moveLeaders(t, w, 3, true)
 			load := steadyLoad(t, w, alice, 1, 2)
 			began := time.Now()
-			set(off)
+			cluster.SetClock(t, clock, off)
 			waitReportedSick(t, w, 3)
 			cluster.Wait(t.Context(), time.Until(began.Add(sickNodeTimeout+5*time.Second)))
 			load.stop()
