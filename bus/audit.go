@@ -89,6 +89,9 @@ type AuditReport struct {
 	FirstSeq    uint64           `json:"first_seq"`
 	LastSeq     uint64           `json:"last_seq"`
 	Kept        []AuditRetention `json:"kept"`
+
+	// Notes are observations that do not affect OK, such as a writer whose clock went back.
+	Notes []AuditFinding `json:"notes,omitempty"`
 }
 
 // AuditRetention describes the retention of one stream of the audit log. The stream must contain all entries since its

@@ -316,11 +316,6 @@ func TestVerify(t *testing.T) {
 		{"a foreign subject", func(ms []stream.Message) []stream.Message {
 			return append(ms, stream.Message{Sequence: 15, Subject: subjectPrefix + "a.b", Data: ms[0].Data})
 		}, location{15, "", 0}, "which belongs to no instance"},
-		{"a clock goes back", func(ms []stream.Message) []stream.Message {
-			forger := &chainBuilder{t: t, heads: m.copyHeads(), at: m.at.Add(-time.Hour), stored: ms}
-			forger.addBlock(callout, "connect.early")
-			return forger.stored
-		}, location{15, callout, 7}, "clock went back"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			report := verifyMessages(c.tamper(m.cloneMessages()), 1, m.public)
@@ -338,6 +333,17 @@ func TestVerify(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A corrected clock is reported, but leaves an intact chain valid.
+func TestVerifyNotesAClockThatWentBack(t *testing.T) {
+	m := sampleChains(t)
+	m.at = m.at.Add(-time.Hour)
+	m.addBlock("authcallout-n1", "connect.early")
+	report := verifyMessages(m.stored, 1, m.public)
+	if !report.OK || len(report.Notes) != 1 || report.Notes[0].Seq != 15 || !strings.Contains(report.Notes[0].Problem, "clock went back") {
+		t.Errorf("%+v", report)
 	}
 }
 

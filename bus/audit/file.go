@@ -247,6 +247,7 @@ func (f *FileVerifier) Report() FileReport {
 	if earlier := f.earlierReport; earlier != nil {
 		out.OK = false
 		out.Findings = slices.Concat(earlier.Findings, out.Findings)
+		out.Notes = slices.Concat(earlier.Notes, out.Notes)
 		out.Blocks += earlier.Blocks
 		out.Entries += earlier.Entries
 		out.Dropped += earlier.Dropped

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// maxClockRegression is the largest accepted step back of a writer's clock between two
-	// blocks.
+	// maxClockRegression is the largest step back of a writer's clock between two blocks that gets no note. A larger one is no
+	// finding, because the hash chain proves the order, and correcting a fast clock would otherwise fail every later verification.
 	maxClockRegression = 5 * time.Minute
 	maxFindings        = 100
 	// checkpointsToCover is the number of checkpoints that one writer may need to cover a block. After that many, every
@@ -45,6 +45,10 @@ func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditRepo
 	for _, f := range changes.Findings {
 		f.Problem = "changes of access: " + f.Problem
 		all.Findings = append(all.Findings, f)
+	}
+	for _, note := range changes.Notes {
+		note.Problem = "changes of access: " + note.Problem
+		all.Notes = append(all.Notes, note)
 	}
 	all.OK = all.OK && changes.OK
 	all.Kept = append(all.Kept, changes.Kept...)
@@ -194,9 +198,9 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	if !v.linkBlock(c, b, here) {
 		return
 	}
-	if b.At.Before(c.lastBlockAt.Add(-maxClockRegression)) {
-		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s",
-			c.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
+	if b.At.Before(c.lastBlockAt.Add(-maxClockRegression)) && len(v.report.Notes) < maxFindings {
+		note := fmt.Sprintf("the writer's clock went back from %s to %s", c.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
+		v.report.Notes = append(v.report.Notes, bus.AuditFinding{Seq: seq, Instance: instance, N: b.N, Problem: note})
 	}
 	c.lastBlockAt = b.At
 	if sig != nil {

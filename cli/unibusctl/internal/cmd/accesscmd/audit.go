@@ -500,6 +500,9 @@ func printAuditReport(a *cmdutil.App, document map[string]any, r bus.AuditReport
 		for _, ch := range r.Chains {
 			t.AppendRow(table.Row{"chain " + ch.Instance, fmt.Sprintf("blocks %d to %d", ch.First, ch.Last)})
 		}
+		for _, note := range r.Notes {
+			t.AppendRow(table.Row{"note", describeFinding(note)})
+		}
 		for _, f := range r.Findings {
 			t.AppendRow(table.Row{"FINDING", describeFinding(f)})
 		}
