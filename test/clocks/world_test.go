@@ -33,6 +33,7 @@ type world struct {
 	t           *testing.T
 	app         jetstream.JetStream // through n1
 	unsupervise map[int]func()
+	names       int
 }
 
 func startWorld(t *testing.T, bin string) *world {
@@ -63,6 +64,11 @@ func startWorld(t *testing.T, bin string) *world {
 		return err
 	})
 	return w
+}
+
+func (w *world) newName(prefix string) string {
+	w.names++
+	return fmt.Sprint(prefix, w.names)
 }
 
 func (w *world) setClock(offset time.Duration, nodes ...int) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -72,20 +73,32 @@ func TestAccessSurvivesWithoutTheGuard(t *testing.T) {
 	)
 }
 
+// runFaults uses one cluster, so each fault also meets whatever the earlier ones have left behind. UNIBUS_CLOCK_ONLY selects
+// the faults whose names contain it, such as "1h0m0s,leader".
 func runFaults(t *testing.T, faults ...clockFault) {
-	bin := skewedPrograms(t)
+	w := startWorld(t, skewedPrograms(t))
+	w.addUserAndRooms()
+	w.addStream(jetstream.StreamConfig{Name: "KEYS", Replicas: 3, AllowMsgTTL: true, SubjectDeleteMarkerTTL: time.Second})
+	single := "SINGLE"
+	for w.addStream(jetstream.StreamConfig{Name: single, MaxAge: 30 * time.Minute}) != "n3" {
+		single += "X"
+	}
 	for _, f := range faults {
-		t.Run(f.String(), func(t *testing.T) { startWorld(t, bin).runFault(f) })
+		if strings.Contains(f.String(), os.Getenv("UNIBUS_CLOCK_ONLY")) {
+			t.Log(f)
+			w.runFault(f, w.storeExpiringMessages(single))
+		}
 	}
 }
 
-func (w *world) runFault(f clockFault) {
-	w.addTemporaryAccess()
-	subjects := w.storeExpiringMessages()
+func (w *world) runFault(f clockFault, subjects []string) {
+	w.run("account grant shop temp --expires 30m")
+	w.run("room add ops temp --role reader --expires 30m")
+	w.wantTemporaryAccess()
 	leader := map[bool]int{true: 3, false: 2}[f.isLeader]
 	w.moveLeader(w.app, "KEYS", leader)
 	w.moveLeader(stream.JetStream(w.Ops()), stream.Name(stream.Users), leader)
-	victim := w.AddUser("victim")
+	victim := w.AddUser(w.newName("victim"))
 	w.WaitForLogin(victim, w.Nodes()...)
 	sessions := w.ConnectRawToAllNodes(victim)
 	if f.isUnguarded {
@@ -96,7 +109,7 @@ func (w *world) runFault(f clockFault) {
 	for n := range 10 {
 		w.publish(fmt.Sprint("KEYS.short.", n), jetstream.WithMsgTTL(time.Duration(n+2)*time.Second))
 	}
-	expired := w.AddOldMachine("expired", "shop", 0)
+	expired := w.AddOldMachine(w.newName("expired"), "shop", 0)
 
 	if f.isAtStart {
 		w.powerOff(3)
@@ -123,7 +136,7 @@ func (w *world) runFault(f clockFault) {
 	}
 	w.wantTemporaryAccess()
 	w.wantQuickChanges()
-	w.run("user revoke victim --yes")
+	w.run("user revoke --yes " + victim.Name)
 	w.wantNoLogin(victim)
 	team.WantClosed(w.t, sessions...)
 	w.run("audit verify")
@@ -133,7 +146,7 @@ func (w *world) runFault(f clockFault) {
 // the response can confirm that no service accepts the user, but not that all connections are closed.
 func (w *world) revokeDuringFault(victim *team.Person, sessions []*wire.Conn) {
 	for began, n := time.Now(), 0; time.Since(began) < 3*lease.MaxLease; n++ {
-		request := team.Request{Method: http.MethodPost, Path: "/v1/users/victim/revoke"}
+		request := team.Request{Method: http.MethodPost, Path: "/v1/users/" + victim.Name + "/revoke"}
 		r, err := w.API(3-n%3, w.Admin).Send(w.t.Context(), request)
 		if err != nil || r.Status > http.StatusAccepted {
 			w.t.Logf("not revoked yet: %v, %v", r, err)
@@ -160,16 +173,13 @@ func (w *world) wantNoLogin(p *team.Person) {
 	}
 }
 
-func (w *world) addTemporaryAccess() {
+func (w *world) addUserAndRooms() {
 	w.AddUser("temp")
 	for _, line := range []string{
-		"account grant shop temp --expires 30m",
-		"room create ops", "room add ops temp --role reader --expires 30m",
-		"room create old --durable", "pub old evidence", "room set old --purge-after 90d --yes", "room archive old --yes",
+		"room create ops", "room create old --durable", "pub old evidence", "room set old --purge-after 90d --yes", "room archive old --yes",
 	} {
 		w.run(line)
 	}
-	w.wantTemporaryAccess()
 }
 
 func (w *world) wantTemporaryAccess() {
@@ -182,14 +192,9 @@ func (w *world) wantTemporaryAccess() {
 }
 
 // storeExpiringMessages stores messages that last 30 minutes, in a replicated stream and in one that only n3 has.
-func (w *world) storeExpiringMessages() (subjects []string) {
-	w.addStream(jetstream.StreamConfig{Name: "KEYS", Replicas: 3, AllowMsgTTL: true, SubjectDeleteMarkerTTL: time.Second})
-	single := "SINGLE"
-	for w.addStream(jetstream.StreamConfig{Name: single, MaxAge: 30 * time.Minute}) != "n3" {
-		single += "X"
-	}
-	for n := range messagesPerStream {
-		key, job := fmt.Sprint("KEYS.long.", n), fmt.Sprint(single, ".", n)
+func (w *world) storeExpiringMessages(single string) (subjects []string) {
+	for range messagesPerStream {
+		key, job := w.newName("KEYS.long."), w.newName(single+".")
 		w.publish(key, jetstream.WithMsgTTL(30*time.Minute))
 		w.publish(job)
 		subjects = append(subjects, key, job)
@@ -217,12 +222,10 @@ func (w *world) keepLoggingIn(token string) (count func() int) {
 func (w *world) wantQuickChanges() {
 	w.Kill(2, cluster.Authcallout)
 	w.StartNode(2, cluster.Authcallout)
-	n := 0
 	for _, command := range []string{"room create", "--direct room create --owner admin"} {
 		w.retry(command+" to be quick", func(context.Context) error {
-			n++
 			began := time.Now()
-			r := w.CLI(strings.Fields(fmt.Sprint(command, " room", n))...)
+			r := w.CLI(strings.Fields(command + w.newName(" room"))...)
 			if took := time.Since(began); r.Code != 0 || took > lease.MaxLease/2 {
 				return fmt.Errorf("exit code %d after %s: %s", r.Code, took, r.Stderr)
 			}

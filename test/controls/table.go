@@ -92,6 +92,7 @@ var Table = slices.Concat(
 	backupControls,
 	streamCopyControls,
 	leases,
+	clocks,
 	delegation,
 	settings,
 	inputs,
