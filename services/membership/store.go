@@ -74,7 +74,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
 		clock: newClockGuard(*report),
 	}
-	if run := disk.find(command); run != nil && fs.NArg() == 0 {
+	if run := disk.find(ctx, command); run != nil && fs.NArg() == 0 {
 		return run()
 	}
 	store := storecheck.Open(*dir, *report, log, disk.clock.CorrectedNow)

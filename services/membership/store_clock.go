@@ -23,8 +23,8 @@ func newClockGuard(report string) clockguard.Guard {
 	return clockguard.Guard{Dir: string(storecheck.DiskRecords(report)), EnvFile: filepath.Join(etc, "node.env"), Now: time.Now}
 }
 
-func (d diskCommands) admitClock() int {
-	skew, err := d.clock.Admit(context.Background())
+func (d diskCommands) admitClock(ctx context.Context) int {
+	skew, err := d.clock.Admit(ctx)
 	if err != nil {
 		d.log.Error("cannot record the result of the clock check", "err", err)
 	}
@@ -37,8 +37,8 @@ func (d diskCommands) admitClock() int {
 }
 
 // guardClock ignores the signals that end other commands, because it must last through the server's slow shutdown.
-func (d diskCommands) guardClock() {
-	if err := d.clock.Watch(context.Background(), d.serverPID, d.log); err != nil {
+func (d diskCommands) guardClock(ctx context.Context) {
+	if err := d.clock.Watch(context.WithoutCancel(ctx), d.serverPID, d.log); err != nil {
 		d.log.Error("the clock guard has failed", "err", err)
 	}
 }

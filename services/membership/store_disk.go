@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -29,8 +30,12 @@ type diskCommands struct {
 }
 
 // find returns nil for another verb.
-func (d diskCommands) find(verb string) func() int {
-	return map[string]func() int{"admit": d.admit, "guard": d.guard, "show-disk": d.show, "accept-disk": d.accept, "show-clock": d.showClock}[verb]
+func (d diskCommands) find(ctx context.Context, verb string) func() int {
+	return map[string]func() int{
+		"admit":     func() int { return d.admit(ctx) },
+		"guard":     func() int { return d.guard(ctx) },
+		"show-disk": d.show, "accept-disk": d.accept, "show-clock": d.showClock,
+	}[verb]
 }
 
 func (d diskCommands) readMounts() (storedisk.Mounts, error) {
@@ -41,7 +46,7 @@ func (d diskCommands) readMounts() (storedisk.Mounts, error) {
 	return storedisk.OwnMounts()
 }
 
-func (d diskCommands) admit() int {
+func (d diskCommands) admit(ctx context.Context) int {
 	mounts, err := d.readMounts()
 	if err != nil { // a recorded mount then counts as missing
 		d.log.Error("the mounts cannot be read", "err", err)
@@ -51,14 +56,14 @@ func (d diskCommands) admit() int {
 		d.log.Error("the store's mount is not recorded, so a missing disk may go unnoticed", "err", err)
 	}
 	if refusal == nil {
-		return d.admitClock()
+		return d.admitClock(ctx)
 	}
 	d.log.Error("nats-server does not start", "why", refusal.Summary()+": "+acceptDiskHint, "missing_mount", refusal.MissingMount)
 	return exitUnavailable
 }
 
-func (d diskCommands) guard() int {
-	go d.guardClock()
+func (d diskCommands) guard(ctx context.Context) int {
+	go d.guardClock(ctx)
 	exchange, err := d.records.Guard(d.storeDir, d.serverPID, time.Now)
 	if exchange != nil {
 		what := strings.Join((&storedisk.Refusal{Exchange: exchange}).Details(), " | ")

@@ -7,7 +7,8 @@
 source "$repo/test/fleet/operators.sh"
 
 scenario() {
-	local n bin=${FLEET_SKEWED:?run TestFleetGuardsItsClocks} nats_cli=$bin/nats
+	local n nats_cli=$bin/nats
+	local bin=${FLEET_SKEWED:?run TestFleetGuardsItsClocks}
 	for n in 1 2 3; do
 		set_clock "$n" 0
 		as_root "$n" 'mkdir /etc/systemd/system/service.d
