@@ -53,6 +53,9 @@ func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
 		return
 	}
 	r.At = v.dater.date(r, now)
+	if !loading && !v.dater.provenAt.IsZero() { // the arrival is a bound that needs no trust, and only costs the lag of the feed
+		r.At = now
+	}
 	v.holders.addBarrier(b, r, loading)
 }
 

@@ -35,7 +35,7 @@ func TestWrongLeaderClockDoesNotMoveLeases(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			apply("silent", 2, time.Second, wrong.barrier)
+			apply("silent", 2, 8*time.Second, wrong.barrier) // after an election, so that even -5 s is plausible
 			if apply("other", 3, 9*time.Second, wrong.later); !isAwaited(v, "silent") {
 				t.Errorf("%+v: a running lease is ignored", wrong)
 			}
