@@ -104,9 +104,8 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	if change != nil {
 		err = change(ctx, fs.Arg(0))
 	} else {
-		_, _ = disk.clock.Admit(ctx) // for CorrectedNow: by a slow clock, expired messages would look lost
 		var notices []storecheck.DamageNotice
-		notices, err = store.Check(ctx, *thorough)
+		notices, err = storecheck.Open(*dir, *report, log, disk.clock.PeerClock(ctx)).Check(ctx, *thorough)
 		for _, n := range notices {
 			if n.Chosen {
 				log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)

@@ -127,6 +127,23 @@ func TestGuardWeighsSkewAgainstQuorum(t *testing.T) {
 	t.Log(w.waitForStatus("its clock is 400 days behind", true))
 }
 
+// With one peer down, a server starts on a wrong clock. The correction of that clock is then reported as an incident.
+func TestUncheckedStartIsReportedAfterwards(t *testing.T) {
+	tier.Long(t)
+	w := startWorld(t, skewedPrograms(t))
+	w.addStream(jetstream.StreamConfig{Name: "JOBS", Replicas: 3, MaxAge: day})
+	w.publish("JOBS.first")
+	w.Kill(2, cluster.Membership)
+	w.powerOff(3)
+	w.setClock(time.Hour, 3)
+	w.boot(3)
+	w.waitForServer(3, true)
+	w.wantSameServers(func() {}, 3)
+	w.setClock(0, 3)
+	w.StartNode(2, cluster.Membership)
+	w.waitForStatus("its clock was 1h ahead", true)
+}
+
 // The operator learns which streams a wrong clock has touched, can override the guard, and clears each warning as advised.
 func TestClockWarningsAndOverride(t *testing.T) {
 	tier.Long(t)

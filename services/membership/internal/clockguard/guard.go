@@ -12,7 +12,7 @@ import (
 )
 
 // holdTimeout is how long a refusal outlasts the last time that two peers supported it. A refused server is retried every few
-// seconds, and would otherwise start the first time that one peer is slow or restarts.
+// seconds, and would otherwise start the first time that a peer restarts or the network is slow.
 const holdTimeout = time.Minute
 
 // Guard checks the clock of one node.
@@ -28,7 +28,8 @@ func (g Guard) Admit(ctx context.Context) (*Skew, error) {
 	if v.isWrong {
 		return &v.Skew, g.write(holdFile, v.Skew)
 	}
-	if held := g.Hold(); held != nil && held.isLarge() && v.isLarge() && len(v.Peers) == 1 {
+	isUndecided := !v.isConfirmed && len(v.Peers) <= 1
+	if held := g.Hold(); held != nil && held.isLarge() && isUndecided && !g.IsOverridden() {
 		return held, nil
 	}
 	return nil, g.remove(holdFile)
@@ -40,6 +41,16 @@ func (g Guard) CorrectedNow() time.Time {
 		return g.Now().Round(0).Add(-held.Ahead)
 	}
 	return g.Now()
+}
+
+// PeerClock is like CorrectedNow, but asks the other nodes once, and returns a clock that no later step affects. The store check
+// needs it: by a slow clock, messages that have expired would look lost.
+func (g Guard) PeerClock(ctx context.Context) func() time.Time {
+	if held, _ := g.Admit(ctx); held == nil { // admit reports an error in the records
+		return g.Now
+	}
+	began, corrected := g.Now(), g.CorrectedNow()
+	return func() time.Time { return corrected.Add(g.Now().Sub(began)) }
 }
 
 func (g Guard) check(ctx context.Context) verdict {

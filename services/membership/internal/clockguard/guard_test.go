@@ -73,6 +73,8 @@ func TestRefusalOutlastsOnlyABriefOutageOfAPeer(t *testing.T) {
 	}
 	peers[0].Close()
 	wantAdmitted(t, g, false)
+	peers[1].Close()
+	wantAdmitted(t, g, false)
 	ahead += holdTimeout
 	wantAdmitted(t, g, true)
 }

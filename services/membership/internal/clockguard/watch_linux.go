@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -38,12 +39,20 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 	if _, _, err := g.readPeers(); err != nil {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
-	for v := (verdict{}); !v.isWrong && g.waitForDoubt(ctx, last, v.isConfirmed); {
+	for v := (verdict{}); !v.isWrong; {
+		wasConfirmed := g.waitForDoubt(ctx, last, v.isConfirmed)
+		if ctx.Err() != nil {
+			break
+		}
+		step := stepBetween(last, g.Now())
 		_ = server.Signal(unix.SIGSTOP) // it only fails if the server has exited
 		for last = g.Now(); ; last = g.Now() {
 			if v = g.check(ctx); !hasStepped(last, g.Now()) {
 				break
 			}
+		}
+		if v.isConfirmed && !wasConfirmed { // the step was a correction, so the server has run on a wrong clock until now
+			v.Skew = Skew{At: v.At.Add(-step), Ahead: -step}
 		}
 		g.applyVerdict(v, server, log)
 	}
@@ -69,15 +78,18 @@ func (g Guard) applyVerdict(v verdict, server *os.Process, log *slog.Logger) {
 	log.Info("the clock has stepped, and nats-server continues", "confirmed", v.isConfirmed, "contradicted_by", v.Peers)
 }
 
-// waitForDoubt returns true when the clock has stepped since last, or when the peers contradict an unconfirmed clock. It returns
-// false when ctx ends.
+// waitForDoubt returns when the clock has stepped since last, when the peers contradict an unconfirmed clock, or when ctx ends. It
+// reports whether a peer had confirmed the clock by then.
 func (g Guard) waitForDoubt(ctx context.Context, last time.Time, isConfirmed bool) bool {
 	trusted, doubt := context.WithCancel(ctx)
 	defer doubt()
+	var confirmed atomic.Bool
+	confirmed.Store(isConfirmed)
 	go func() {
-		for !isConfirmed && stream.Pause(trusted, recheckInterval) == nil {
+		for !confirmed.Load() && stream.Pause(trusted, recheckInterval) == nil {
 			v := g.check(trusted)
-			if isConfirmed = v.isConfirmed; v.isWrong {
+			confirmed.Store(v.isConfirmed && !hasStepped(last, g.Now()))
+			if v.isWrong {
 				doubt()
 			}
 		}
@@ -87,12 +99,16 @@ func (g Guard) waitForDoubt(ctx context.Context, last time.Time, isConfirmed boo
 	for trusted.Err() == nil && !hasStepped(last, g.Now()) {
 		<-poll.C
 	}
-	return ctx.Err() == nil
+	return confirmed.Load()
 }
 
-// hasStepped compares the wall clock with the monotonic one. NTP's gradual corrections affect both alike.
+// stepBetween compares the wall clock with the monotonic one. NTP's gradual corrections affect both alike.
+func stepBetween(last, now time.Time) time.Duration {
+	return now.Round(0).Sub(last.Round(0)) - now.Sub(last)
+}
+
 func hasStepped(last, now time.Time) bool {
-	return (now.Round(0).Sub(last.Round(0)) - now.Sub(last)).Abs() > stream.ClockTolerance
+	return stepBetween(last, now).Abs() > stream.ClockTolerance
 }
 
 // resumeOnExit has the kernel send SIGCONT to pid when this process exits, even by SIGKILL, or calls resume. Closing one end of a
