@@ -154,6 +154,13 @@ func TestClockWarningsAndOverride(t *testing.T) {
 	w.publish("LASTING.first")
 	w.setClock(time.Hour, 3)
 	w.waitForStatus("its clock is 1h ahead", true)
+	w.retry("the fault to reach the metrics", func(ctx context.Context) error {
+		_, metrics, err := cluster.Get(ctx, w.AdminURL(3, cluster.Membership)+"/metrics")
+		if !strings.Contains(metrics, `condition="clock"`) {
+			return errors.Join(errors.New("no series has the condition"), err)
+		}
+		return nil
+	})
 
 	team.NoError(t, os.WriteFile(w.guardFile(3, "trust-clock"), nil, 0o600))
 	w.waitForServer(3, true)

@@ -188,6 +188,10 @@ func (n *Node) differencesLocked() []replica.Difference {
 // Cluster returns the state of all nodes, as far as this node knows it.
 func (n *Node) Cluster() bus.Cluster {
 	server := n.cfg.Conn.ConnectedServerId() // before the lock, because it waits for a connection that is being made
+	var clockFault bus.NodeFault
+	if server == "" { // the clock guard stops the server before the peers' reports can show the fault
+		clockFault = n.ClockFault()
+	}
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -203,6 +207,9 @@ func (n *Node) Cluster() bus.Cluster {
 			Node: p.Node, Status: status, Faults: append([]bus.NodeFault{}, p.Faults...), Warnings: []bus.NodeFault{},
 			HeardMS: now.Sub(p.lastSeen).Milliseconds(), AheadMS: p.clockOffset.Milliseconds(),
 			Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{}, SingleReplicas: []string{},
+		}
+		if p.Node == n.cfg.Node && len(c.Faults) == 0 && clockFault.Code != "" {
+			c.Faults = append(c.Faults, clockFault)
 		}
 		if status != bus.NodeServing {
 			c.Why = statusReason(p, status)
