@@ -77,7 +77,11 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	if run := disk.find(ctx, command); run != nil && fs.NArg() == 0 {
 		return run()
 	}
-	store := storecheck.Open(*dir, *report, log, disk.clock.CorrectedNow)
+	now := disk.clock.CorrectedNow
+	if command == "check" && refuseRoot(*dir) == nil {
+		now = disk.clock.PeerClock(ctx)
+	}
+	store := storecheck.Open(*dir, *report, log, now)
 	store.ServerBinary = *server
 	change := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
@@ -105,7 +109,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		err = change(ctx, fs.Arg(0))
 	} else {
 		var notices []storecheck.DamageNotice
-		notices, err = storecheck.Open(*dir, *report, log, disk.clock.PeerClock(ctx)).Check(ctx, *thorough)
+		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {
 			if n.Chosen {
 				log.Warn("the stream is recovered from this replica", "stream", n.Stream, "what", n.What)
